@@ -226,7 +226,7 @@ fn claim_fresh_mounts(config: &Config) {
         return;
     };
     let own = std::iter::once(&postgres.data_dir).chain(&postgres.wal_dir);
-    for path in own.chain(postgres.tablespace_map.values()) {
+    for path in own.chain(postgres.tablespace_map.iter().map(|(_, local)| local)) {
         // The member can still vote, and reports the failure of initdb or the clone.
         if let Err(error) = mounts::claim_if_fresh(path, &postgres.os_user) {
             tracing::warn!(

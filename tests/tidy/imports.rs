@@ -15,7 +15,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "daemon/src",
-        "sys config peer status fencing raft postgres notify reconcile backup takeover certificates audit ops api runtime",
+        "sys peer status fencing raft postgres config notify reconcile backup takeover certificates audit ops api runtime",
     ),
     ("ctl/src", "terminal exit units cli client output commands"),
 ];

@@ -19,6 +19,8 @@ use tokio::process::Command;
 
 use super::clock::now_unix_ms;
 
+use crate::config::MirrorTarget;
+
 /// Maximum number of problems kept in the replicated state; the log has all of them.
 const PROBLEMS_KEPT: usize = 5;
 
@@ -52,17 +54,6 @@ pub enum CliError {
     Failed(String),
     #[error("clusterd-backup exited with {0}")]
     Exited(ExitStatus),
-}
-
-/// A mirror's destination and schedule.
-#[derive(Clone, Debug)]
-pub struct MirrorTarget {
-    /// The destination repository.
-    pub repository: String,
-    /// Credentials for writing to it.
-    pub credentials: Option<PathBuf>,
-    /// Delay between the end of one run and the start of the next.
-    pub interval: Duration,
 }
 
 /// The arguments common to all invocations of `clusterd-backup`.

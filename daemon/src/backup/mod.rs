@@ -19,7 +19,7 @@ mod quorum_recovery;
 mod restore;
 pub mod snapshot;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,10 +34,9 @@ use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 
 use archiving::archiver::Archiver;
-pub use archiving::archiver::command;
 use archiving::progress::ArchiveProgress;
 use archiving::streamer::Streamer;
-pub use cli::{BackupCli, MirrorTarget};
+pub use cli::BackupCli;
 pub use drills::CopyDrills;
 use error::BackupError;
 pub use handoff::{ProtectionError, Protector};
@@ -72,11 +71,6 @@ fn require_own_repository(state: &ClusterState, repository: &str) -> Result<(), 
         });
     }
     Ok(())
-}
-
-/// The path of the archiver's socket.
-pub fn socket(state_dir: &Path) -> PathBuf {
-    state_dir.join("postgres/archive.sock")
 }
 
 /// The inputs to `start`.
@@ -145,7 +139,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
     let archiver = Archiver {
         progress: Arc::clone(&progress),
         verifier: Arc::clone(&verifier),
-        socket: socket(&context.state_dir),
+        socket: crate::config::archiving::archive_socket(&context.state_dir),
         directory: context.postgres.wal_directory(),
         durable: context.durable,
         status: context.status.clone(),

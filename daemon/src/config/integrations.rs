@@ -88,20 +88,23 @@ pub struct BackupConfig {
     pub repository: String,
     /// Repository options: credentials file, public keys and rate limit.
     pub options: cluster_backup::Options,
-    /// Credentials for scheduled verifications; defaults to those in `options`.
-    pub read_credentials: Option<PathBuf>,
-    /// Credentials for scheduled pruning; defaults to those in `options`.
+    /// How to read it.
+    pub read: ReadRepository,
+    /// Credentials for pruning.
     pub prune_credentials: Option<PathBuf>,
-    /// The private key for decryption.
-    pub identity: Option<PathBuf>,
     /// Interval at which partial WAL segments are uploaded; zero archives only complete segments.
     pub stream_interval: Duration,
     /// Interval at which the archive is checked for WAL gaps; zero disables the check.
     pub audit_interval: Duration,
-    /// The binary used in `archive_command`.
-    pub binary: PathBuf,
     /// Mirrors of this repository.
-    pub copies: Vec<MirrorConfig>,
+    pub copies: Vec<MirrorTarget>,
+}
+
+impl BackupConfig {
+    /// Whether this member can read the repository, which needs an identity if it is encrypted.
+    pub fn is_readable(&self) -> bool {
+        self.options.recipients.is_empty() || self.read.identity.is_some()
+    }
 }
 
 /// A repository that is only read from.
@@ -113,13 +116,11 @@ pub struct ReadRepository {
     pub credentials: Option<PathBuf>,
     /// The private key for decryption.
     pub identity: Option<PathBuf>,
-    /// The binary used in `restore_command`.
-    pub binary: PathBuf,
 }
 
 /// A mirror of the backup repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MirrorConfig {
+pub struct MirrorTarget {
     /// An absolute directory path or an object store URL.
     pub repository: String,
     /// Credentials with list and write access.
@@ -130,20 +131,9 @@ pub struct MirrorConfig {
 
 /// A callback command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CallbackConfig {
+pub struct CallbackCommand {
     /// The absolute path of the executable, and the arguments that precede those added by clusterd.
     pub command: Vec<String>,
     /// After this time the command's process group is killed.
     pub time_limit: Duration,
-}
-
-/// `archive_command` and `restore_command` from `[postgres.parameters]`. They may contain credentials.
-#[derive(Clone, Debug)]
-pub struct ExternalArchiver {
-    /// Run by the primary for each WAL file.
-    pub archive_command: Option<Secret>,
-    /// Run by a standby for WAL that the primary no longer has.
-    pub restore_command: Option<Secret>,
-    /// `clusterd-backup`, which runs them.
-    pub binary: PathBuf,
 }

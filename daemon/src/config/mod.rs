@@ -10,12 +10,13 @@
 //! `CLUSTERD_REPLICATION_PASSWORD`, `CLUSTERD_REWIND_PASSWORD`, `CLUSTERD_APP_PASSWORD`.
 //! `CLUSTERD_ACCEPT_NO_FAILOVER=1` sets `accept_no_failover`.
 
+pub mod archiving;
 pub mod file;
 mod file_tables;
 mod integrations;
 mod read;
+mod schema;
 pub mod secret;
-pub mod units;
 mod validate;
 
 #[cfg(test)]
@@ -29,16 +30,19 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use cluster_core::model::cluster::lease::Preset;
+use cluster_core::model::operations::callback::Kind;
 use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settings, Tags};
 use ipnet::IpNet;
 
 use file::ConfigFile;
 pub use integrations::{
-    BackupConfig, CallbackConfig, ExternalArchiver, LocalPgbouncer, MirrorConfig, PgbouncerConfig,
-    ReadRepository, Severity, WebhookConfig, WebhookFormat,
+    BackupConfig, CallbackCommand, LocalPgbouncer, MirrorTarget, PgbouncerConfig, ReadRepository,
+    Severity, WebhookConfig, WebhookFormat,
 };
 pub use secret::Secret;
 
+use crate::postgres::PostgresOptions;
+use crate::raft::ListedMember;
 use crate::sys::tls::Tls;
 
 /// Looks up an environment variable.
@@ -72,17 +76,21 @@ pub struct Config {
     /// Secrets and certificates.
     pub security: Security,
     /// This member's PostgreSQL; `None` on a witness.
-    pub postgres: Option<PostgresConfig>,
-    /// How a new cluster is bootstrapped.
-    pub bootstrap: BootstrapConfig,
+    pub postgres: Option<PostgresOptions>,
+    /// The keys of `[postgres]` that the control loops use. All are off on a witness.
+    pub reconcile: ReconcileOptions,
+    /// Whether `[postgres.parameters]` has the operator's own `archive_command`.
+    pub has_external_archiver: bool,
+    /// The path of `clusterd-backup`.
+    pub backup_binary: PathBuf,
     /// The guard process, which fences PostgreSQL when the lease expires.
     pub guard: GuardConfig,
     /// Backups and archived WAL.
     pub backup: Option<BackupConfig>,
     /// The repository of the upstream cluster, for a standby cluster.
     pub upstream_repository: Option<ReadRepository>,
-    /// The callback commands, by callback name.
-    pub callbacks: BTreeMap<&'static str, CallbackConfig>,
+    /// The callback commands.
+    pub callbacks: BTreeMap<Kind, CallbackCommand>,
     /// The PgBouncer instances that are paused during a switchover or restart.
     pub pgbouncer: Option<PgbouncerConfig>,
     /// HTTP endpoints that receive events while this member is the Raft leader.
@@ -97,35 +105,23 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// The file with every default filled in, for `--dump-config`.
     effective: ConfigFile,
+    /// The values to redact.
+    secrets: Vec<Secret>,
+    /// The files from which secrets and certificates were read.
+    credential_files: Vec<PathBuf>,
 }
 
-/// How a new cluster is bootstrapped. Locale, encoding and WAL segment size are in
-/// [`PostgresConfig`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BootstrapConfig {
-    /// Additional `initdb` options.
-    pub initdb_options: Vec<String>,
-    /// A command that replaces `initdb`, if not empty.
-    pub command: Vec<String>,
-    /// SQL files to run in the new cluster.
-    pub post_sql: Vec<PathBuf>,
-    /// A command to run after `post_sql`, if not empty.
-    pub post_command: Vec<String>,
-    /// The timeout of a bootstrap command.
-    pub time_limit: Duration,
-    /// The `clusterd-backup` command line that bootstraps from a backup, if not empty.
-    pub restore: Vec<String>,
-}
-
-/// An initial member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedMember {
-    /// The member's name.
-    pub name: MemberName,
-    /// Whether the member runs PostgreSQL or is a witness.
-    pub kind: MemberKind,
-    /// The member's gRPC address, `host:port`.
-    pub peer: String,
+/// How the control loops treat this member's PostgreSQL.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReconcileOptions {
+    /// Allows a clone to remove the old data directory before the new one is complete.
+    pub clone_in_place: bool,
+    /// Whether to try the backup repository first when creating a standby.
+    pub clone_from_backup: bool,
+    /// How long after admitting clients a new primary analyzes its tables. `None`: never.
+    pub analyze_delay: Option<Duration>,
+    /// Prewarming of shared buffers; `None` if it is off.
+    pub prewarm: Option<PrewarmConfig>,
 }
 
 /// Listen addresses.
@@ -156,106 +152,8 @@ pub struct Security {
     pub builtin_tls: bool,
     /// Whether a host that runs `clusterctl join` may receive the shared secrets.
     pub allow_join: bool,
-    /// The passphrase of the TLS key, kept so that it can be redacted.
-    pub tls_key_password: Option<Secret>,
     /// The networks from which changes are allowed; empty allows all.
     pub write_allowlist: Vec<IpNet>,
-}
-
-/// A database role and its password.
-#[derive(Clone, Debug)]
-pub struct RoleConfig {
-    /// The role name.
-    pub name: String,
-    /// The role's password.
-    pub password: Secret,
-}
-
-/// An application's database, created at bootstrap.
-#[derive(Clone, Debug)]
-pub struct AppConfig {
-    /// The database's name.
-    pub database: String,
-    /// The role that owns it.
-    pub owner: RoleConfig,
-}
-
-/// TLS options for replication and rewind connections, as libpq parameters.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplicationTls {
-    /// `sslmode`; `None` uses libpq's default.
-    pub sslmode: Option<String>,
-    /// `sslcert`.
-    pub certificate: Option<PathBuf>,
-    /// `sslkey`.
-    pub key: Option<PathBuf>,
-    /// `sslrootcert`.
-    pub authority: Option<PathBuf>,
-    /// Additional connection parameters, which override clusterd's own.
-    pub extra_conninfo: BTreeMap<String, String>,
-}
-
-/// This member's PostgreSQL.
-#[derive(Clone, Debug)]
-pub struct PostgresConfig {
-    /// Directory of the PostgreSQL binaries.
-    pub bin_dir: PathBuf,
-    /// PGDATA.
-    pub data_dir: PathBuf,
-    /// Separate directory for WAL.
-    pub wal_dir: Option<PathBuf>,
-    /// Directory of the Unix socket.
-    pub socket_dir: PathBuf,
-    /// `listen_addresses`.
-    pub listen: Vec<String>,
-    /// `port`.
-    pub port: u16,
-    /// Operating system user.
-    pub os_user: String,
-    /// The database superuser.
-    pub superuser: String,
-    /// The superuser's password for TCP connections.
-    pub superuser_password: Option<Secret>,
-    /// The role used for streaming replication.
-    pub replication: RoleConfig,
-    /// Role that pg_rewind connects with.
-    pub rewind: RoleConfig,
-    /// The application database created at bootstrap.
-    pub app: Option<AppConfig>,
-    /// `--locale` of a new cluster.
-    pub locale: String,
-    /// `--encoding` of a new cluster.
-    pub encoding: String,
-    /// `--wal-segsize` of a new cluster, in MiB.
-    pub wal_segment_mb: u32,
-    /// Lines of `pg_hba.conf` for clients.
-    pub hba: Vec<String>,
-    /// The operator's own `archive_command` and `restore_command`.
-    pub archiver: ExternalArchiver,
-    /// PostgreSQL parameters for this member only.
-    pub parameters: BTreeMap<String, String>,
-    /// TLS options for connections between members.
-    pub replication_tls: ReplicationTls,
-    /// Allows a clone to remove the old data directory before the new one is complete.
-    pub clone_in_place: bool,
-    /// How long after admitting clients a new primary analyzes its tables. `None`: never.
-    pub analyze_delay: Option<Duration>,
-    /// Disk space limit for the divergent WAL saved before a rewind, in bytes.
-    pub divergent_wal_cap_bytes: u64,
-    /// Bandwidth limit of a clone, in KiB per second.
-    pub clone_rate_kb: Option<u32>,
-    /// The server-side compression method for transferring a clone.
-    pub clone_compression: Option<String>,
-    /// A command that is tried before `pg_basebackup` to create a standby, if not empty.
-    pub clone_command: Vec<String>,
-    /// Whether to try the backup repository first when creating a standby.
-    pub clone_from_backup: bool,
-    /// Additional `pg_basebackup` options.
-    pub clone_options: Vec<String>,
-    /// Maps tablespace directories on the clone source to directories on this member.
-    pub tablespace_map: BTreeMap<PathBuf, PathBuf>,
-    /// Prewarming of shared buffers; `None` if it is off.
-    pub prewarm: Option<PrewarmConfig>,
 }
 
 /// How a standby loads the blocks in the primary's shared buffers.
@@ -306,7 +204,7 @@ pub struct GuardConfig {
     pub binary: Option<PathBuf>,
     /// The guard's socket.
     pub socket: PathBuf,
-    /// The guard's cgroup. `ProgressDisplay` produces the guard's command-line argument.
+    /// The guard's cgroup. `Display` produces the guard's command-line argument.
     pub cgroup: CgroupConfig,
     /// The `SCHED_FIFO` priority, 1 to 99; 0 disables real-time scheduling.
     pub realtime_priority: u8,
@@ -412,50 +310,10 @@ impl Config {
 
     /// Returns all values to redact: secrets, and parameters that may contain one.
     pub fn secrets(&self) -> Vec<String> {
-        let security = &self.security;
-        let mut secrets: Vec<&str> = vec![security.cluster_secret.expose()];
-        let alternate = security.alternate_cluster_secret.as_ref();
-        secrets.extend(alternate.map(Secret::expose));
-        secrets.extend(security.admin_token.as_ref().map(Secret::expose));
-        secrets.extend(security.alternate_admin_token.as_ref().map(Secret::expose));
-        secrets.extend(security.tls_key_password.as_ref().map(Secret::expose));
-        let keys = self.webhooks.iter().filter_map(|hook| hook.key.as_ref());
-        secrets.extend(keys.map(Secret::expose));
-        let pgbouncer = self.pgbouncer.as_ref();
-        secrets.extend(
-            pgbouncer
-                .and_then(|pgbouncer| pgbouncer.password.as_ref())
-                .map(Secret::expose),
-        );
-        if let Some(postgres) = &self.postgres {
-            let roles = [&postgres.replication, &postgres.rewind];
-            let owners = postgres.app.iter().map(|app| &app.owner);
-            let roles = roles.into_iter().chain(owners);
-            secrets.extend(roles.map(|role| role.password.expose()));
-            secrets.extend(postgres.superuser_password.as_ref().map(Secret::expose));
-            let commands = [
-                &postgres.archiver.archive_command,
-                &postgres.archiver.restore_command,
-            ];
-            secrets.extend(
-                commands
-                    .into_iter()
-                    .flatten()
-                    .map(Secret::expose)
-                    .filter(|text| text.len() >= 8),
-            );
-            let may_contain_secret = |name: &str| {
-                let markers = ["_command", "conninfo", "passphrase", "password"];
-                markers.iter().any(|marker| name.contains(marker))
-            };
-            let values = postgres.parameters.iter();
-            secrets.extend(
-                values
-                    .filter(|(name, value)| may_contain_secret(name) && value.len() >= 8)
-                    .map(|(_, value)| value.as_str()),
-            );
-        }
-        secrets.iter().map(|text| text.trim().to_owned()).collect()
+        let secrets = self.secrets.iter();
+        secrets
+            .map(|secret| secret.expose().trim().to_owned())
+            .collect()
     }
 }
 

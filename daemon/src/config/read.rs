@@ -126,7 +126,10 @@ fn parse<T: serde::de::DeserializeOwned>(path: &Path, text: &str) -> Result<T, E
 fn resolve_aliases(mut file: Table) -> Table {
     if let Some(Value::Table(settings)) = file.get_mut("settings") {
         for setting in table::SETTINGS {
-            if let Some(value) = setting.alias.and_then(|alias| settings.remove(alias)) {
+            // Validation reports a file that has both names.
+            if !settings.contains_key(setting.key)
+                && let Some(value) = setting.alias.and_then(|alias| settings.remove(alias))
+            {
                 settings.insert(setting.key.to_owned(), value);
             }
         }
@@ -148,28 +151,6 @@ impl Config {
     /// Returns all files that this configuration, loaded from `path`, depends on, including secrets
     /// and certificates.
     pub fn sources(&self, path: &Path) -> Vec<PathBuf> {
-        let file = &self.effective;
-        let security = &file.security;
-        let mut named = vec![
-            &security.cluster_secret_file,
-            &security.alternate_cluster_secret_file,
-            &security.admin_token_file,
-            &security.alternate_admin_token_file,
-            &security.tls_cert,
-            &security.tls_key,
-            &security.tls_key_password_file,
-            &security.tls_ca,
-        ];
-        if let Some(table) = &file.postgres {
-            named.extend([
-                &table.superuser_password_file,
-                &table.replication_password_file,
-                &table.rewind_password_file,
-                &table.app_password_file,
-            ]);
-        }
-        named.extend(file.pgbouncer.iter().map(|table| &table.password_file));
-        named.extend(file.webhooks.iter().map(|hook| &hook.key_file));
         // A directory changes when a file is added to it or removed from it.
         let mut sources = vec![path.to_owned()];
         if path.is_dir() {
@@ -178,7 +159,7 @@ impl Config {
             sources.push(drop_in_directory(path));
             sources.extend(drop_ins(path).unwrap_or_default());
         }
-        sources.extend(named.into_iter().flatten().cloned());
+        sources.extend(self.credential_files.iter().cloned());
         sources
     }
 }

@@ -111,7 +111,7 @@ fn prewarming_is_optional_and_its_limits_are_checked() {
     };
     let load = |keys: &str| {
         let config = fixture.load(&with(keys), NO_ENVIRONMENT).expect("loads");
-        config.postgres.expect("a database member").prewarm
+        config.reconcile.prewarm
     };
     assert_eq!(load("prewarm_interval = \"10s\""), None);
     let defaults = PrewarmConfig {
@@ -138,7 +138,10 @@ fn a_good_file_loads_with_its_defaults() {
         .members
         .iter()
         .find(|member| member.name == config.name);
-    assert_eq!(own.expect("this member is listed").peer, "127.0.0.1:8009");
+    assert_eq!(
+        own.expect("this member is listed").address,
+        "127.0.0.1:8009"
+    );
     assert_eq!(config.advertise.http, "127.0.0.1:8008");
     assert_eq!(config.advertise.postgres, "127.0.0.1:6001");
     assert_eq!(
@@ -449,11 +452,17 @@ fn the_sample_documents_every_key_and_no_other() {
         ("bootstrap", keys_of::<BootstrapTable>()),
         ("guard", keys_of::<GuardTable>()),
         ("backup", keys_of::<BackupTable>()),
-        ("callbacks", keys_of::<CallbacksTable>()),
+        (
+            "callbacks",
+            Kind::ALL.map(|kind| kind.as_str().to_owned()).into(),
+        ),
         ("pgbouncer", keys_of::<PgbouncerTable>()),
         ("tags", keys_of::<TagsTable>()),
         ("log", keys_of::<LogTable>()),
-        ("settings", keys_of::<SettingsTable>()),
+        (
+            "settings",
+            validate::settings::defaults().into_keys().collect(),
+        ),
     ] {
         expect(name, sample[name].as_table().expect("a table"), keys);
     }
@@ -508,6 +517,7 @@ fn the_minimal_sample_and_the_installation_example_are_valid() {
 fn the_sample_shows_the_true_defaults() {
     let mut defaults = super::file::ConfigFile {
         postgres: Some(super::file::PostgresTable::default()),
+        settings: validate::settings::defaults(),
         ..super::file::ConfigFile::default()
     };
     super::validate::members::default_listeners(&mut defaults);
@@ -609,9 +619,9 @@ fn all_repository_errors_are_reported_at_once() {
     assert_eq!(backup.options.max_rate, Some(50 << 20));
     assert_eq!(backup.audit_interval, Duration::from_secs(600));
     for file in [
-        &backup.read_credentials,
+        &backup.read.credentials,
         &backup.prune_credentials,
-        &backup.identity,
+        &backup.read.identity,
     ] {
         assert_eq!(file.as_deref(), Some(fixture.path("store").as_path()));
     }
@@ -666,7 +676,7 @@ fn a_config_made_from_a_patroni_file_loads() {
             .expect("valid configuration");
         assert_eq!(config.name.as_str(), "pg-1");
         let postgres = config.postgres.as_ref().expect("one");
-        assert_eq!((postgres.port, postgres.hba.len()), (5433, 2));
+        assert_eq!((postgres.port, postgres.hba_lines.len()), (5433, 2));
         assert_eq!(
             postgres.parameters["shared_preload_libraries"],
             "pg_stat_statements"
@@ -773,7 +783,12 @@ fn all_bootstrap_errors_are_reported_at_once() {
     assert_has(&problems, "bootstrap.time_limit", "168h");
 
     let text = format!("{file}\n[bootstrap]\ncommand = [\"{program}\", \"--from\", \"x\"]\n");
-    let bootstrap = fixture.load(&text, NO_ENVIRONMENT).expect("good").bootstrap;
+    let bootstrap = fixture
+        .load(&text, NO_ENVIRONMENT)
+        .expect("good")
+        .postgres
+        .expect("a database")
+        .bootstrap;
     assert_eq!(bootstrap.command, [&program, "--from", "x"]);
     assert_eq!(bootstrap.time_limit.as_secs(), 3600);
 }
@@ -796,7 +811,12 @@ fn bootstrap_may_use_another_clusters_backup() {
 
     let table = "[bootstrap.restore]\nrepository = \"/srv/old\"\nto = \"2026-11-21 10:00:00+00\"\n";
     let config = fixture.load(&format!("{file}\n{table}"), NO_ENVIRONMENT);
-    let command = config.expect("good").bootstrap.restore;
+    let command = config
+        .expect("good")
+        .postgres
+        .expect("a database")
+        .bootstrap
+        .restore;
     let (program, arguments) = command.split_first().expect("a program");
     assert!(program.ends_with("/clusterd-backup"), "{program}");
     let moment = "2026-11-21 10:00:00+00";
@@ -838,7 +858,10 @@ fn drop_ins_are_merged_after_the_config_file() {
     let postgres = config.postgres.as_ref().expect("a database");
     assert_eq!(postgres.parameters["work_mem"], "9MB");
     assert_eq!(postgres.parameters["max_connections"], "50");
-    assert_eq!(postgres.hba, ["host second all 10.0.0.0/8 scram-sha-256"]);
+    assert_eq!(
+        postgres.hba_lines,
+        ["host second all 10.0.0.0/8 scram-sha-256"]
+    );
     assert!(config.sources(&file).contains(&directory.join("10-a.toml")));
 
     for (text, expected) in [
@@ -1021,9 +1044,13 @@ fn all_callback_errors_are_reported_at_once() {
     let config = fixture
         .load(&text, NO_ENVIRONMENT)
         .expect("valid configuration");
-    let limits = ["post_activate", "before_stop"].map(|name| config.callbacks[name].time_limit);
+    let limits =
+        [Kind::PostActivate, Kind::BeforeStop].map(|kind| config.callbacks[&kind].time_limit);
     assert_eq!(limits.map(|limit| limit.as_secs()), [60, 10]);
-    assert_eq!(config.callbacks["post_activate"].command, [&good, "first"]);
+    assert_eq!(
+        config.callbacks[&Kind::PostActivate].command,
+        [&good, "first"]
+    );
 
     let unknown = format!("{file}\n[callbacks.on_whim]\ncommand = [\"{good}\"]\n");
     let error = fixture
@@ -1139,4 +1166,39 @@ fn aliases_override_the_released_keys_of_an_earlier_file() {
         (3, 2, 2000)
     );
     assert!(matches!(config.webhooks[0].min_severity, Severity::Info));
+}
+
+#[test]
+fn initial_settings_with_a_wrong_name_or_type_are_reported_at_once() {
+    let fixture = Fixture::new();
+    let problems = fixture.problems(&format!(
+        "{}[settings]\ncolour = 1\nrto = \"1h\"\nk = 1\nsync_standbys = 2\nk_min = -1\n\
+         probe_limit = 5\nzones = \"east\"\n",
+        as_this_user(fixture.good())
+    ));
+    assert_eq!(problems.len(), 6, "{problems:#?}");
+    assert_has(&problems, "settings.colour", "not a key");
+    assert_has(&problems, "settings.rto", "clusterctl settings set");
+    assert_has(&problems, "settings.sync_standbys", "keep one");
+    assert_has(&problems, "settings.k_min", "-1");
+    assert_has(&problems, "settings.probe_limit", "string");
+    assert_has(&problems, "settings.zones", "table");
+}
+
+#[test]
+fn an_external_archiver_is_wrapped_and_redacted_and_runs_after_the_repository() {
+    let fixture = Fixture::new();
+    let text = as_this_user(fixture.good())
+        .replace("jit = false", "Archive_Command = \"send --key hush\"")
+        + "[backup]\nrepository = \"/srv/a\"\n";
+    let config = fixture.load(&text, NO_ENVIRONMENT).expect("loads");
+    assert!(config.has_external_archiver);
+    assert!(config.secrets().contains(&"send --key hush".to_owned()));
+    let postgres = config.postgres.expect("a database");
+    assert!(!postgres.parameters.contains_key("archive_command"));
+    assert!(postgres.fetch_command.is_some() && postgres.external_restore_command.is_none());
+    let command = postgres.archive_command.expect("archives");
+    let (own, external) = command.split_once(" && ").expect("two commands");
+    assert!(own.contains("archive.sock"), "{own}");
+    assert!(external.ends_with("='send --key hush' %f"), "{external}");
 }

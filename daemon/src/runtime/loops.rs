@@ -147,13 +147,13 @@ pub(super) fn start_loops(
     tokio::spawn(follow_times(store.clone(), lease.clone(), renew_limit));
 
     let (audited, restoring) = (watch::Sender::new(None), watch::Sender::new(None));
-    let archiver = config.postgres.as_ref().map(|postgres| &postgres.archiver);
+    let options = config.postgres.as_ref();
     let findings = Arc::new(Findings::with_archive(
         components.archive,
         audited.subscribe(),
         restoring.subscribe(),
         (reads_repository(config), backs_up_primary_only(config)),
-        archiver.is_some_and(|archiver| archiver.restore_command.is_some()),
+        options.is_some_and(|options| options.external_restore_command.is_some()),
     ));
     let subsystems = Subsystems {
         config,

@@ -15,7 +15,6 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::from_config::read_options;
-use crate::backup::archiving::external;
 use crate::backup::{ArchiveLocation, RecoveryArchive};
 use crate::config::Config;
 use crate::fencing::lease::now;
@@ -53,11 +52,12 @@ fn archive_location(config: &Config) -> Option<ArchiveLocation> {
         });
     }
     let postgres = config.postgres.as_ref()?;
-    postgres.archiver.archive_command.as_ref()?;
-    Some(ArchiveLocation::External {
-        restore_command: external::restore_command(&postgres.archiver),
-        data_dir: postgres.data_dir.clone(),
-    })
+    config
+        .has_external_archiver
+        .then(|| ArchiveLocation::External {
+            restore_command: postgres.external_restore_command.clone(),
+            data_dir: postgres.data_dir.clone(),
+        })
 }
 
 pub(super) fn recoverer(

@@ -11,7 +11,7 @@ use cluster_core::model::{
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::from_config::{backup_binary, backup_programs, copies_of, followed_programs};
+use super::from_config::{backup_programs, followed_programs};
 use super::publisher::StatusPublisher;
 use crate::backup::{self, snapshot};
 use crate::config::Config;
@@ -74,10 +74,10 @@ pub(super) struct Subsystems<'a> {
 impl Subsystems<'_> {
     /// Starts the epoch check for an external `archive_command`, if there is one.
     pub(super) fn start_archive_check(&self) {
-        if self.has_archive_command() {
+        if self.config.has_external_archiver {
             self.io_runtime
                 .spawn(backup::archiving::external::check_epochs(
-                    backup::archiving::external::socket(&self.config.state_dir),
+                    crate::config::archiving::epoch_socket(&self.config.state_dir),
                     self.durable.clone(),
                     self.status.subscribe(),
                 ));
@@ -119,7 +119,7 @@ impl Subsystems<'_> {
     /// Starts the tasks that monitor and configure the local PostgreSQL server.
     pub(super) fn start_postgres_tasks(&self, hold: &RuntimeHold) {
         if let Some((postgres, _, _)) = &self.server {
-            let has_archive_command = self.has_archive_command();
+            let has_archive_command = self.config.has_external_archiver;
             let tasks = BackgroundTasks {
                 durable: self.durable.clone(),
                 me: self.config.name.clone(),
@@ -129,8 +129,7 @@ impl Subsystems<'_> {
                 merged: self.merged.subscribe(),
                 findings: Arc::clone(&self.findings),
             };
-            let configured = self.config.postgres.as_ref();
-            let analyze_delay = configured.and_then(|postgres| postgres.analyze_delay);
+            let analyze_delay = self.config.reconcile.analyze_delay;
             let applier = QuorumApplier {
                 postgres: postgres.clone(),
                 durable: self.durable.clone(),
@@ -144,7 +143,7 @@ impl Subsystems<'_> {
                 Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()),
             );
             let shutdown = self.shutdown.clone();
-            let prewarm = self.config.postgres.as_ref().and_then(|own| own.prewarm);
+            let prewarm = self.config.reconcile.prewarm;
             let start = run_when_released(hold.release.subscribe(), async move {
                 tasks.start();
                 if let Some(config) = prewarm {
@@ -165,34 +164,30 @@ impl Subsystems<'_> {
 
     /// Starts verification, auditing, mirroring, restores, the catalog and scheduled backups.
     pub(super) fn start_backups(&self, backups: backup::Backups) {
-        let Some(programs) = backup_programs(self.config) else {
+        let (Some(programs), Some(config)) = (backup_programs(self.config), &self.config.backup)
+        else {
             return;
         };
         backups
             .runtime
             .spawn(Arc::clone(&backups.verifier).monitor(Arc::clone(&self.findings)));
-        let interval = self
-            .config
-            .backup
-            .as_ref()
-            .map(|backup| backup.audit_interval);
-        if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
+        if !config.audit_interval.is_zero() {
             let auditor = backup::Auditor {
                 me: self.config.name.clone(),
                 cli: programs.clone(),
                 status: self.status.subscribe(),
                 clock: now,
-                interval,
+                interval: config.audit_interval,
                 result: self.audited.clone(),
                 catalog_updates: Arc::clone(&backups.catalog_updates),
             };
             backups.runtime.spawn(auditor.run(self.shutdown.clone()));
         }
-        if let Some(copies) = copies_of(self.config) {
+        if !config.copies.is_empty() {
             let mirror = backup::MirrorTask {
                 me: self.config.name.clone(),
                 cli: programs.clone(),
-                copies,
+                copies: config.copies.clone(),
                 status: self.status.subscribe(),
                 clock: now,
                 results: self.copied.clone(),
@@ -282,13 +277,13 @@ impl Subsystems<'_> {
             daemon_start: self.daemon_start.clone(),
             postgres: postgres.clone(),
             lease: self.lease.clone(),
-            copies: backup_binary(self.config).map(|binary| backup::CopyDrills {
+            copies: backup::CopyDrills {
                 postgres: postgres.clone(),
-                binary,
+                binary: self.config.backup_binary.clone(),
                 repository: backup_programs(self.config),
                 status: self.status.subscribe(),
                 clock: now,
-            }),
+            },
         };
         self.io_runtime.spawn(task.run(self.shutdown.clone()));
     }
@@ -317,11 +312,7 @@ impl Subsystems<'_> {
             quorum_status: self.quorum_status.subscribe(),
             merged: self.merged.subscribe(),
             is_current: self.is_current.subscribe(),
-            clones_in_place: self
-                .config
-                .postgres
-                .as_ref()
-                .is_some_and(|postgres| postgres.clone_in_place),
+            clones_in_place: self.config.reconcile.clone_in_place,
             leaving,
             status: self.status.subscribe(),
             callbacks: self.callbacks.clone(),
@@ -361,7 +352,7 @@ impl Subsystems<'_> {
                 .config
                 .members
                 .iter()
-                .map(|member| (member.name.clone(), member.kind, member.peer.clone()))
+                .map(|member| (member.name.clone(), member.kind, member.address.clone()))
                 .collect(),
         };
         let leader_loop = LeaderLoop {
@@ -449,18 +440,9 @@ impl Subsystems<'_> {
                 upstream_repository: followed_programs(self.config).map(|programs| {
                     Arc::new(backup::UpstreamRepository(programs)) as Arc<dyn Repository>
                 }),
-                prefers_repository: self
-                    .config
-                    .postgres
-                    .as_ref()
-                    .is_some_and(|postgres| postgres.clone_from_backup),
+                prefers_repository: self.config.reconcile.clone_from_backup,
                 reexec: self.reexec.clone(),
             })
-    }
-
-    fn has_archive_command(&self) -> bool {
-        let postgres = self.config.postgres.as_ref();
-        postgres.is_some_and(|postgres| postgres.archiver.archive_command.is_some())
     }
 
     fn node(&self) -> NodeId {

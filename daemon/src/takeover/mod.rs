@@ -23,8 +23,8 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::{self, ServerFacts, UnmanagedServer};
+use crate::config::Config;
+use crate::postgres::{self, PostgresOptions, ServerFacts, UnmanagedServer};
 use crate::reconcile::durable::DurableRecord;
 use crate::sys::telemetry;
 
@@ -251,7 +251,7 @@ async fn inspect_assuming(config: &Config, is_prepared: bool) -> anyhow::Result<
 }
 
 fn unreadable_blocker(
-    own: &PostgresConfig,
+    own: &PostgresOptions,
     old: &UnmanagedServer,
     error: &postgres::Error,
 ) -> Blocker {
@@ -291,7 +291,7 @@ fn is_ours(state_dir: &Path) -> anyhow::Result<bool> {
     Ok(record.incarnation.is_some() || record.marker.is_some())
 }
 
-fn own_postgres(config: &Config) -> anyhow::Result<&PostgresConfig> {
+fn own_postgres(config: &Config) -> anyhow::Result<&PostgresOptions> {
     config
         .postgres
         .as_ref()

@@ -10,7 +10,8 @@ use cluster_core::model::Settings;
 use cluster_core::model::settings::Role;
 use cluster_core::model::settings::access;
 
-use crate::config::{Config, PostgresConfig};
+use crate::config::Config;
+use crate::postgres::PostgresOptions;
 use crate::postgres::binaries_major;
 use crate::postgres::parameters::{StartCheck, unmanaged_auto_conf};
 
@@ -21,7 +22,7 @@ use super::{Inspection, inspect_server, own_postgres};
 struct TemporaryCheck(StartCheck);
 
 impl TemporaryCheck {
-    async fn new(config: &Config, own: &PostgresConfig) -> anyhow::Result<TemporaryCheck> {
+    async fn new(config: &Config, own: &PostgresOptions) -> anyhow::Result<TemporaryCheck> {
         let major = binaries_major(&own.bin_dir, &own.os_user).await?;
         let name = format!("clusterd-check-{:016x}", rand::random::<u64>());
         let scratch = [
@@ -71,7 +72,7 @@ pub async fn config_problems(config: &Config) -> anyhow::Result<Vec<String>> {
     let problem = check.0.value_problem().await?;
     problems.extend(problem.map(|problem| format!("postgres.parameters: {problem}")));
     if own.data_dir.join("global/pg_control").exists() {
-        let problem = check.0.hba_problem(&self_contained(&own.hba)).await?;
+        let problem = check.0.hba_problem(&self_contained(&own.hba_lines)).await?;
         problems.extend(problem.map(|problem| format!("postgres.hba: {problem}")));
     }
     Ok(problems)
@@ -97,7 +98,7 @@ pub(super) async fn try_start(
     let imported = &inspection.findings.imported;
     let mut check = TemporaryCheck::new(config, own).await?;
     check.0.auto_conf = unmanaged_auto_conf(&own.data_dir)?;
-    let mut hba = [self_contained(&own.hba), imported.hba.clone()].concat();
+    let mut hba = [self_contained(&own.hba_lines), imported.hba.clone()].concat();
     let mut problems = Vec::new();
     for role in [Role::Standby, Role::Primary] {
         check.0.parameters = imported.parameters.clone();
@@ -134,11 +135,11 @@ fn self_contained(hba: &[String]) -> Vec<String> {
 }
 
 /// PostgreSQL starts if it can listen on at least one address.
-fn listen_problem(own: &PostgresConfig, old_port: u16) -> Option<String> {
+fn listen_problem(own: &PostgresOptions, old_port: u16) -> Option<String> {
     let port = if own.port == old_port { 0 } else { own.port };
     let mut problem = None;
     for host in own
-        .listen
+        .listen_addresses
         .iter()
         .flat_map(|hosts| hosts.split(','))
         .map(str::trim)

@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use crate::config::{Config, GuardStarter, PostgresConfig};
+use crate::config::{Config, GuardStarter};
+use crate::postgres::PostgresOptions;
 use crate::postgres::UnmanagedServer;
 
 /// The subdirectory of `state_dir` with the files needed for a rollback.
@@ -12,7 +13,7 @@ pub const ROLLBACK_DIR: &str = "taken-over";
 /// The rollback steps for a primary. Lines starting with `#` are comments; the others are commands.
 pub fn primary_steps(
     config: &Config,
-    postgres: &PostgresConfig,
+    postgres: &PostgresOptions,
     old: &UnmanagedServer,
     config_file: &Path,
 ) -> Vec<String> {
@@ -61,7 +62,7 @@ pub fn primary_steps(
 /// again.
 pub fn standby_steps(
     config: &Config,
-    postgres: &PostgresConfig,
+    postgres: &PostgresOptions,
     old: &UnmanagedServer,
     config_file: &Path,
 ) -> Vec<String> {
@@ -109,7 +110,7 @@ fn restore_auto_conf_command(backup_dir: &Path, data: &str) -> String {
 }
 
 /// The command that originally started the server, as far as it can be determined.
-fn start_command(postgres: &PostgresConfig, old: &UnmanagedServer, config_file: &Path) -> String {
+fn start_command(postgres: &PostgresOptions, old: &UnmanagedServer, config_file: &Path) -> String {
     let debian = config_file
         .parent()
         .and_then(|directory| directory.strip_prefix("/etc/postgresql").ok());

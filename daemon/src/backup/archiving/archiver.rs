@@ -4,11 +4,9 @@
 //! Archiving requires an epoch: WAL from a server that was never granted one must not reach the
 //! repository.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use cluster_backup::format::shell::quote;
-use cluster_backup::storage::pgbackrest;
 use cluster_core::model::Epoch;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
@@ -23,22 +21,6 @@ use super::progress::ArchiveProgress;
 use super::requests::{self, Request};
 use crate::backup::identity::RepositoryVerifier;
 use crate::backup::require_own_repository;
-
-/// The `archive_command` for this socket. pgBackRest refuses to take a backup unless the command
-/// contains its name.
-pub fn command(binary: &Path, socket: &Path, repository: &str) -> String {
-    let quote_path = |path: &Path| quote(&path.display().to_string());
-    let suffix = if pgbackrest::is_stanza_location(repository) {
-        " --with pgbackrest"
-    } else {
-        ""
-    };
-    format!(
-        "{} push --socket {}{suffix} %f",
-        quote_path(binary),
-        quote_path(socket)
-    )
-}
 
 /// The task that archives WAL files.
 pub struct Archiver {

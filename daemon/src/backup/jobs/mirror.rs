@@ -13,9 +13,10 @@ use tokio::sync::watch;
 
 use crate::status::model::{LocalStatus, RepositoryCopy};
 
-use crate::backup::cli::{BackupCli, MirrorTarget};
+use crate::backup::cli::BackupCli;
 use crate::backup::clock::now_unix_ms;
 use crate::backup::require_own_repository;
+use crate::config::MirrorTarget;
 
 /// The task that maintains the mirrors.
 pub struct MirrorTask {

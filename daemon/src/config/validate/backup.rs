@@ -1,6 +1,5 @@
 //! Validates `[backup]` and `[standby_cluster]`.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,8 +7,9 @@ use std::time::Duration;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::{Options, Recipient};
 
+use super::super::archiving::Archives;
 use super::super::file::{BackupTable, ConfigFile, MirrorTable};
-use super::super::{BackupConfig, ExternalArchiver, MirrorConfig, ReadRepository, Secret};
+use super::super::{BackupConfig, MirrorTarget, ReadRepository};
 use super::Validator;
 
 /// Each interval costs one query, plus one uploaded object if WAL was written.
@@ -23,7 +23,17 @@ const MIN_MIRROR_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_CHUNK_BYTES: u64 = 1 << 20;
 
 impl Validator<'_> {
-    pub(super) fn backup(&mut self, table: &BackupTable) -> BackupConfig {
+    pub(super) fn archives(&mut self, file: &ConfigFile) -> Archives {
+        Archives {
+            binary: backup_binary(file.backup.as_ref()),
+            backup: file.backup.as_ref().map(|table| self.backup(table)),
+            upstream: self.upstream_repository(file),
+            external_archive: self.external_command(file, "archive_command"),
+            external_restore: self.external_command(file, "restore_command"),
+        }
+    }
+
+    fn backup(&mut self, table: &BackupTable) -> BackupConfig {
         let location = &table.repository;
         self.repository("backup", location, table.credentials.as_deref());
         if pgbackrest::is_stanza_location(location) {
@@ -34,10 +44,7 @@ impl Validator<'_> {
             .collect();
         let mut recipients = Vec::new();
         for text in &table.recipients {
-            match text.parse::<Recipient>() {
-                Ok(recipient) => recipients.push(recipient),
-                Err(error) => self.problem("backup.recipients", error),
-            }
+            recipients.extend(self.valid("backup.recipients", text.parse::<Recipient>()));
         }
         let max_rate = table.max_rate.as_deref();
         let max_rate = max_rate.map(|text| self.bytes("backup.max_rate", text));
@@ -75,9 +82,15 @@ impl Validator<'_> {
         BackupConfig {
             stream_interval,
             audit_interval,
-            read_credentials: table.read_credentials.clone(),
-            prune_credentials: table.prune_credentials.clone(),
-            identity: table.identity.clone(),
+            read: ReadRepository {
+                repository: location.clone(),
+                credentials: table.read_credentials.clone().or(table.credentials.clone()),
+                identity: table.identity.clone(),
+            },
+            prune_credentials: table
+                .prune_credentials
+                .clone()
+                .or(table.credentials.clone()),
             repository: location.clone(),
             options: Options {
                 credentials: table.credentials.clone(),
@@ -86,40 +99,24 @@ impl Validator<'_> {
                 max_rate: max_rate.filter(|rate| *rate > 0),
                 chunk_bytes: piece,
             },
-            binary: backup_binary(Some(table)),
             copies,
         }
     }
 
-    /// Removes `archive_command` and `restore_command` from a member's parameters and returns them.
-    pub(super) fn external_archiver(
-        &mut self,
-        parameters: &mut BTreeMap<String, toml::Value>,
-    ) -> ExternalArchiver {
-        let mut take = |name: &str| {
-            let (_, value) = parameters
-                .extract_if(.., |key, _| key.eq_ignore_ascii_case(name))
-                .last()?;
-            let command = value
-                .as_str()
-                .map(str::trim)
-                .filter(|text| !text.is_empty() && !text.contains(['\n', '\r', '\0']));
-            if command.is_none() {
-                self.problem(
-                    &format!("postgres.parameters.{name}"),
-                    "expected a shell command on one line",
-                );
-            }
-            command.map(|command| Secret::new(command.to_owned()))
-        };
-        ExternalArchiver {
-            archive_command: take("archive_command"),
-            restore_command: take("restore_command"),
-            binary: backup_binary(None),
+    /// Returns a shell command from `[postgres.parameters]`.
+    fn external_command(&mut self, file: &ConfigFile, name: &str) -> Option<String> {
+        let mut parameters = file.postgres.as_ref()?.parameters.iter();
+        let (_, value) = parameters.rfind(|(key, _)| key.eq_ignore_ascii_case(name))?;
+        let command = value.as_str().unwrap_or_default().trim();
+        if command.is_empty() || command.contains(['\n', '\r', '\0']) {
+            let key = format!("postgres.parameters.{name}");
+            self.problem(&key, "expected a shell command on one line");
         }
+        self.redact_parameter(name, command);
+        Some(command.to_owned())
     }
 
-    pub(super) fn upstream_repository(&mut self, file: &ConfigFile) -> Option<ReadRepository> {
+    fn upstream_repository(&mut self, file: &ConfigFile) -> Option<ReadRepository> {
         let table = file.standby_cluster.as_ref()?;
         let location = &table.repository;
         self.repository("standby_cluster", location, table.credentials.as_deref());
@@ -136,7 +133,6 @@ impl Validator<'_> {
             repository: location.clone(),
             credentials: table.credentials.clone(),
             identity: table.identity.clone(),
-            binary: backup_binary(backup),
         })
     }
 
@@ -177,17 +173,17 @@ impl Validator<'_> {
         if is_path {
             self.directory(&format!("{table}.repository"), Path::new(location));
         }
-        if let Some(path) = credentials.filter(|path| !path.is_absolute()) {
-            let text = format!("`{}` is relative (use an absolute path)", path.display());
-            self.problem(&format!("{table}.credentials"), text);
-        } else if !is_path || location.starts_with('/') {
+        let key = format!("{table}.credentials");
+        if credentials.is_none_or(|path| self.absolute(&key, path))
+            && (!is_path || location.starts_with('/'))
+        {
             let problems = cluster_backup::problems(location, credentials);
             let problems = problems.into_iter().map(|error| format!("{table}.{error}"));
             self.problems.extend(problems);
         }
     }
 
-    fn mirror(&mut self, number: usize, copy: &MirrorTable, main_location: &str) -> MirrorConfig {
+    fn mirror(&mut self, number: usize, copy: &MirrorTable, main_location: &str) -> MirrorTarget {
         let table = format!("backup.copies[{number}]");
         self.repository(&table, &copy.repository, copy.credentials.as_deref());
         if is_same_location(&copy.repository, main_location) {
@@ -202,7 +198,7 @@ impl Validator<'_> {
                 format!("`{}` is too short (at least 1s)", copy.interval),
             );
         }
-        MirrorConfig {
+        MirrorTarget {
             repository: copy.repository.clone(),
             credentials: copy.credentials.clone(),
             interval,

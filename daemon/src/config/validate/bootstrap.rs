@@ -1,15 +1,13 @@
 //! Validates `[bootstrap]`.
 
-use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::{Lsn, MemberKind};
 
-use super::super::BootstrapConfig;
-use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable};
+use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable, ConfigFile};
 use super::Validator;
 use super::backup::{backup_binary, is_same_location};
-use super::callbacks::executable_problem;
+use crate::postgres::BootstrapOptions;
 
 /// The allowed `initdb` options (PostgreSQL 13 to 18). clusterd itself controls paths, names,
 /// passwords, authentication, checksums and parameters. Options that only write to
@@ -27,12 +25,8 @@ const INITDB_OPTIONS: [&str; 6] = [
 const MAX_TIME_LIMIT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl Validator<'_> {
-    pub(super) fn bootstrap(
-        &mut self,
-        table: &BootstrapTable,
-        kind: MemberKind,
-        backup: Option<&BackupTable>,
-    ) -> BootstrapConfig {
+    pub(super) fn bootstrap(&mut self, file: &ConfigFile, kind: MemberKind) -> BootstrapOptions {
+        let table = &file.bootstrap;
         if kind == MemberKind::Witness && *table != BootstrapTable::default() {
             self.problem(
                 "bootstrap",
@@ -60,31 +54,21 @@ impl Validator<'_> {
             );
             self.problem(second, text);
         }
-        let commands = [
-            ("bootstrap.command", &table.command),
-            ("bootstrap.post_command", &table.post_command),
-        ];
-        for (key, command) in commands {
-            let program = command.first().map(Path::new);
-            if let Some(problem) = program.and_then(executable_problem) {
-                self.problem(key, problem);
-            }
-        }
+        self.command("bootstrap.command", &table.command);
+        self.command("bootstrap.post_command", &table.post_command);
         for file in &table.post_sql {
             self.readable("bootstrap.post_sql", file);
         }
-        let time_limit = self.duration("bootstrap.time_limit", &table.time_limit);
-        if !(Duration::from_secs(1)..=MAX_TIME_LIMIT).contains(&time_limit) {
-            self.problem("bootstrap.time_limit", "out of range (1s to 168h)");
-        }
-        BootstrapConfig {
+        let limits = Duration::from_secs(1)..=MAX_TIME_LIMIT;
+        BootstrapOptions {
+            cluster: file.cluster.clone(),
             initdb_options: table.initdb_options.clone(),
             command: table.command.clone(),
             post_sql: table.post_sql.clone(),
             post_command: table.post_command.clone(),
-            time_limit,
+            time_limit: self.duration_in("bootstrap.time_limit", &table.time_limit, limits),
             restore: match &table.restore {
-                Some(table) => self.restore(table, backup),
+                Some(table) => self.restore(table, file.backup.as_ref()),
                 None => Vec::new(),
             },
         }

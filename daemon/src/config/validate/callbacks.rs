@@ -6,9 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::MemberKind;
+use cluster_core::model::operations::callback::Kind;
 
-use super::super::CallbackConfig;
-use super::super::file::{CallbackTable, CallbacksTable};
+use super::super::CallbackCommand;
+use super::super::file::CallbackTable;
 use super::Validator;
 
 /// Long enough to move a virtual IP or update DNS, short enough to notice a hung callback within a
@@ -25,9 +26,9 @@ const MAX_TIME_LIMIT: Duration = Duration::from_secs(3600);
 impl Validator<'_> {
     pub(super) fn callbacks(
         &mut self,
-        table: Option<&CallbacksTable>,
+        table: Option<&BTreeMap<String, CallbackTable>>,
         kind: MemberKind,
-    ) -> BTreeMap<&'static str, CallbackConfig> {
+    ) -> BTreeMap<Kind, CallbackCommand> {
         let Some(table) = table else {
             return BTreeMap::new();
         };
@@ -37,70 +38,53 @@ impl Validator<'_> {
                 "a witness has no PostgreSQL and runs no callbacks (remove this table)",
             );
         }
-        let background = (DEFAULT_TIME_LIMIT, MAX_TIME_LIMIT);
-        let blocking = (DEFAULT_BLOCKING_LIMIT, MAX_BLOCKING_LIMIT);
-        let named = [
-            ("on_start", &table.on_start, background),
-            ("on_stop", &table.on_stop, background),
-            ("on_restart", &table.on_restart, background),
-            ("on_role_change", &table.on_role_change, background),
-            ("on_reload", &table.on_reload, background),
-            ("post_activate", &table.post_activate, background),
-            ("before_stop", &table.before_stop, blocking),
-            ("pre_promote", &table.pre_promote, blocking),
-            ("on_handoff", &table.on_handoff, background),
-        ];
+        let kinds = Kind::ALL.map(|kind| (kind.as_str(), kind));
         let mut commands = BTreeMap::new();
-        for (name, callback, limits) in named {
-            if let Some(callback) = callback {
-                commands.insert(name, self.callback(name, callback, limits));
-            }
+        for (name, callback) in table {
+            let kind = self.keyword("callbacks", name, &kinds);
+            commands.insert(kind, self.callback(name, kind, callback));
         }
         commands
     }
 
-    fn callback(
-        &mut self,
-        name: &str,
-        table: &CallbackTable,
-        (default, longest): (Duration, Duration),
-    ) -> CallbackConfig {
+    fn callback(&mut self, name: &str, kind: Kind, table: &CallbackTable) -> CallbackCommand {
         let key = format!("callbacks.{name}.command");
-        match table.command.first() {
-            None => self.problem(
+        if table.command.is_empty() {
+            self.problem(
                 &key,
                 "empty (expected a list: the executable, then its arguments)",
-            ),
-            Some(program) => {
-                if let Some(problem) = executable_problem(Path::new(program)) {
-                    self.problem(&key, problem);
-                }
-            }
+            );
         }
-        let key = format!("callbacks.{name}.time_limit");
-        let time_limit = match &table.time_limit {
-            None => default,
-            Some(text) => self.duration(&key, text),
+        self.command(&key, &table.command);
+        let (default, longest) = match kind {
+            Kind::BeforeStop | Kind::PrePromote => (DEFAULT_BLOCKING_LIMIT, MAX_BLOCKING_LIMIT),
+            _ => (DEFAULT_TIME_LIMIT, MAX_TIME_LIMIT),
         };
-        let shortest = Duration::from_secs(1);
-        if table.time_limit.is_some() && !(shortest..=longest).contains(&time_limit) {
-            let seconds = longest.as_secs();
-            self.problem(&key, format!("out of range (1s to {seconds}s)"));
-        }
-        CallbackConfig {
+        let key = format!("callbacks.{name}.time_limit");
+        CallbackCommand {
             command: table.command.clone(),
-            time_limit,
+            time_limit: match &table.time_limit {
+                None => default,
+                Some(text) => self.duration_in(&key, text, Duration::from_secs(1)..=longest),
+            },
+        }
+    }
+
+    /// Checks the executable of a command, which may be empty.
+    pub(super) fn command(&mut self, key: &str, command: &[String]) {
+        if let Some(program) = command.first().map(Path::new)
+            && self.absolute(key, program)
+            && let Some(problem) = executable_problem(program)
+        {
+            self.problem(key, problem);
         }
     }
 }
 
 /// Returns why `path` must not be run, if anything. A world-writable executable would give every
 /// user the privileges of the PostgreSQL user.
-pub(super) fn executable_problem(path: &Path) -> Option<String> {
+fn executable_problem(path: &Path) -> Option<String> {
     let shown = path.display();
-    if !path.is_absolute() {
-        return Some(format!("`{shown}` is relative (use an absolute path)"));
-    }
     let metadata = match std::fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(error) => return Some(format!("could not stat {shown}: {error}")),

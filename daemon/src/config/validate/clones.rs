@@ -1,11 +1,10 @@
 //! Validates the `clone_*` keys of `[postgres]`, which control how standbys are created.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use super::super::file::PostgresTable;
 use super::Validator;
-use super::callbacks::executable_problem;
 
 /// The allowed `pg_basebackup` options (PostgreSQL 13 to 18) and whether each takes a value.
 /// clusterd itself controls paths, WAL, rate and compression, and needs the manifest to verify the
@@ -22,21 +21,15 @@ impl Validator<'_> {
     /// Returns whether the repository is tried first. `basebackup` must be the last method, because
     /// otherwise a missing backup would leave the cluster with a single copy of its data.
     pub(super) fn clone_methods(&mut self, table: &PostgresTable) -> bool {
-        if let Some(method) = &table.clone_compression
-            && !["gzip", "lz4", "zstd"].contains(&method.as_str())
-        {
-            let text =
-                format!("unknown compression method `{method}` (expected gzip, lz4 or zstd)");
-            self.problem("postgres.clone_compression", text);
+        if let Some(method) = &table.clone_compression {
+            self.one_of(
+                "postgres.clone_compression",
+                method,
+                &["gzip", "lz4", "zstd"],
+            );
         }
         let methods: Vec<&str> = table.clone_methods.iter().map(String::as_str).collect();
-        if let Some(problem) = table
-            .clone_command
-            .first()
-            .and_then(|program| executable_problem(Path::new(program)))
-        {
-            self.problem("postgres.clone_command", problem);
-        }
+        self.command("postgres.clone_command", &table.clone_command);
         let (from_backup, by_command) = match methods.as_slice() {
             ["basebackup"] => (false, false),
             ["repository", "basebackup"] => (true, false),
@@ -77,14 +70,11 @@ impl Validator<'_> {
         options.to_vec()
     }
 
-    pub(super) fn tablespace_map(&mut self, table: &PostgresTable) -> BTreeMap<PathBuf, PathBuf> {
+    pub(super) fn tablespace_map(&mut self, table: &PostgresTable) -> Vec<(PathBuf, PathBuf)> {
         let key = "postgres.tablespace_map";
         let mut taken = BTreeSet::new();
         for (source, destination) in &table.tablespace_map {
-            if !source.is_absolute() {
-                let text = format!("`{}` is relative (use an absolute path)", source.display());
-                self.problem(key, text);
-            }
+            self.absolute(key, source);
             self.directory(key, destination);
             if destination.starts_with(&table.data_dir) {
                 let text = format!("{} is inside postgres.data_dir", destination.display());
@@ -98,7 +88,7 @@ impl Validator<'_> {
                 self.problem(key, text);
             }
         }
-        table.tablespace_map.clone()
+        table.tablespace_map.clone().into_iter().collect()
     }
 
     pub(super) fn clone_rate(&mut self, text: Option<&str>) -> Option<u32> {

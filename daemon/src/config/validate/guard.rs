@@ -9,25 +9,16 @@ use super::Validator;
 
 impl Validator<'_> {
     pub(super) fn guard(&mut self, table: &GuardTable, state_dir: &Path) -> GuardConfig {
-        let started_by = match table.started_by.as_str() {
-            "daemon" => GuardStarter::Daemon,
-            "service" => GuardStarter::Service,
-            other => {
-                let text = format!("invalid value `{other}` (expected daemon or service)");
-                self.problem("guard.started_by", text);
-                GuardStarter::Daemon
-            }
-        };
+        let starters = [
+            ("daemon", GuardStarter::Daemon),
+            ("service", GuardStarter::Service),
+        ];
+        let started_by = self.keyword("guard.started_by", &table.started_by, &starters);
         if let Some(binary) = &table.binary {
             self.readable("guard.binary", binary);
         }
-        if let Some(socket) = &table.socket
-            && !socket.is_absolute()
-        {
-            self.problem(
-                "guard.socket",
-                "the path is relative (use an absolute path)",
-            );
+        if let Some(socket) = &table.socket {
+            self.absolute("guard.socket", socket);
         }
         let cgroup = match table.cgroup.as_str() {
             "auto" => CgroupConfig::Auto,

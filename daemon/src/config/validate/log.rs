@@ -2,7 +2,7 @@
 
 use super::super::file::ConfigFile;
 use super::super::{LogConfig, LogFormat};
-use super::{Validator, scalar};
+use super::Validator;
 
 /// The built-in fields of every log line.
 const RESERVED_FIELDS: [&str; 7] = [
@@ -11,17 +11,8 @@ const RESERVED_FIELDS: [&str; 7] = [
 
 impl Validator<'_> {
     pub(super) fn log(&mut self, file: &ConfigFile) -> LogConfig {
-        let format = match file.log.format.as_str() {
-            "text" => LogFormat::Text,
-            "json" => LogFormat::Json,
-            other => {
-                self.problem(
-                    "log.format",
-                    format!("unknown format `{other}` (expected text or json)"),
-                );
-                LogFormat::Text
-            }
-        };
+        let formats = [("text", LogFormat::Text), ("json", LogFormat::Json)];
+        let format = self.keyword("log.format", &file.log.format, &formats);
         let level = file.log.level.clone();
         if let Err(error) = tracing_subscriber::EnvFilter::builder().parse(&level) {
             self.problem(
@@ -35,15 +26,11 @@ impl Validator<'_> {
         if file.log.keep == 0 {
             self.problem("log.keep", "must be at least 1, to keep the newest file");
         }
-        let mut fields = std::collections::BTreeMap::new();
-        for (name, value) in &file.log.fields {
-            let key = format!("log.fields.{name}");
-            match scalar(value) {
-                _ if RESERVED_FIELDS.contains(&name.as_str()) => {
-                    self.problem(&key, "already a built-in log field (choose another name)");
-                }
-                Some(text) => drop(fields.insert(name.clone(), text)),
-                None => self.problem(&key, "expected a single value"),
+        let fields = self.scalars("log.fields", &file.log.fields);
+        for name in RESERVED_FIELDS {
+            if fields.contains_key(name) {
+                let key = format!("log.fields.{name}");
+                self.problem(&key, "already a built-in log field (choose another name)");
             }
         }
         LogConfig {

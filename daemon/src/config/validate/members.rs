@@ -3,8 +3,10 @@
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::{Addresses, MemberKind, MemberName};
 
+use crate::config::Listen;
 use crate::config::file::ConfigFile;
-use crate::config::{ListedMember, Listen, PostgresConfig};
+use crate::postgres::PostgresOptions;
+use crate::raft::ListedMember;
 
 use super::Validator;
 
@@ -50,15 +52,15 @@ impl Validator<'_> {
             let listed = ListedMember {
                 name: self.name(&key("name"), &entry.name, "nobody"),
                 kind: self.kind(&key("kind"), &entry.kind),
-                peer: entry.peer.clone(),
+                address: entry.peer.clone(),
             };
             self.address(&key("peer"), &entry.peer);
             for other in &members {
                 if other.name == listed.name {
                     self.problem(&key("name"), format!("`{}` is listed twice", other.name));
                 }
-                if other.peer == listed.peer {
-                    let text = format!("`{}` is also the address of {}", other.peer, other.name);
+                if other.address == listed.address {
+                    let text = format!("`{}` is also the address of {}", other.address, other.name);
                     self.problem(&key("peer"), text);
                 }
             }
@@ -99,7 +101,7 @@ impl Validator<'_> {
         file: &ConfigFile,
         own_peer: Option<String>,
         listen: Listen,
-        postgres: Option<&PostgresConfig>,
+        postgres: Option<&PostgresOptions>,
     ) -> Addresses {
         let given = &file.advertise;
         let peer = given.peer.clone().or(own_peer).unwrap_or_default();
@@ -134,7 +136,7 @@ impl Validator<'_> {
         }
     }
 
-    pub(super) fn ports(&mut self, listen: Listen, postgres: Option<&PostgresConfig>) {
+    pub(super) fn ports(&mut self, listen: Listen, postgres: Option<&PostgresOptions>) {
         let mut taken = vec![
             ("listen.grpc", listen.grpc.port()),
             ("listen.http", listen.http.port()),

@@ -14,13 +14,14 @@ mod pgbouncer;
 pub(super) mod postgres;
 mod prewarm;
 mod security;
-mod settings;
+pub(super) mod settings;
 mod webhooks;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -28,10 +29,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::replication::{archive_only, cascade};
-use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags};
+use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags, units};
 
 use super::file::ConfigFile;
-use super::{Config, Environment, Listen, units};
+use super::{Config, Environment, Listen, Secret};
 
 /// Validates the file and converts it to a [`Config`].
 ///
@@ -42,6 +43,8 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         environment,
         problems: Vec::new(),
         warnings: Vec::new(),
+        secrets: Vec::new(),
+        credential_files: Vec::new(),
     };
     if environment("CLUSTERD_ACCEPT_NO_FAILOVER").is_some_and(|value| value == "1") {
         file.accept_no_failover = true;
@@ -58,32 +61,27 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
     };
     let http_headers = validator.headers(&file.listen.headers);
     let security = validator.security(&mut file.security);
-    let mut postgres = validator.postgres_of(&mut file, kind);
-    let own_peer = members
-        .iter()
-        .find(|m| m.name == name)
-        .map(|m| m.peer.clone());
+    let archives = validator.archives(&file);
+    let bootstrap = validator.bootstrap(&file, kind);
+    let postgres = validator.postgres(&mut file, kind, &name, bootstrap, &archives);
+    let reconcile = file
+        .postgres
+        .as_ref()
+        .map(|table| validator.reconcile(table));
+    let own = members.iter().find(|member| member.name == name);
+    let own_peer = own.map(|member| member.address.clone());
     let advertise = validator.advertise(&file, own_peer, listen, postgres.as_ref());
     validator.ports(listen, postgres.as_ref());
-    let bootstrap = validator.bootstrap(&file.bootstrap, kind, file.backup.as_ref());
     let guard = validator.guard(&file.guard, &file.state_dir);
-    let backup = file.backup.as_ref().map(|table| validator.backup(table));
-    if let (Some(postgres), Some(backup)) = (&mut postgres, &backup) {
-        postgres.archiver.binary.clone_from(&backup.binary);
-    }
-    let followed = validator.upstream_repository(&file);
     let callbacks = validator.callbacks(file.callbacks.as_ref(), kind);
     let pgbouncer = file.pgbouncer.as_mut();
     let pgbouncer = pgbouncer.map(|table| validator.pgbouncer(table, kind));
     let webhooks = validator.webhooks(&mut file.webhooks);
     let tags = validator.tags(&file);
     let log = validator.log(&file);
-    let settings = validator.settings(&file.settings, &file.preset, &members);
-    let raft_preset = file.raft_preset.as_ref().and_then(|text| {
-        text.parse::<Preset>()
-            .map_err(|error| validator.problem("raft_preset", error))
-            .ok()
-    });
+    let settings = validator.settings(&mut file.settings, &file.preset, &members);
+    let raft_preset = file.raft_preset.as_deref().map(str::parse::<Preset>);
+    let raft_preset = raft_preset.and_then(|preset| validator.valid("raft_preset", preset));
     if !validator.problems.is_empty() {
         return Err(validator.problems);
     }
@@ -101,10 +99,12 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         advertise,
         security,
         postgres,
-        bootstrap,
+        reconcile: reconcile.unwrap_or_default(),
         guard,
-        backup,
-        upstream_repository: followed,
+        has_external_archiver: archives.external_archive.is_some(),
+        backup_binary: archives.binary,
+        backup: archives.backup,
+        upstream_repository: archives.upstream,
         callbacks,
         pgbouncer,
         webhooks,
@@ -113,6 +113,8 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         settings,
         warnings: validator.warnings,
         effective: file,
+        secrets: validator.secrets,
+        credential_files: validator.credential_files,
     })
 }
 
@@ -128,10 +130,15 @@ pub fn permission_problem(path: &Path) -> Option<String> {
     })
 }
 
+/// A table whose keys are not part of the schema.
+type Values = BTreeMap<String, toml::Value>;
+
 struct Validator<'a> {
     environment: Environment<'a>,
     problems: Vec<String>,
     warnings: Vec<String>,
+    secrets: Vec<Secret>,
+    credential_files: Vec<PathBuf>,
 }
 
 impl Validator<'_> {
@@ -157,40 +164,53 @@ impl Validator<'_> {
         })
     }
 
-    fn kind(&mut self, key: &str, text: &str) -> MemberKind {
-        match text {
-            "database" => MemberKind::Database,
-            "witness" => MemberKind::Witness,
-            other => {
-                self.problem(
-                    key,
-                    format!("unknown kind `{other}` (expected database or witness)"),
-                );
-                MemberKind::Database
-            }
+    /// Returns the value, or records the error.
+    fn valid<T>(&mut self, key: &str, result: Result<T, impl std::fmt::Display>) -> Option<T> {
+        result.map_err(|error| self.problem(key, error)).ok()
+    }
+
+    /// Returns the value that `text` names. The first choice is the placeholder.
+    fn keyword<T: Copy>(&mut self, key: &str, text: &str, choices: &[(&str, T)]) -> T {
+        let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
+        choices[self.one_of(key, text, &names).unwrap_or(0)].1
+    }
+
+    /// Returns the position of `text` among the allowed words.
+    fn one_of(&mut self, key: &str, text: &str, allowed: &[&str]) -> Option<usize> {
+        let position = allowed.iter().position(|word| *word == text);
+        if let (None, [others @ .., last]) = (position, allowed) {
+            let expected = format!("expected {} or {last}", others.join(", "));
+            self.problem(key, format!("invalid value `{text}` ({expected})"));
         }
+        position
+    }
+
+    fn kind(&mut self, key: &str, text: &str) -> MemberKind {
+        use MemberKind::{Database, Witness};
+        self.keyword(key, text, &[("database", Database), ("witness", Witness)])
+    }
+
+    /// Checks that a path is absolute, and returns whether it is.
+    fn absolute(&mut self, key: &str, path: &Path) -> bool {
+        if !path.is_absolute() {
+            let text = format!("`{}` is relative (use an absolute path)", path.display());
+            self.problem(key, text);
+        }
+        path.is_absolute()
     }
 
     fn directory(&mut self, key: &str, path: &Path) {
         if path.as_os_str().is_empty() {
             self.problem(key, "missing (expected the absolute path of a directory)");
-        } else if !path.is_absolute() {
-            self.problem(
-                key,
-                format!("`{}` is relative (use an absolute path)", path.display()),
-            );
-        } else if path.exists() && !path.is_dir() {
+        } else if self.absolute(key, path) && path.exists() && !path.is_dir() {
             self.problem(key, format!("{} is not a directory", path.display()));
         }
     }
 
     fn readable(&mut self, key: &str, path: &Path) {
-        if !path.is_absolute() {
-            self.problem(
-                key,
-                format!("`{}` is relative (use an absolute path)", path.display()),
-            );
-        } else if let Err(error) = std::fs::File::open(path) {
+        if self.absolute(key, path)
+            && let Err(error) = std::fs::File::open(path)
+        {
             self.problem(key, format!("could not read {}: {error}", path.display()));
         }
     }
@@ -234,34 +254,38 @@ impl Validator<'_> {
     }
 
     fn address(&mut self, key: &str, text: &str) {
-        if let Err(error) = text.parse::<Address>() {
-            self.problem(key, error);
-        }
+        self.valid(key, text.parse::<Address>());
     }
 
     fn duration(&mut self, key: &str, text: &str) -> Duration {
-        units::duration(text).unwrap_or_else(|error| {
-            self.problem(key, error);
-            Duration::ZERO
-        })
+        self.valid(key, units::duration(text)).unwrap_or_default()
+    }
+
+    fn duration_in(&mut self, key: &str, text: &str, range: RangeInclusive<Duration>) -> Duration {
+        let duration = self.valid(key, units::duration(text));
+        if duration.is_some_and(|duration| !range.contains(&duration)) {
+            let [min, max] = [*range.start(), *range.end()].map(units::show_duration);
+            self.problem(key, format!("`{text}` is out of range ({min} to {max})"));
+        }
+        duration.unwrap_or_default()
     }
 
     fn bytes(&mut self, key: &str, text: &str) -> u64 {
-        units::bytes(text).unwrap_or_else(|error| {
-            self.problem(key, error);
-            0
-        })
+        self.valid(key, units::bytes(text)).unwrap_or_default()
+    }
+
+    /// Converts the values of a table whose keys the user chooses to text.
+    fn scalars(&mut self, table: &str, values: &Values) -> BTreeMap<String, String> {
+        let convert = |(name, value): (&String, _)| {
+            let text = self.valid(&format!("{table}.{name}"), scalar(value))?;
+            Some((name.clone(), text))
+        };
+        values.iter().filter_map(convert).collect()
     }
 
     fn tags(&mut self, file: &ConfigFile) -> Tags {
         let configured = &file.tags;
-        let mut custom = BTreeMap::new();
-        for (name, value) in &configured.custom {
-            match scalar(value) {
-                Some(text) => drop(custom.insert(name.clone(), text)),
-                None => self.problem(&format!("tags.custom.{name}"), "expected a single value"),
-            }
-        }
+        let mut custom = self.scalars("tags.custom", &configured.custom);
         if let Some(source) = &configured.replicatefrom {
             match source.parse::<MemberName>() {
                 Err(error) => self.problem("tags.replicatefrom", error),
@@ -331,12 +355,14 @@ impl ConfigFile {
     }
 }
 
-fn scalar(value: &toml::Value) -> Option<String> {
+fn scalar(value: &toml::Value) -> Result<String, &'static str> {
     match value {
-        toml::Value::String(text) => Some(text.clone()),
-        toml::Value::Integer(number) => Some(number.to_string()),
-        toml::Value::Float(number) => Some(number.to_string()),
-        toml::Value::Boolean(value) => Some(if *value { "on" } else { "off" }.to_owned()),
-        toml::Value::Datetime(_) | toml::Value::Array(_) | toml::Value::Table(_) => None,
+        toml::Value::String(text) => Ok(text.clone()),
+        toml::Value::Integer(number) => Ok(number.to_string()),
+        toml::Value::Float(number) => Ok(number.to_string()),
+        toml::Value::Boolean(value) => Ok(if *value { "on" } else { "off" }.to_owned()),
+        toml::Value::Datetime(_) | toml::Value::Array(_) | toml::Value::Table(_) => {
+            Err("expected a single value (a string, number or boolean)")
+        }
     }
 }

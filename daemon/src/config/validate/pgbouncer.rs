@@ -58,12 +58,8 @@ impl Validator<'_> {
         });
         let mut pause_limit = DEFAULT_PAUSE_LIMIT;
         if let Some(text) = &table.pause_limit {
-            pause_limit = self.duration("pgbouncer.pause_limit", text);
-            let shortest = Duration::from_millis(100);
-            if !(shortest..=MAX_PAUSE_LIMIT).contains(&pause_limit) {
-                let text = format!("out of range (100ms to {}s)", MAX_PAUSE_LIMIT.as_secs());
-                self.problem("pgbouncer.pause_limit", text);
-            }
+            let limits = Duration::from_millis(100)..=MAX_PAUSE_LIMIT;
+            pause_limit = self.duration_in("pgbouncer.pause_limit", text, limits);
         }
         PgbouncerConfig {
             addresses: table.addresses.clone(),

@@ -1,17 +1,21 @@
 //! Validates `[postgres]`: directories, roles, `initdb` options and client authentication.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use cluster_core::model::MemberKind;
 use cluster_core::model::cluster::address::without_brackets;
 use cluster_core::model::settings::parameters;
+use cluster_core::model::{MemberKind, MemberName, units};
 use nix::unistd::{Uid, User};
 
+use super::super::ReconcileOptions;
+use super::super::archiving::Archives;
 use super::super::file::{ConfigFile, PostgresTable};
-use super::super::{AppConfig, PostgresConfig, ReplicationTls, RoleConfig};
 use super::security::SecretSource;
-use super::{Validator, scalar};
+use super::{Validator, Values};
+use crate::postgres::{
+    AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role, Secret,
+};
 
 /// The binaries that must be in `bin_dir`.
 pub(crate) const PROGRAMS: [&str; 6] = [
@@ -67,34 +71,28 @@ const SSL_MODES: [&str; 6] = [
 ];
 
 impl Validator<'_> {
-    pub(super) fn postgres_of(
+    /// Returns `None` on a witness.
+    pub(super) fn postgres(
         &mut self,
         file: &mut ConfigFile,
         kind: MemberKind,
-    ) -> Option<PostgresConfig> {
-        let state_dir = file.state_dir.clone();
-        match (kind, &mut file.postgres) {
-            (MemberKind::Database, Some(table)) => self.postgres(table, &state_dir),
+        member: &MemberName,
+        bootstrap: BootstrapOptions,
+        archives: &Archives,
+    ) -> Option<PostgresOptions> {
+        let table = match (kind, &mut file.postgres) {
+            (MemberKind::Database, Some(table)) => Ok(table),
             (MemberKind::Database, None) => {
-                self.problem(
-                    "postgres",
-                    "missing (a member of kind database needs this table)",
-                );
-                None
+                Err("missing (a member of kind database needs this table)")
             }
             (MemberKind::Witness, Some(_)) => {
-                self.problem(
-                    "postgres",
-                    "a witness has no PostgreSQL (remove this table)",
-                );
-                None
+                Err("a witness has no PostgreSQL (remove this table)")
             }
-            (MemberKind::Witness, None) => None,
-        }
-    }
-
-    fn postgres(&mut self, table: &mut PostgresTable, state_dir: &Path) -> Option<PostgresConfig> {
-        self.directories(table, state_dir);
+            (MemberKind::Witness, None) => return None,
+        };
+        let table = self.valid("postgres", table)?;
+        let state_dir = &file.state_dir;
+        let socket_dir = self.directories(table, state_dir);
         let os_user = self.os_user(table.os_user.as_deref());
         table.os_user = Some(os_user.clone());
         let superuser_password = self.secret(SecretSource {
@@ -124,14 +122,6 @@ impl Validator<'_> {
         let app = self.app(table);
         self.role_names(table);
         self.hba(&table.hba);
-        let wal_segment_mb = self.wal_segment(&table.wal_segment_size);
-        let divergent_wal_cap_bytes =
-            self.bytes("postgres.divergent_wal_cap", &table.divergent_wal_cap);
-        let clone_rate_kb = self.clone_rate(table.clone_rate_limit.as_deref());
-        let analyze_delay = self.duration("postgres.analyze_delay", &table.analyze_delay);
-        let mut configured = table.parameters.clone();
-        let archiver = self.external_archiver(&mut configured);
-        let parameters = self.parameters("postgres.parameters", &configured);
         if table.listen.iter().any(|address| address.trim().is_empty()) {
             self.problem(
                 "postgres.listen",
@@ -148,48 +138,60 @@ impl Validator<'_> {
             );
             self.problem("postgres.encoding", text);
         }
-        let socket_dir = table
-            .socket_dir
-            .get_or_insert_with(|| state_dir.join("socket"))
-            .clone();
-        Some(PostgresConfig {
+        let listen = table.listen.iter().map(|host| without_brackets(host));
+        let readable = archives.backup.as_ref().filter(|own| own.is_readable());
+        let upstream = archives.upstream.as_ref();
+        Some(PostgresOptions {
+            member: member.clone(),
             bin_dir: table.bin_dir.clone(),
             data_dir: table.data_dir.clone(),
             wal_dir: table.wal_dir.clone(),
+            tablespace_map: self.tablespace_map(table),
+            state_dir: state_dir.join("postgres"),
             socket_dir,
-            listen: table
-                .listen
-                .iter()
-                .map(|host| without_brackets(host).to_owned())
-                .collect(),
+            listen_addresses: listen.map(str::to_owned).collect(),
             port: table.port,
             os_user,
             superuser: table.superuser.clone(),
-            superuser_password,
-            replication: replication?,
-            rewind: rewind?,
+            superuser_password: superuser_password.map(|text| Secret::new(text.expose())),
             app,
+            replication_tls: self.replication_tls(table),
+            archive_command: archives.archive_command(state_dir),
+            // Without a way to compare, an archiver that refuses existing files would fail forever.
+            resubmits_wal: archives.backup.is_some() || archives.external_restore.is_some(),
+            external_restore_command: archives.external_restore_command(),
+            fetch_command: readable.map(|backup| archives.fetch_command(&backup.read)),
+            upstream_fetch_command: upstream.map(|from| archives.fetch_command(from)),
+            parameters: self.member_parameters(table.parameters.clone()),
+            wal_segment_mb: self.wal_segment(&table.wal_segment_size),
             locale: table.locale.clone(),
             encoding: table.encoding.clone(),
-            wal_segment_mb,
-            hba: table.hba.clone(),
-            parameters,
-            archiver,
-            replication_tls: self.replication_tls(table),
-            clone_in_place: table.clone_in_place,
-            analyze_delay: table.analyze_after_promotion.then_some(analyze_delay),
-            divergent_wal_cap_bytes,
-            clone_rate_kb,
+            bootstrap,
+            hba_lines: table.hba.clone(),
+            divergent_wal_cap_bytes: self
+                .bytes("postgres.divergent_wal_cap", &table.divergent_wal_cap),
+            clone_rate_kb: self.clone_rate(table.clone_rate_limit.as_deref()),
             clone_compression: table.clone_compression.clone(),
-            clone_from_backup: self.clone_methods(table),
             clone_command: table.clone_command.clone(),
             clone_options: self.clone_options(&table.clone_options),
-            tablespace_map: self.tablespace_map(table),
-            prewarm: self.prewarm(table),
+            // Last, so that a missing password does not hide the problems of other keys.
+            replication: replication?,
+            rewind: rewind?,
         })
     }
 
-    fn directories(&mut self, table: &PostgresTable, state_dir: &Path) {
+    pub(super) fn reconcile(&mut self, table: &PostgresTable) -> ReconcileOptions {
+        let analyze_delay = self.duration("postgres.analyze_delay", &table.analyze_delay);
+        ReconcileOptions {
+            clone_in_place: table.clone_in_place,
+            clone_from_backup: self.clone_methods(table),
+            analyze_delay: table.analyze_after_promotion.then_some(analyze_delay),
+            prewarm: self.prewarm(table),
+        }
+    }
+
+    /// Returns the directory of the socket.
+    fn directories(&mut self, table: &mut PostgresTable, state_dir: &Path) -> PathBuf {
         self.directory("postgres.bin_dir", &table.bin_dir);
         if table.bin_dir.is_absolute() {
             let missing: Vec<&str> = PROGRAMS
@@ -226,10 +228,7 @@ impl Validator<'_> {
         if let Some(socket_dir) = &table.socket_dir {
             self.directory("postgres.socket_dir", socket_dir);
         }
-        let socket = table
-            .socket_dir
-            .clone()
-            .unwrap_or_else(|| state_dir.join("socket"));
+        let socket = table.socket_dir.get_or_insert(state_dir.join("socket"));
         // `sun_path` holds 107 bytes and a NUL; PostgreSQL appends `/.s.PGSQL.65535`.
         if socket.as_os_str().len() + "/.s.PGSQL.65535".len() > 107 {
             self.problem(
@@ -240,6 +239,7 @@ impl Validator<'_> {
                 ),
             );
         }
+        socket.clone()
     }
 
     fn os_user(&mut self, given: Option<&str>) -> String {
@@ -269,7 +269,7 @@ impl Validator<'_> {
         wanted
     }
 
-    fn role(&mut self, name: String, source: SecretSource<'_>) -> Option<RoleConfig> {
+    fn role(&mut self, name: String, source: SecretSource<'_>) -> Option<Role> {
         let key = source.key;
         let variable = source.variable;
         let has_file = source.file.is_some();
@@ -277,13 +277,13 @@ impl Validator<'_> {
         if password.is_none() && !has_file {
             self.problem(key, format!("missing (set {key}_file, or {variable})"));
         }
-        Some(RoleConfig {
+        Some(Role {
             name,
-            password: password?,
+            password: Secret::new(password?.expose()),
         })
     }
 
-    fn app(&mut self, table: &mut PostgresTable) -> Option<AppConfig> {
+    fn app(&mut self, table: &mut PostgresTable) -> Option<AppDatabase> {
         let (Some(database), Some(user)) = (table.app_database.clone(), table.app_user.clone())
         else {
             if table.app_database.is_some() || table.app_user.is_some() {
@@ -303,7 +303,7 @@ impl Validator<'_> {
                 file: &table.app_password_file,
             },
         );
-        Some(AppConfig {
+        Some(AppDatabase {
             database,
             owner: owner?,
         })
@@ -356,7 +356,7 @@ impl Validator<'_> {
 
     fn wal_segment(&mut self, text: &str) -> u32 {
         // Release 0.1.0 accepted 0, which works on every member that does not run initdb.
-        if crate::config::units::bytes(text) == Ok(0) {
+        if units::bytes(text) == Ok(0) {
             let default = PostgresTable::default().wal_segment_size;
             self.warnings.push(format!(
                 "postgres.wal_segment_size: `{text}` is not a valid segment size (using {default})"
@@ -380,14 +380,8 @@ impl Validator<'_> {
     }
 
     fn replication_tls(&mut self, table: &PostgresTable) -> ReplicationTls {
-        if let Some(mode) = &table.sslmode
-            && !SSL_MODES.contains(&mode.as_str())
-        {
-            let text = format!(
-                "unknown sslmode `{mode}` (expected one of {})",
-                SSL_MODES.join(", ")
-            );
-            self.problem("postgres.sslmode", text);
+        if let Some(mode) = &table.sslmode {
+            self.one_of("postgres.sslmode", mode, &SSL_MODES);
         }
         let files = [
             ("postgres.ssl_cert", &table.ssl_cert),
@@ -423,37 +417,36 @@ impl Validator<'_> {
             }
         }
         ReplicationTls {
-            extra_conninfo: table.conninfo.clone(),
+            builtin: std::sync::Arc::default(),
+            extra: table.conninfo.clone(),
             sslmode: table.sslmode.clone(),
             certificate: table.ssl_cert.clone(),
             key: table.ssl_key.clone(),
-            authority: table.ssl_ca.clone(),
+            root_certificate: table.ssl_ca.clone(),
         }
     }
 
-    pub(super) fn parameters(
-        &mut self,
-        table: &str,
-        configured: &BTreeMap<String, toml::Value>,
-    ) -> BTreeMap<String, String> {
+    /// Omits the commands that [`Archives`] wraps.
+    fn member_parameters(&mut self, mut values: Values) -> BTreeMap<String, String> {
+        let wrapped = ["archive_command", "restore_command"];
+        values.retain(|name, _| !wrapped.contains(&name.to_ascii_lowercase().as_str()));
+        let parameters = self.parameters("postgres.parameters", &values);
+        for (name, value) in &parameters {
+            self.redact_parameter(name, value);
+        }
+        parameters
+    }
+
+    pub(super) fn parameters(&mut self, table: &str, values: &Values) -> BTreeMap<String, String> {
         let mut validated = BTreeMap::new();
-        for (name, value) in configured {
-            let key = format!("{table}.{name}");
-            let name = name.to_ascii_lowercase();
-            match scalar(value) {
-                Some(text) => {
-                    // Include directives are allowed in a member's own file. Cluster settings get a
-                    // stricter check later.
-                    if let Some(problem) = parameters::stored_problem(&name, &text) {
-                        self.problem(&key, problem);
-                    }
-                    validated.insert(name, text);
-                }
-                None => self.problem(
-                    &key,
-                    "expected a single value (a string, number or boolean)",
-                ),
+        for (given, text) in self.scalars(table, values) {
+            let name = given.to_ascii_lowercase();
+            // Include directives are allowed in a member's own file. Cluster settings get a
+            // stricter check later.
+            if let Some(problem) = parameters::stored_problem(&name, &text) {
+                self.problem(&format!("{table}.{given}"), problem);
             }
+            validated.insert(name, text);
         }
         validated
     }

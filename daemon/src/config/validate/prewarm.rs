@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use cluster_core::model::units;
+
+use super::super::PrewarmConfig;
 use super::super::file::PostgresTable;
-use super::super::{PrewarmConfig, units};
 use super::Validator;
 
 const DEFAULT_RATE: &str = "32MB";
@@ -21,18 +23,16 @@ impl Validator<'_> {
             Ok(_) => Err("must be at least 64kB per second".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        let rate = rate.map_err(|error| self.problem("postgres.prewarm_rate_limit", error));
-        let text = table.prewarm_interval.as_deref();
-        let interval = match units::duration(text.unwrap_or(DEFAULT_INTERVAL)) {
-            Ok(interval) if (MIN_INTERVAL..=MAX_INTERVAL).contains(&interval) => Ok(interval),
-            Ok(_) => Err("out of range (1s to 24h)".to_owned()),
-            Err(error) => Err(error.to_string()),
-        };
-        let interval = interval.map_err(|error| self.problem("postgres.prewarm_interval", error));
-        let config = PrewarmConfig {
-            rate: rate.ok()?,
-            interval: interval.ok()?,
-        };
-        table.prewarm.then_some(config)
+        let text = table
+            .prewarm_interval
+            .as_deref()
+            .unwrap_or(DEFAULT_INTERVAL);
+        let interval = self.duration_in(
+            "postgres.prewarm_interval",
+            text,
+            MIN_INTERVAL..=MAX_INTERVAL,
+        );
+        let rate = self.valid("postgres.prewarm_rate_limit", rate)?;
+        table.prewarm.then_some(PrewarmConfig { rate, interval })
     }
 }

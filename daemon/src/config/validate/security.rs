@@ -58,14 +58,27 @@ impl Validator<'_> {
             self.problem(key, "empty (remove the key or set a value)");
         }
         let secret = text.map(Secret::new);
+        self.secrets.extend(secret.clone());
+        self.credential_files.extend(file.clone());
         if file.is_none() {
             inline.clone_from(&secret);
         }
         secret
     }
 
-    fn check_secret_length(&mut self, key: &str, secret: Option<&Secret>) {
-        if let Some(secret) = secret
+    /// Redacts the value of a PostgreSQL parameter if it may contain a secret.
+    pub(super) fn redact_parameter(&mut self, name: &str, value: &str) {
+        let markers = ["_command", "conninfo", "passphrase", "password"];
+        if markers.iter().any(|marker| name.contains(marker)) && value.len() >= 8 {
+            self.secrets.push(Secret::new(value));
+        }
+    }
+
+    /// Resolves a secret that must be hard to guess.
+    fn long_secret(&mut self, source: SecretSource<'_>) -> Option<Secret> {
+        let key = source.key;
+        let secret = self.secret(source);
+        if let Some(secret) = &secret
             && (1..MIN_SECRET_LENGTH).contains(&secret.expose().len())
         {
             self.problem(
@@ -75,10 +88,11 @@ impl Validator<'_> {
                 ),
             );
         }
+        secret
     }
 
     pub(super) fn security(&mut self, table: &mut SecurityTable) -> Security {
-        let cluster_secret = self.secret(SecretSource {
+        let cluster_secret = self.long_secret(SecretSource {
             key: "security.cluster_secret",
             variable: "CLUSTERD_CLUSTER_SECRET",
             inline: &mut table.cluster_secret,
@@ -91,28 +105,24 @@ impl Validator<'_> {
                  every member)",
             );
         }
-        self.check_secret_length("security.cluster_secret", cluster_secret.as_ref());
-        let alternate = self.secret(SecretSource {
+        let alternate = self.long_secret(SecretSource {
             key: "security.alternate_cluster_secret",
             variable: "CLUSTERD_ALTERNATE_CLUSTER_SECRET",
             inline: &mut table.alternate_cluster_secret,
             file: &table.alternate_cluster_secret_file,
         });
-        self.check_secret_length("security.alternate_cluster_secret", alternate.as_ref());
-        let admin_token = self.secret(SecretSource {
+        let admin_token = self.long_secret(SecretSource {
             key: "security.admin_token",
             variable: "CLUSTERD_ADMIN_TOKEN",
             inline: &mut table.admin_token,
             file: &table.admin_token_file,
         });
-        self.check_secret_length("security.admin_token", admin_token.as_ref());
-        let alternate_token = self.secret(SecretSource {
+        let alternate_token = self.long_secret(SecretSource {
             key: "security.alternate_admin_token",
             variable: "CLUSTERD_ALTERNATE_ADMIN_TOKEN",
             inline: &mut table.alternate_admin_token,
             file: &table.alternate_admin_token_file,
         });
-        self.check_secret_length("security.alternate_admin_token", alternate_token.as_ref());
         let tls_key_password = self.secret(SecretSource {
             key: "security.tls_key_password",
             variable: "CLUSTERD_TLS_KEY_PASSWORD",
@@ -126,7 +136,6 @@ impl Validator<'_> {
             tls: self.tls(table, tls_key_password.as_ref()),
             builtin_tls: table.builtin_tls,
             allow_join: table.allow_join,
-            tls_key_password,
             alternate_admin_token: alternate_token,
             require_viewer: table.require_viewer,
             write_allowlist: self.networks(&table.write_allowlist),
@@ -151,16 +160,12 @@ impl Validator<'_> {
     }
 
     fn tls_mode(&mut self, table: &SecurityTable) -> TlsMode {
-        let mode = match table.tls_mode.as_str() {
-            "accept" => TlsMode::Accept,
-            "prefer" => TlsMode::Prefer,
-            "require" => TlsMode::Require,
-            other => {
-                let text = format!("invalid value `{other}` (expected accept, prefer or require)");
-                self.problem("security.tls_mode", text);
-                TlsMode::Require
-            }
-        };
+        let modes = [
+            ("require", TlsMode::Require),
+            ("prefer", TlsMode::Prefer),
+            ("accept", TlsMode::Accept),
+        ];
+        let mode = self.keyword("security.tls_mode", &table.tls_mode, &modes);
         if mode != TlsMode::Require && (table.client_auth || table.http_client_auth != "none") {
             self.problem(
                 "security.tls_mode",
@@ -173,16 +178,13 @@ impl Validator<'_> {
 
     fn tls(&mut self, table: &SecurityTable, key_password: Option<&Secret>) -> Option<Tls> {
         let mode = self.tls_mode(table);
-        let http_client_auth = match table.http_client_auth.as_str() {
-            "none" => HttpClientAuth::None,
-            "writes" => HttpClientAuth::Writes,
-            "all" => HttpClientAuth::All,
-            other => {
-                let text = format!("invalid value `{other}` (expected none, writes or all)");
-                self.problem("security.http_client_auth", text);
-                HttpClientAuth::None
-            }
-        };
+        let scopes = [
+            ("none", HttpClientAuth::None),
+            ("writes", HttpClientAuth::Writes),
+            ("all", HttpClientAuth::All),
+        ];
+        let key = "security.http_client_auth";
+        let http_client_auth = self.keyword(key, &table.http_client_auth, &scopes);
         let given = [&table.tls_cert, &table.tls_key, &table.tls_ca];
         if given.iter().all(|path| path.is_none()) {
             let client_auth_keys = [
@@ -202,6 +204,7 @@ impl Validator<'_> {
         let before = self.problems.len();
         for (key, path) in ["tls_cert", "tls_key", "tls_ca"].iter().zip(given) {
             let key = format!("security.{key}");
+            self.credential_files.extend(path.clone());
             match path {
                 None => self.problem(
                     &key,

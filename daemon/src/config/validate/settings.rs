@@ -1,97 +1,101 @@
-//! Validates `[settings]`, the initial settings of a new cluster.
+//! Validates `[settings]`, the initial settings of a new cluster, by the core's table of settings.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{MemberName, Recurrence, Settings};
+use cluster_core::model::settings::table::SETTINGS;
+use cluster_core::model::settings::value::Value;
+use cluster_core::model::{MemberName, Settings, SettingsChange};
 
-use crate::config::ListedMember;
-use crate::config::file::SettingsTable;
+use super::{Validator, Values, scalar};
+use crate::raft::ListedMember;
 
-use super::Validator;
+/// Every key of `[settings]` with its default.
+pub(in crate::config) fn defaults() -> Values {
+    let tables = ["zones", "parameters"].map(|key| (key.to_owned(), toml::Table::new().into()));
+    let mut defaults = Values::from(tables);
+    for setting in SETTINGS.iter().filter(|setting| setting.is_in_config_file) {
+        let value = match setting.default_value() {
+            Value::Count(count) => count.cast_signed().into(),
+            Value::Boolean(flag) => flag.into(),
+            other => other.to_string().into(),
+        };
+        defaults.insert(setting.key.to_owned(), value);
+    }
+    defaults
+}
 
 impl Validator<'_> {
     pub(super) fn settings(
         &mut self,
-        table: &SettingsTable,
+        table: &mut Values,
         preset: &str,
         members: &[ListedMember],
     ) -> Settings {
-        let preset = preset.parse::<Preset>().unwrap_or_else(|error| {
-            self.problem("preset", error);
-            Preset::Lan
-        });
-        let mode = table.mode.parse::<Mode>().unwrap_or_else(|error| {
-            self.problem("settings.mode", error);
-            Mode::default()
-        });
-        let backup_schedule = table
-            .backup_schedule
-            .parse::<Recurrence>()
-            .unwrap_or_else(|error| {
-                self.problem("settings.backup_schedule", error);
-                Recurrence::Off
-            });
-        let remote = Some(table.standby_cluster.trim()).filter(|text| !text.is_empty());
-        let standby_cluster = remote.and_then(|text| match text.parse::<RemotePrimary>() {
-            Ok(remote) => Some(remote),
-            Err(error) => {
-                self.problem("settings.standby_cluster", error);
-                None
+        *table = self.with_defaults(table);
+        let mut change = SettingsChange {
+            preset: self.valid("preset", preset.parse()),
+            ..SettingsChange::default()
+        };
+        for setting in SETTINGS.iter().filter(|setting| setting.is_in_config_file) {
+            let key = format!("settings.{}", setting.key);
+            if let Some(text) = self.valid(&key, scalar(&table[setting.key])) {
+                self.valid(&key, setting.add_to(&mut change, text.trim()));
             }
-        });
-        let zones = self.zones(&table.zones);
-        let milliseconds =
-            |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let lag = "settings.maximum_lag_on_failover";
+        }
+        let nested = |key: &str| {
+            table[key]
+                .as_table()
+                .cloned()
+                .into_iter()
+                .flatten()
+                .collect::<Values>()
+        };
         let settings = Settings {
-            preset,
-            mode,
-            k: table.k,
-            k_min: table.k_min,
-            zones,
-            maximum_lag_on_failover_bytes: self.bytes(lag, &table.maximum_lag_on_failover),
-            seal_patience_ms: milliseconds(
-                self.duration("settings.seal_patience", &table.seal_patience),
-            ),
-            probe_limit_ms: milliseconds(self.duration("settings.probe_limit", &table.probe_limit)),
-            keep_standby_sessions: table.keep_standby_sessions,
-            standby_cluster,
-            backup_schedule,
-            parameters: self.parameters("settings.parameters", &table.parameters),
-            ..Settings::default()
+            zones: self.zones(&nested("zones")),
+            parameters: self.parameters("settings.parameters", &nested("parameters")),
+            ..change.applied_to(&Settings::default())
         };
         let kinds = members
             .iter()
-            .map(|member| (member.name.clone(), member.kind))
-            .collect();
-        let problems = settings
-            .problems_among(&kinds)
-            .into_iter()
-            .chain(settings.input_problems());
-        self.problems
-            .extend(problems.map(|text| format!("settings.{text}")));
+            .map(|member| (member.name.clone(), member.kind));
+        let problems = settings.problems_among(&kinds.collect());
+        for text in problems.into_iter().chain(settings.input_problems()) {
+            self.problems.push(format!("settings.{text}"));
+        }
         settings
     }
 
-    fn zones(
-        &mut self,
-        configured: &BTreeMap<String, toml::Value>,
-    ) -> BTreeMap<MemberName, String> {
-        let mut zones = BTreeMap::new();
-        for (name, value) in configured {
-            let key = format!("settings.zones.{name}");
-            match (name.parse(), value) {
-                (Ok(member), toml::Value::String(zone)) => {
-                    drop(zones.insert(member, zone.clone()));
+    /// Checks names and types, resolves aliases and adds the omitted keys.
+    fn with_defaults(&mut self, given: &Values) -> Values {
+        let mut all = defaults();
+        for (name, value) in given {
+            let aliased = SETTINGS.iter().find(|setting| setting.alias == Some(name));
+            let key = aliased.map_or(name.as_str(), |setting| setting.key);
+            let problem = match all.get_mut(key) {
+                None => "not a key of this table (see `clusterctl settings set --help`)".to_owned(),
+                Some(_) if key != name && given.contains_key(key) => {
+                    format!("also set as {key} (keep one)")
                 }
-                (Err(error), _) => self.problem(&key, format!("{error}")),
-                (Ok(_), _) => self.problem(&key, "expected a string (the zone name)"),
-            }
+                Some(default) if !default.same_type(value) => {
+                    format!("expected a value of type {}", default.type_str())
+                }
+                Some(default) => {
+                    default.clone_from(value);
+                    continue;
+                }
+            };
+            self.problem(&format!("settings.{name}"), problem);
         }
-        zones
+        all
+    }
+
+    fn zones(&mut self, values: &Values) -> BTreeMap<MemberName, String> {
+        let zone = |(name, value): (&String, &toml::Value)| {
+            let key = format!("settings.zones.{name}");
+            let member = self.valid(&key, name.parse::<MemberName>())?;
+            let zone = value.as_str().ok_or("expected a string (the zone name)");
+            Some((member, self.valid(&key, zone)?.to_owned()))
+        };
+        values.iter().filter_map(zone).collect()
     }
 }

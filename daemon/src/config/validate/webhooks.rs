@@ -30,17 +30,15 @@ impl Validator<'_> {
         if table.name.is_empty() {
             self.problem(&key_of("name"), "missing (the name used in the log)");
         }
+        let formats = [
+            ("json", (WebhookFormat::Json, None)),
+            ("pagerduty", (WebhookFormat::Pagerduty, Some(PAGERDUTY_URL))),
+            ("opsgenie", (WebhookFormat::Opsgenie, Some(OPSGENIE_URL))),
+            ("jsm", (WebhookFormat::Opsgenie, Some(JSM_URL))),
+        ];
         let (format, default_url) = match table.format.as_str() {
-            "json" | "" => (WebhookFormat::Json, None),
-            "pagerduty" => (WebhookFormat::Pagerduty, Some(PAGERDUTY_URL)),
-            "opsgenie" => (WebhookFormat::Opsgenie, Some(OPSGENIE_URL)),
-            "jsm" => (WebhookFormat::Opsgenie, Some(JSM_URL)),
-            other => {
-                let text =
-                    format!("unknown format `{other}` (expected json, pagerduty, opsgenie or jsm)");
-                self.problem(&key_of("format"), text);
-                (WebhookFormat::Json, None)
-            }
+            "" => (WebhookFormat::Json, None),
+            text => self.keyword(&key_of("format"), text, &formats),
         };
         let url = table.url.clone().or(default_url.map(str::to_owned));
         let url = url.unwrap_or_default();
@@ -63,17 +61,10 @@ impl Validator<'_> {
                 format!("missing (set the service's API key here, in key_file or in {variable})");
             self.problem(&key_of("key"), text);
         }
-        let min_severity = match table.least.as_deref() {
-            None | Some("warning") => Severity::Warning,
-            Some("info") => Severity::Info,
-            Some("critical") => Severity::Critical,
-            Some(other) => {
-                let text =
-                    format!("unknown severity `{other}` (expected info, warning or critical)");
-                self.problem(&key_of("least"), text);
-                Severity::Warning
-            }
-        };
+        let severities = [Severity::Info, Severity::Warning, Severity::Critical]
+            .map(|severity| (severity.as_str(), severity));
+        let text = table.least.as_deref().unwrap_or("warning");
+        let min_severity = self.keyword(&key_of("least"), text, &severities);
         WebhookConfig {
             name: table.name.clone(),
             format,

@@ -31,8 +31,8 @@ pub(crate) struct DrillTask {
     pub daemon_start: String,
     pub postgres: Postgres,
     pub lease: LeaseKeeper,
-    /// `None` if this member cannot run restore and site drills.
-    pub copies: Option<CopyDrills>,
+    /// Runs restore and site drills.
+    pub copies: CopyDrills,
 }
 
 impl DrillTask {
@@ -52,9 +52,7 @@ impl DrillTask {
     }
 
     async fn run_assigned(&self) {
-        if let Some(copies) = &self.copies {
-            Box::pin(copies.remove_leftovers()).await;
-        }
+        Box::pin(self.copies.remove_leftovers()).await;
         let mut updates = self.cluster.subscribe();
         loop {
             let status = Arc::clone(&updates.borrow_and_update());
@@ -116,11 +114,8 @@ impl DrillTask {
             };
             return Box::pin(failover.run()).await;
         }
-        let Some(copies) = &self.copies else {
-            return DrillResult::skipped(format!("{} is not set up for this drill", status.me));
-        };
         let limit = Duration::from_millis(drill.timeout_ms);
-        let run = Box::pin(copies.run(drill.request.kind, &status.state));
+        let run = Box::pin(self.copies.run(drill.request.kind, &status.state));
         tokio::time::timeout(limit, run).await.unwrap_or_else(|_| {
             let limit = show_duration(limit);
             DrillResult::failed(format!("not finished within {limit} (verify_timeout)"))
