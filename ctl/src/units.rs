@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_core::model::units;
-use jiff::Timestamp;
+pub use cluster_proto::json::format_timestamp;
 
 /// Parses the duration of a flag, where a number without a unit means seconds.
 ///
@@ -27,15 +27,6 @@ pub fn format_duration(ms: u64) -> String {
         60..3600 => pair(seconds / 60, "min", seconds % 60, "s"),
         3600..86_400 => pair(seconds / 3600, "h", seconds % 3600 / 60, "min"),
         _ => pair(seconds / 86_400, "d", seconds % 86_400 / 3600, "h"),
-    }
-}
-
-/// Formats a timestamp: `2026-11-21 23:40:11 UTC`.
-pub fn format_timestamp(unix_ms: u64) -> String {
-    let ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
-    match Timestamp::from_millisecond(ms) {
-        Ok(time) => time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
-        Err(_) => format!("{unix_ms} ms after 1970"),
     }
 }
 

@@ -12,7 +12,6 @@ use clusterctl::commands::inspect::{doctor, explain, history, list, overview, st
 use clusterctl::commands::member::membership;
 use clusterctl::commands::settings;
 use clusterctl::commands::settings::{edit, revisions};
-use clusterctl::output::view::{SettingsView, StatusView};
 use clusterctl::output::{Paint, Report};
 
 /// 2026-11-22 00:00:00 UTC.
@@ -370,9 +369,8 @@ fn planned() -> v1::Status {
 fn shows_scheduled_actions() {
     let status = planned();
     let notes = ["n2 would become primary".to_owned()];
-    let mut text = in_every_format(&list::list(&StatusView::from(&status), Paint::plain()));
-    let view = StatusView::from(&status);
-    let screen = status::render(&view, None, NOW, Paint::plain());
+    let mut text = in_every_format(&list::list(&status, Paint::plain()));
+    let screen = status::render(&status, None, NOW, Paint::plain());
     text.push_str(&screen.text(Format::Table).expect("can be written"));
     for dry_run in [true, false] {
         let report = scheduled::scheduled_report(&status.schedules[0], &notes, dry_run);
@@ -406,7 +404,7 @@ fn collect_help(command: &mut clap::Command, text: &mut String) {
 
 #[test]
 fn list_in_every_format() {
-    let view = StatusView::from(&healthy_cluster());
+    let view = healthy_cluster();
     assert_golden(
         "list.txt",
         &in_every_format(&list::list(&view, Paint::plain())),
@@ -416,7 +414,7 @@ fn list_in_every_format() {
 #[test]
 fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
     let mut status = healthy_cluster();
-    let short = list::list(&StatusView::from(&status), Paint::plain()).human;
+    let short = list::list(&status, Paint::plain()).human;
     assert!(!short.contains("Scheduled restart"), "{short}");
     let member = &mut status.members[0];
     member.pending_restart = true;
@@ -426,7 +424,7 @@ fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
         to: "1GB".to_owned(),
         ..Default::default()
     }];
-    let long = list::extended(&StatusView::from(&status), Paint::plain()).human;
+    let long = list::extended(&status, Paint::plain()).human;
     for wanted in ["Scheduled restart", "Tags", "shared_buffers", "1GB"] {
         assert!(long.contains(wanted), "{wanted}: {long}");
     }
@@ -442,7 +440,7 @@ fn status_shows_why_and_since_when_archiving_fails() {
     archive.waiting = 40;
     archive.failure = "could not store `1/wal/00000007`: no space".to_owned();
     archive.failing_since_unix_ms = Some(NOW - 600_000);
-    let text = status::render(&StatusView::from(&status), None, NOW, Paint::plain()).human;
+    let text = status::render(&status, None, NOW, Paint::plain()).human;
     let line = text.lines().find(|line| line.starts_with("Archive"));
     let line = line.expect("a line on the archive");
     for part in [
@@ -459,7 +457,7 @@ fn status_shows_scheduled_backups_and_their_failures() {
     let line = |backups: v1::ScheduledBackups| {
         let mut status = healthy_cluster();
         status.backups = Some(backups);
-        let text = status::render(&StatusView::from(&status), None, NOW, Paint::plain()).human;
+        let text = status::render(&status, None, NOW, Paint::plain()).human;
         let line = text.lines().find(|line| line.starts_with("Backup"));
         line.expect("a line on backups").to_owned()
     };
@@ -524,7 +522,7 @@ fn status_shows_scheduled_backups_and_their_failures() {
 
 #[test]
 fn list_shows_degraded_cluster() {
-    let view = StatusView::from(&degraded_cluster());
+    let view = degraded_cluster();
     assert_golden(
         "list_bad_night.txt",
         &list::list(&view, Paint::plain()).human,
@@ -533,7 +531,7 @@ fn list_shows_degraded_cluster() {
 
 #[test]
 fn list_before_bootstrap() {
-    let view = StatusView::from(&v1::Status::default());
+    let view = v1::Status::default();
     assert_golden(
         "list_unformed.txt",
         &list::list(&view, Paint::plain()).human,
@@ -542,7 +540,7 @@ fn list_before_bootstrap() {
 
 #[test]
 fn overview_explains_each_inconsistent_member() {
-    let of = |status: v1::Status| overview::report(&StatusView::from(&status), Paint::plain());
+    let of = |status: v1::Status| overview::report(&status, Paint::plain());
     let calm = of(healthy_cluster());
     assert_golden("overview.txt", &in_every_format(&calm));
     assert_eq!(calm.data["is_consistent"], true);
@@ -579,7 +577,7 @@ fn single_mismatch_is_reported_as_inconsistent() {
         let mut status = healthy_cluster();
         let standbys = |member: &&mut v1::MemberStatus| member.role() == v1::Role::Standby;
         change(status.members.iter_mut().find(standbys).expect("a standby"));
-        let report = overview::report(&StatusView::from(&status), Paint::plain());
+        let report = overview::report(&status, Paint::plain());
         assert!(
             report.human.contains(expected),
             "{expected}: {}",
@@ -704,7 +702,7 @@ fn objectives_met() -> v1::Status {
 
 #[test]
 fn dr_status_shows_met_and_breached_objectives() {
-    let of = |status: &v1::Status| dr::report(&StatusView::from(status), NOW, Paint::plain());
+    let of = |status: &v1::Status| dr::report(status, NOW, Paint::plain());
     let good = of(&objectives_met());
     assert_golden("dr_status.txt", &in_every_format(&good));
     assert_eq!(good.data["is_kept"], true);
@@ -737,7 +735,7 @@ fn dr_status_shows_met_and_breached_objectives() {
     let judged = of(&bad);
     assert_golden("dr_status_bad.txt", &judged.human);
     assert_eq!(judged.data["is_kept"], false);
-    let shown = status::render(&StatusView::from(&bad), None, NOW, Paint::plain()).human;
+    let shown = status::render(&bad, None, NOW, Paint::plain()).human;
     for part in [
         "BREACHED: backup-age since 2026-11-21 23:00:00 UTC (1 h); BREACHED: verification-age",
         "FAILED 10 min ago: FAILED: `base.tar.zst` is damaged",
@@ -824,13 +822,13 @@ fn snapshots_in_every_format() {
 
 #[test]
 fn topology_is_a_tree() {
-    let view = StatusView::from(&healthy_cluster());
+    let view = healthy_cluster();
     assert_golden("topology.txt", &list::topology(&view, Paint::plain()).human);
 }
 
 #[test]
 fn members_in_every_format() {
-    let view = StatusView::from(&healthy_cluster());
+    let view = healthy_cluster();
     assert_golden(
         "members.txt",
         &membership::list(&view, Paint::plain()).human,
@@ -839,13 +837,13 @@ fn members_in_every_format() {
 
 #[test]
 fn status_in_every_format() {
-    let view = StatusView::from(&healthy_cluster());
+    let view = healthy_cluster();
     let report = status::render(&view, Some(NOW - 11_100_000), NOW, Paint::plain());
     assert_golden("status.txt", &in_every_format(&report));
 }
 
-fn with_summary(verdict: &str, problems: Vec<v1::Problem>) -> StatusView {
-    StatusView::from(&v1::Status {
+fn with_summary(verdict: &str, problems: Vec<v1::Problem>) -> v1::Status {
+    v1::Status {
         summary: Some(v1::Summary {
             verdict: verdict.to_owned(),
             headline: "primary n1 accepts writes".to_owned(),
@@ -853,7 +851,7 @@ fn with_summary(verdict: &str, problems: Vec<v1::Problem>) -> StatusView {
             warnings: Vec::new(),
         }),
         ..healthy_cluster()
-    })
+    }
 }
 
 #[test]
@@ -866,7 +864,7 @@ fn a_healthy_status_is_short_and_verbose_adds_the_detail() {
     assert_eq!(short.data["summary"]["verdict"], "healthy");
 
     // Release 0.1.0 sends no summary.
-    let old = StatusView::from(&healthy_cluster());
+    let old = healthy_cluster();
     let detail = status::render_short(&old, None, NOW, Paint::plain());
     let verbose = status::render(&view, None, NOW, Paint::plain());
     assert_eq!(verbose.human, format!("{verdict}\n{}", detail.human));
@@ -891,14 +889,14 @@ fn status_shows_problems_before_the_members() {
 
 #[test]
 fn status_during_an_outage() {
-    let view = StatusView::from(&degraded_cluster());
+    let view = degraded_cluster();
     let report = status::render(&view, None, NOW, Paint::plain());
     assert_golden("status_bad_night.txt", &report.human);
 }
 
 #[test]
 fn status_shows_which_standbys_are_synchronous() {
-    let view = StatusView::from(&in_sync());
+    let view = in_sync();
     let report = status::render(&view, None, NOW, Paint::plain());
     assert_golden("status_sync.txt", &report.human);
     let mut waits = in_sync();
@@ -908,7 +906,7 @@ fn status_shows_which_standbys_are_synchronous() {
         found.members.clear();
         found.writes_wait = true;
     }
-    let text = status::render(&StatusView::from(&waits), None, NOW, Paint::plain()).human;
+    let text = status::render(&waits, None, NOW, Paint::plain()).human;
     assert!(
         text.contains("none acknowledges: WRITES ARE BLOCKED"),
         "{text}"
@@ -921,7 +919,7 @@ fn status_shows_which_standbys_are_synchronous() {
 
 #[test]
 fn status_explains_a_blocked_failover() {
-    let view = StatusView::from(&two_lost());
+    let view = two_lost();
     let report = status::render(&view, None, NOW, Paint::plain());
     assert_golden("status_two_lost.txt", &report.human);
 }
@@ -987,7 +985,7 @@ fn settings_in_every_format() {
             priority("n3", 0, true),
         ],
     };
-    let report = settings::render(&SettingsView::from(&reply), Paint::plain());
+    let report = settings::render(&reply, Paint::plain());
     assert_golden("settings.txt", &in_every_format(&report));
     let history = revisions::history(&reply, Paint::plain());
     let against = |from, to| revisions::diff(&reply, &Diff { from, to });
@@ -1091,7 +1089,7 @@ fn explain_in_every_format() {
 
 #[test]
 fn failover_reports_data_loss_risk() {
-    let view = StatusView::from(&degraded_cluster());
+    let view = degraded_cluster();
     let text = operations::at_risk(&view, "n2");
     assert!(
         text.contains("received all WAL") && text.contains("8.4 s ago"),
@@ -1110,10 +1108,10 @@ fn wait_lists_unmet_conditions() {
         timeout: std::time::Duration::from_secs(1),
     };
     assert_eq!(
-        wait::unmet(&StatusView::from(&healthy_cluster()), &healthy),
+        wait::unmet(&healthy_cluster(), &healthy),
         Vec::<String>::new()
     );
-    let missing = wait::unmet(&StatusView::from(&degraded_cluster()), &healthy);
+    let missing = wait::unmet(&degraded_cluster(), &healthy);
     for part in [
         "a primary",
         "n1 streaming",
@@ -1134,21 +1132,21 @@ fn wait_lists_unmet_conditions() {
         streaming: true,
         ..healthy.clone()
     };
-    assert_eq!(wait::unmet(&StatusView::from(&stale), &streaming).len(), 1);
+    assert_eq!(wait::unmet(&stale, &streaming).len(), 1);
     let other = Wait {
         healthy: false,
         primary: Some("n2".to_owned()),
         ..healthy
     };
     assert_eq!(
-        wait::unmet(&StatusView::from(&healthy_cluster()), &other),
+        wait::unmet(&healthy_cluster(), &other),
         ["n2 as primary (current primary: n1)".to_owned()]
     );
 }
 
 #[test]
 fn plain_output_has_no_color_codes() {
-    let view = StatusView::from(&healthy_cluster());
+    let view = healthy_cluster();
     let plain = list::list(&view, Paint::plain()).human;
     assert!(!plain.contains('\u{1b}'));
     assert!(
@@ -1215,10 +1213,10 @@ fn doctor_shows_every_check_and_status_only_the_failed_ones() {
         message: message.to_owned(),
         remedy: remedy.to_owned(),
     });
-    let view = StatusView::from(&v1::Status {
+    let view = v1::Status {
         checks: checks.to_vec(),
         ..healthy_cluster()
-    });
+    };
     assert_golden(
         "doctor.txt",
         &in_every_format(&doctor::render(&view, Paint::plain())),
@@ -1239,6 +1237,6 @@ fn list_shows_an_ipv6_host_without_brackets() {
     let mut status = healthy_cluster();
     let addresses = status.members[0].addresses.as_mut().expect("addresses");
     addresses.postgres = "[fd00::1]:5432".to_owned();
-    let report = list::list(&StatusView::from(&status), Paint::plain());
+    let report = list::list(&status, Paint::plain());
     assert_eq!(report.data[0]["Host"], "fd00::1");
 }

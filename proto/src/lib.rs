@@ -1,7 +1,11 @@
 //! Generated gRPC types and services of Matriarch.
 //!
 //! The meaning of each field is documented in the `.proto` files. The daemon uses these types only
-//! in its API, peer and Raft transport modules, and never stores them.
+//! in its API, peer and Raft transport modules, and never stores them. Messages that operators see
+//! implement `Serialize`; see [`json`].
+
+mod accessors;
+pub mod json;
 
 /// Version 1 of the protocol.
 pub mod v1 {

@@ -11,21 +11,12 @@ use crate::exit::{CliError, ExitKind};
 /// Members report several times a second, so an older report suggests a broken link.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 
-/// Returns whether the responding member has been without a quorum for at least one lease duration.
-pub fn is_stale(status: &v1::Status) -> bool {
-    status.voters_total > 0 && !has_quorum(status)
-}
-
-fn has_quorum(status: &v1::Status) -> bool {
-    status.voters_up > status.voters_total / 2
-}
-
 /// Returns whether the view is recent enough that no other member can have a better one.
 fn is_current(status: &v1::Status) -> bool {
     let voters = status.members.iter().filter(|member| member.is_voter);
     let ages = voters.filter_map(|member| member.report_age_ms);
     let recent = ages.filter(|age| Duration::from_millis(*age) <= MAX_REPORT_AGE);
-    has_quorum(status) && recent.count() > status.voters_total as usize / 2
+    status.has_quorum() && recent.count() > status.voters_total as usize / 2
 }
 
 /// Returns the first endpoint with a current view, or else the one with the newest view, and its
@@ -57,6 +48,6 @@ pub async fn best_member(client: &Client) -> Result<(String, v1::Status), CliErr
     }
     let best = responses
         .into_iter()
-        .min_by_key(|(_, status)| Reverse((has_quorum(status), status.applied_index)));
+        .min_by_key(|(_, status)| Reverse((status.has_quorum(), status.applied_index)));
     best.ok_or_else(|| no_member_responded(&failures))
 }

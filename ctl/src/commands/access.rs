@@ -9,7 +9,7 @@ use crate::cli::access::{AccessCommand, Bind, CreateToken, TokenCommand};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Align, Report, confirm, table};
+use crate::output::{Report, confirm};
 use crate::units::format_timestamp;
 
 /// Runs a subcommand of `token`.
@@ -170,24 +170,8 @@ async fn list(context: &Context, only_kind: Option<&str>) -> Result<(), CliError
         "Name", "Kind", "Role", "State", "Expires", "Serial", "Created", "By",
     ];
     let cells: Vec<Vec<String>> = all.iter().map(cells).collect();
-    let data = all.iter().map(|credential| {
-        json!({
-            "name": credential.name,
-            "kind": credential.kind,
-            "role": credential.role,
-            "serial": credential.serial,
-            "created_unix_ms": credential.created_unix_ms,
-            "expires_unix_ms": credential.expires_unix_ms,
-            "is_expired": credential.is_expired,
-            "by": credential.by,
-        })
-    });
-    let header = columns.map(|name| (name, Align::Left));
-    context.write(&Report {
-        human: table("Credentials", &header, &cells, context.paint),
-        data: data.collect(),
-        rows: [vec![columns.map(str::to_lowercase).to_vec()], cells].concat(),
-    })
+    let report = Report::listing("Credentials", &columns, cells, json!(all), context.paint);
+    context.write(&report)
 }
 
 fn cells(credential: &v1::Credential) -> Vec<String> {
@@ -218,16 +202,8 @@ async fn whoami(context: &Context) -> Result<(), CliError> {
     }
     let role = reply.role.as_deref().unwrap_or("none");
     let expires = expiry(reply.expires_unix_ms);
-    context.write(&Report {
-        human: format!("{} (role: {role}, expires: {expires})\n", reply.actor),
-        data: json!({
-            "actor": reply.actor,
-            "role": reply.role,
-            "expires_unix_ms": reply.expires_unix_ms,
-        }),
-        rows: vec![
-            ["actor", "role", "expires"].map(str::to_owned).to_vec(),
-            vec![reply.actor.clone(), role.to_owned(), expires],
-        ],
-    })
+    let human = format!("{} (role: {role}, expires: {expires})\n", reply.actor);
+    let columns = ["actor", "role", "expires"];
+    let cells = [&reply.actor, role, &expires];
+    context.write(&Report::record(human, json!(reply), columns, cells))
 }

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use cluster_proto::v1::{self, drills_client::DrillsClient};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::drill::{DrillArgs, DrillCommand};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Align, Paint, Report, confirm, table};
+use crate::output::{Paint, Report, confirm};
 use crate::units::{format_duration, format_timestamp};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -172,27 +172,18 @@ fn report(drill: &v1::Drill) -> Report {
     }
     Report {
         human,
-        data: document(drill),
-        rows: vec![header(), cells(drill)],
+        data: json!(drill),
+        rows: vec![COLUMNS.map(str::to_lowercase).to_vec(), cells(drill)],
     }
 }
 
 fn list_report(drills: &[v1::Drill], paint: Paint) -> Report {
     let cells: Vec<_> = drills.iter().map(cells).collect();
-    let columns = COLUMNS.map(|name| (name, Align::Left));
-    Report {
-        human: table("Drills", &columns, &cells, paint),
-        data: drills.iter().map(document).collect(),
-        rows: [vec![header()], cells].concat(),
-    }
+    Report::listing("Drills", &COLUMNS, cells, json!(drills), paint)
 }
 
 fn measurement(ms: Option<u64>) -> String {
     ms.map_or_else(|| "unknown".to_owned(), format_duration)
-}
-
-fn header() -> Vec<String> {
-    COLUMNS.map(str::to_lowercase).to_vec()
 }
 
 fn cells(drill: &v1::Drill) -> Vec<String> {
@@ -209,25 +200,4 @@ fn cells(drill: &v1::Drill) -> Vec<String> {
         measurement(drill.rpo_ms),
         drill.detail.clone(),
     ]
-}
-
-fn document(drill: &v1::Drill) -> Value {
-    json!({
-        "id": drill.id,
-        "kind": drill.kind,
-        "fault": drill.fault,
-        "member": drill.member,
-        "by": drill.by,
-        "reason": drill.reason,
-        "is_scheduled": drill.is_scheduled,
-        "began_unix_ms": drill.began_unix_ms,
-        "ended_unix_ms": drill.ended_unix_ms,
-        "outcome": drill.outcome,
-        "detail": drill.detail,
-        "rto_ms": drill.rto_ms,
-        "rpo_ms": drill.rpo_ms,
-        "rto_objective_ms": drill.rto_objective_ms,
-        "rpo_objective_ms": drill.rpo_objective_ms,
-        "caused_epoch": drill.caused_epoch,
-    })
 }

@@ -21,6 +21,8 @@ pub mod tls;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use cluster_proto::v1;
+
 use crate::cli::audit::AuditCommand;
 use crate::cli::{
     Arguments, Command, DrCommand, Format, Global, MaintenanceCommand, MembersCommand, Snapshot,
@@ -29,7 +31,6 @@ use crate::cli::{
 use crate::client::Client;
 use crate::client::config::ClientConfig;
 use crate::exit::CliError;
-use crate::output::view::StatusView;
 use crate::output::{Paint, Report};
 use crate::units::{format_timestamp, now_unix_ms};
 
@@ -54,8 +55,8 @@ impl Context {
     }
 
     /// The cluster as seen by a member that has a quorum, if there is one.
-    pub(crate) async fn status(&self) -> Result<StatusView, CliError> {
-        Ok(StatusView::from(&self.client.status().await?))
+    pub(crate) async fn status(&self) -> Result<v1::Status, CliError> {
+        self.client.status().await
     }
 
     fn write(&self, report: &Report) -> Result<(), CliError> {

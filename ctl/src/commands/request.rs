@@ -14,7 +14,6 @@ use crate::cli::{ChangeArgs, WaitOptions};
 use crate::client::{Client, is_broken_connection};
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
-use crate::output::view::step_name;
 use crate::units::{format_bytes, format_duration};
 
 /// Time allowed for recording a request, in addition to the time spent waiting for it to finish.
@@ -112,7 +111,7 @@ fn dry_run_report(description: &str, last: &AskProgress) -> Report {
 }
 
 fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
-    let step = step_name(last.step());
+    let step = last.step().name();
     let human = match (last.step(), last.text.as_str()) {
         (RequestStep::Done, "") => format!("Done: {description}\n"),
         (RequestStep::Done, text) => format!("Done: {text}\n"),
@@ -124,16 +123,10 @@ fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
     };
     let columns = ["request", "step", "to", "epoch", "text"];
     let cells = [id, step, &last.to, &last.epoch.to_string(), &last.text];
-    Report {
-        human,
-        data: serde_json::json!({
-            "request": id, "step": step, "to": last.to, "epoch": last.epoch, "text": last.text,
-        }),
-        rows: vec![
-            columns.map(str::to_owned).to_vec(),
-            cells.map(str::to_owned).to_vec(),
-        ],
-    }
+    let data = serde_json::json!({
+        "request": id, "step": step, "to": last.to, "epoch": last.epoch, "text": last.text,
+    });
+    Report::record(human, data, columns, cells)
 }
 
 /// Resends one request until its outcome is known.
@@ -181,7 +174,7 @@ impl Submission<'_> {
     fn timeout_error(&self) -> CliError {
         let id = &self.request.request_id;
         let progress = match &self.last {
-            Some(last) => format!("last step: {} {}", step_name(last.step()), last.text),
+            Some(last) => format!("last step: {} {}", last.step().name(), last.text),
             None if self.was_sent => "no progress was reported".to_owned(),
             None => return CliError::new(ExitKind::Unreachable, "no member accepted the request"),
         };
@@ -280,7 +273,7 @@ impl ProgressDisplay {
     }
 
     fn show(&mut self, progress: &AskProgress) {
-        let mut line = step_name(progress.step()).to_owned();
+        let mut line = progress.step().name().to_owned();
         if !progress.text.is_empty() {
             line = format!("{line}: {}", progress.text);
         }

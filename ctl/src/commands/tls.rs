@@ -262,31 +262,9 @@ fn render(status: &v1::TlsStatus, paint: Paint) -> Report {
         let columns = columns.map(|name| (name, Align::Left));
         human += &table("Certificates", &columns, &cells, paint);
     }
-    let authorities = status.authorities.iter().map(|authority| {
-        json!({
-            "id": authority.id,
-            "stage": authority.stage,
-            "expires_unix_ms": authority.expires_unix_ms,
-            "dependent_clients": authority.dependent_clients,
-        })
-    });
-    let members = status.members.iter().map(|member| {
-        json!({
-            "member": member.member,
-            "is_installed": member.is_installed,
-            "issuer": member.issuer,
-            "problem": member.problem,
-            "skips_postgres": member.skips_postgres,
-        })
-    });
     Report {
         human,
-        data: json!({
-            "mode": status.mode,
-            "verifies_replication": status.verifies_replication,
-            "authorities": authorities.collect::<Vec<_>>(),
-            "members": members.collect::<Vec<_>>(),
-        }),
+        data: json!(status),
         rows: [vec![columns.map(str::to_lowercase).to_vec()], cells].concat(),
     }
 }

@@ -1,7 +1,8 @@
 //! Writes data to stdout in the requested format.
 
 pub mod confirm;
-pub mod view;
+pub mod settings;
+pub mod text;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::ops::ControlFlow;
@@ -34,6 +35,47 @@ impl Report {
             data: serde_json::json!({ key: value }),
             rows: vec![vec![key.to_owned()], vec![value.to_owned()]],
         }
+    }
+
+    /// Creates a report whose TSV is one row.
+    pub fn record<const N: usize>(
+        human: String,
+        data: serde_json::Value,
+        columns: [&str; N],
+        cells: [&str; N],
+    ) -> Self {
+        let rows = [columns, cells]
+            .map(|row| row.map(str::to_owned).to_vec())
+            .to_vec();
+        Self { human, data, rows }
+    }
+
+    /// Creates a report of a table, whose TSV has the same headings and cells.
+    pub fn table(
+        title: &str,
+        columns: &[(&str, Align)],
+        mut rows: Vec<Vec<String>>,
+        data: serde_json::Value,
+        paint: Paint,
+    ) -> Self {
+        let human = table(title, columns, &rows, paint);
+        let header = columns.iter().map(|(name, _)| (*name).to_owned());
+        rows.insert(0, header.collect());
+        Self { human, data, rows }
+    }
+
+    /// Like [`Report::table`], with left-aligned columns and lower-case headings in TSV.
+    pub fn listing(
+        title: &str,
+        names: &[&str],
+        rows: Vec<Vec<String>>,
+        data: serde_json::Value,
+        paint: Paint,
+    ) -> Self {
+        let columns: Vec<_> = names.iter().map(|name| (*name, Align::Left)).collect();
+        let mut report = Self::table(title, &columns, rows, data, paint);
+        report.rows[0] = names.iter().map(|name| name.to_lowercase()).collect();
+        report
     }
 
     /// Returns the report in `format`, ending with a newline.
@@ -70,7 +112,7 @@ impl Report {
     }
 }
 
-/// Writes one piece of a stream to stdout. Returns `ClockFault` on a broken pipe.
+/// Writes one piece of a stream to stdout. Returns `Break` on a broken pipe.
 ///
 /// # Errors
 /// Writing fails for any other reason.

@@ -13,6 +13,7 @@ use cluster_core::model::cluster::history::{HistoryEntry, message};
 use cluster_core::model::cluster::state::HISTORY_KEPT;
 use cluster_core::model::settings::secrets::mask_message;
 use cluster_core::model::text::shortened;
+use cluster_proto::json::extend;
 use cluster_proto::v1;
 use cluster_proto::v1::follow_events_reply::Told;
 use futures_util::{Stream, StreamExt as _};
@@ -233,18 +234,7 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
 
 /// Converts an event to JSON, for `/events` and the web UI.
 pub fn json(event: &v1::Event) -> Value {
-    json!({
-        "index": event.index,
-        "time": timestamp_iso(event.at_unix_ms),
-        "at_unix_ms": event.at_unix_ms,
-        "epoch": event.epoch,
-        "what": event.what,
-        "member": (!event.member.is_empty()).then_some(&event.member),
-        "timeline": event.timeline,
-        "lsn": event.lsn.map(|lsn| cluster_core::model::Lsn(lsn).to_string()),
-        "reason": event.reason,
-        "message": message(&event.what, &event.reason),
-        "who": event.who,
-        "outcome": (!event.outcome.is_empty()).then_some(&event.outcome),
-    })
+    let time = timestamp_iso(event.at_unix_ms);
+    let message = message(&event.what, &event.reason);
+    extend(event, json!({ "time": time, "message": message }))
 }

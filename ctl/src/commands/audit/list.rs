@@ -2,11 +2,12 @@
 
 use cluster_core::model::security::audit::AuditEntry;
 use cluster_proto::v1::{self, audit_client::AuditClient};
+use serde_json::json;
 
 use crate::cli::audit::AuditList;
 use crate::commands::Context;
 use crate::exit::CliError;
-use crate::output::{Align, Report, table};
+use crate::output::Report;
 use crate::units::format_timestamp;
 
 const COLUMNS: [&str; 12] = [
@@ -27,12 +28,8 @@ const COLUMNS: [&str; 12] = [
 pub(super) async fn run(context: &Context, args: &AuditList) -> Result<(), CliError> {
     let entries = fetch(context, args).await?;
     let cells: Vec<Vec<String>> = entries.iter().map(cells).collect();
-    let columns = COLUMNS.map(|name| (name, Align::Left));
-    context.write(&Report {
-        human: table("Audit log", &columns, &cells, context.paint),
-        data: serde_json::to_value(&entries).map_err(CliError::unexpected)?,
-        rows: [vec![COLUMNS.map(str::to_lowercase).to_vec()], cells].concat(),
-    })
+    let report = Report::listing("Audit log", &COLUMNS, cells, json!(entries), context.paint);
+    context.write(&report)
 }
 
 /// Returns the entries, oldest first.

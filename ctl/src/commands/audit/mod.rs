@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::cli::Format;
 use crate::cli::audit::AuditCommand;
-use crate::client::{no_member_responded, quorum};
+use crate::client::no_member_responded;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
@@ -74,7 +74,7 @@ fn save(contents: &Contents, temporary: tempfile::NamedTempFile, path: &Path) ->
 async fn verify_cluster(context: &Context) -> Result<(), CliError> {
     let status = context.client.status().await?;
     let (mut problems, mut notes, mut checked) = (Vec::new(), Vec::new(), Vec::new());
-    if status.voters_total == 0 || quorum::is_stale(&status) {
+    if status.voters_total == 0 || status.is_stale() {
         problems.push("no member has a quorum, so the head of the log is not known".to_owned());
     }
     for address in context.client.endpoints() {

@@ -11,7 +11,6 @@ use crate::cli::{Restore, RestoreTarget};
 use crate::client::Channel;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::StatusView;
 
 pub(super) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
     let time = args.to.clone().map(Target::Time);
@@ -29,18 +28,18 @@ pub(super) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
 pub(super) async fn call_first_capable_member<M: Clone, T>(
     context: &Context,
     args: &Restore,
-    status: &StatusView,
+    status: &v1::Status,
     timeout: Duration,
     message: M,
     call: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
 ) -> Result<T, CliError> {
     let is_wanted = |name: &str| args.member.as_deref().is_none_or(|wanted| wanted == name);
     let mut members: Vec<_> = status.members.iter().collect();
-    members.retain(|member| is_wanted(&member.name) && member.role != "witness");
+    members.retain(|member| is_wanted(&member.name) && !member.is_witness());
     members.sort_by_key(|member| (member.is_primary(), member.state != "streaming"));
     let mut refused: Vec<String> = Vec::new();
     for member in members {
-        let channel = match context.client.channel(&member.peer).await {
+        let channel = match context.client.channel(&member.addresses().peer).await {
             Ok(channel) => channel,
             Err(error) => {
                 refused.push(error.message);

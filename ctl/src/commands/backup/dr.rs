@@ -4,14 +4,14 @@
 use std::fmt::Write as _;
 
 use cluster_core::model::backup::drill::DrillKind;
+use cluster_proto::json::non_empty;
 use cluster_proto::v1;
 use serde_json::json;
 
 use super::dr_records::{self, Records};
 use crate::commands::Context;
 use crate::exit::CliError;
-use crate::output::view::{AuditView, BackupRunView, ObjectiveView, ScheduledJobView, StatusView};
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Align, Paint, Report, table, text};
 use crate::units::{format_bytes, format_duration, format_timestamp, now_unix_ms};
 
 const COLUMNS: [(&str, Align); 6] = [
@@ -30,7 +30,7 @@ const COLUMNS: [(&str, Align); 6] = [
 pub async fn status(context: &Context) -> Result<Report, CliError> {
     let records = dr_records::fetch(&context.client, false).await?;
     let (now, paint) = (now_unix_ms(), context.paint);
-    let mut report = report(&StatusView::from(&records.status), now, paint);
+    let mut report = report(&records.status, now, paint);
     add_rehearsals(&mut report, &records, now, paint);
     Ok(report)
 }
@@ -102,7 +102,7 @@ fn describe_drill(drill: &v1::Drill, now: u64) -> String {
 }
 
 /// Renders the objectives and the scheduled jobs.
-pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
+pub fn report(status: &v1::Status, now: u64, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = status.objectives.iter().map(cells).collect();
     let mut rows = vec![COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
@@ -135,9 +135,9 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
     });
     if let Some(lag) = status.site.as_ref().and_then(|site| site.lag.as_ref()) {
         let line = if lag.is_unknown() {
-            paint.bad(&lag.text())
+            paint.bad(&text::site_lag(lag))
         } else {
-            lag.text()
+            text::site_lag(lag)
         };
         let _ = writeln!(human, "{:<13}{line}", "Site lag");
         data["site_lag"] = json!(lag);
@@ -146,17 +146,19 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
 }
 
 /// Returns whether the WAL archive audit is clean, and a description of the recovery window.
-pub fn describe_recovery_window(audit: &AuditView, now: u64) -> (bool, String) {
+pub fn describe_recovery_window(audit: &v1::ArchiveAudit, now: u64) -> (bool, String) {
     let age = |at: u64| format_duration(now.saturating_sub(at));
     let mut parts = Vec::new();
     if let Some(audited_at) = audit.found_unix_ms {
-        parts.push(match (&audit.first_backup, audit.first_unix_ms) {
-            (Some(backup), Some(at)) => {
-                format!("any point since {} (backup {backup})", format_timestamp(at))
-            }
-            _ if audit.backups == 0 => "nothing: no backup exists".to_owned(),
-            _ => "nothing after the WAL gap: take a new backup".to_owned(),
-        });
+        parts.push(
+            match (non_empty(&audit.first_backup), audit.first_unix_ms) {
+                (Some(backup), Some(at)) => {
+                    format!("any point since {} (backup {backup})", format_timestamp(at))
+                }
+                _ if audit.backups == 0 => "nothing: no backup exists".to_owned(),
+                _ => "nothing after the WAL gap: take a new backup".to_owned(),
+            },
+        );
         if audit.missing > 0 {
             let named = audit.missing_names.len() as u64;
             let more = match audit.missing.saturating_sub(named) {
@@ -185,19 +187,19 @@ pub fn describe_recovery_window(audit: &AuditView, now: u64) -> (bool, String) {
             audit.member
         ));
     }
-    if let Some(error) = &audit.failure {
+    if let Some(error) = non_empty(&audit.failure) {
         let ago = age(audit.looked_unix_ms);
         parts.push(format!(
             "audit by {} FAILED {ago} ago: {error}",
             audit.member
         ));
     }
-    let is_good = audit.failure.is_none() && audit.missing == 0 && audit.problems.is_empty();
+    let is_good = audit.failure.is_empty() && audit.missing == 0 && audit.problems.is_empty();
     (is_good, parts.join("; "))
 }
 
 /// Returns the scheduled jobs (backup, verification, pruning) with their labels.
-pub fn schedules(status: &StatusView) -> Vec<(&'static str, &ScheduledJobView)> {
+pub fn schedules(status: &v1::Status) -> Vec<(&'static str, &v1::ScheduledBackups)> {
     [
         ("Backup", &status.backups),
         ("Verification", &status.verifications),
@@ -209,14 +211,14 @@ pub fn schedules(status: &StatusView) -> Vec<(&'static str, &ScheduledJobView)> 
 }
 
 /// Returns whether no objective is breached, and a one-line summary of all objectives.
-pub fn summarize_objectives(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
-    let named = |verdict: &str| -> Vec<&ObjectiveView> {
+pub fn summarize_objectives(objectives: &[v1::Objective], now: u64) -> (bool, String) {
+    let named = |verdict: &str| -> Vec<&v1::Objective> {
         let all = objectives.iter();
         all.filter(|objective| objective.verdict == verdict)
             .collect()
     };
     let (met, breached, unknown) = (named("ok"), named("breached"), named("not measured"));
-    let names = |all: &[&ObjectiveView]| -> String {
+    let names = |all: &[&v1::Objective]| -> String {
         let names: Vec<&str> = all
             .iter()
             .map(|objective| objective.name.as_str())
@@ -252,7 +254,7 @@ pub fn summarize_objectives(objectives: &[ObjectiveView], now: u64) -> (bool, St
     (breached.is_empty(), parts.join("; "))
 }
 
-fn cells(objective: &ObjectiveView) -> Vec<String> {
+fn cells(objective: &v1::Objective) -> Vec<String> {
     let time = |ms: Option<u64>| ms.map(format_duration).unwrap_or_default();
     vec![
         objective.name.clone(),
@@ -269,7 +271,7 @@ fn cells(objective: &ObjectiveView) -> Vec<String> {
 
 /// Describes a scheduled job: its last success, its schedule and its latest run. The flag is false
 /// if the latest run failed.
-pub fn describe_job(name: &str, job: &ScheduledJobView, now: u64) -> (bool, String) {
+pub fn describe_job(name: &str, job: &v1::ScheduledBackups, now: u64) -> (bool, String) {
     let age = |at: u64| format_duration(now.saturating_sub(at));
     let mut text = match &job.newest_stored {
         Some(run) => format!(
@@ -302,7 +304,7 @@ pub fn describe_job(name: &str, job: &ScheduledJobView, now: u64) -> (bool, Stri
         );
         return (true, text);
     }
-    let Some(error) = &run.failure else {
+    let Some(error) = non_empty(&run.failure) else {
         return (true, text);
     };
     let ended = age(run.ended_unix_ms.unwrap_or(now));
@@ -315,10 +317,10 @@ pub fn describe_job(name: &str, job: &ScheduledJobView, now: u64) -> (bool, Stri
 }
 
 /// Describes the result of a successful run.
-fn describe_result(run: &BackupRunView) -> String {
-    match (&run.verification, &run.pruned) {
+fn describe_result(run: &v1::BackupRun) -> String {
+    match (&run.verification, non_empty(&run.pruned)) {
         (Some(verification), _) => {
-            let backup = verification.backup.as_deref().unwrap_or_default();
+            let backup = &verification.backup;
             let rto = verification.rto_ms.map(format_duration);
             let rto = rto.map(|duration| format!(", first query after {duration}"));
             format!(
@@ -330,12 +332,12 @@ fn describe_result(run: &BackupRunView) -> String {
             )
         }
         (None, Some(summary)) => format!("{},", summary.trim_end_matches('.')),
-        (None, None) => format!("{} completed", run.id.as_deref().unwrap_or_default()),
+        (None, None) => format!("{} completed", run.id),
     }
 }
 
-fn size(run: &BackupRunView) -> String {
-    run.bytes
+fn size(run: &v1::BackupRun) -> String {
+    run.stored_bytes()
         .map_or_else(String::new, |bytes| format!(", {bytes} bytes"))
 }
 

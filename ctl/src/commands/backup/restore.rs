@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use cluster_proto::json::extend;
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use cluster_proto::v1::restores_client::RestoresClient;
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::dispatch::{call_first_capable_member, target};
@@ -17,7 +19,6 @@ use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 use crate::output::confirm;
-use crate::output::view::StatusView;
 use crate::units::{format_bytes, format_duration, format_timestamp, now_unix_ms};
 
 /// Long, because the member may have to search the WAL archive for a transaction.
@@ -107,7 +108,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
 async fn plan(
     context: &Context,
     args: &Restore,
-    status: &StatusView,
+    status: &v1::Status,
 ) -> Result<v1::RestorePlan, CliError> {
     let message = v1::PlanRestoreRequest {
         target: Some(target(&args.target)),
@@ -117,7 +118,7 @@ async fn plan(
     call_first_capable_member(context, args, status, PLAN_TIMEOUT, message, call).await
 }
 
-fn describe_plan(plan: &v1::RestorePlan, status: &StatusView) -> String {
+fn describe_plan(plan: &v1::RestorePlan, status: &v1::Status) -> String {
     let complete = u64::try_from(plan.complete_unix_ms).unwrap_or(0);
     let mut text = format!(
         "Restore plan for cluster {}, target {}\n  - {} restores backup {} (completed {}, \
@@ -149,22 +150,10 @@ fn describe_plan(plan: &v1::RestorePlan, status: &StatusView) -> String {
 
 fn plan_report(plan: &v1::RestorePlan, human: String) -> Report {
     let columns = ["member", "target", "backup", "timeline", "bytes"];
-    let cells = [
-        plan.member.clone(),
-        plan.target.clone(),
-        plan.backup.clone(),
-        plan.timeline.to_string(),
-        plan.bytes.to_string(),
-    ];
-    Report {
-        human,
-        data: serde_json::json!({
-            "dry_run": true, "member": plan.member, "target": plan.target, "backup": plan.backup,
-            "complete_unix_ms": plan.complete_unix_ms, "timeline": plan.timeline, "bytes": plan.bytes,
-            "notes": plan.notes,
-        }),
-        rows: vec![columns.map(str::to_owned).to_vec(), cells.to_vec()],
-    }
+    let (timeline, bytes) = (plan.timeline.to_string(), plan.bytes.to_string());
+    let cells = [&*plan.member, &plan.target, &plan.backup, &timeline, &bytes];
+    let data = extend(plan, json!({ "dry_run": true }));
+    Report::record(human, data, columns, cells)
 }
 
 async fn get(context: &Context) -> Result<Option<v1::Restore>, CliError> {
@@ -294,18 +283,7 @@ pub fn report(restore: Option<&v1::Restore>) -> Report {
             "pre-restore data directories are kept on {names}\n"
         ));
     }
-    let columns = ["id", "target", "stage", "text"]
-        .map(str::to_owned)
-        .to_vec();
-    let cells = [&restore.id, &restore.target, &restore.stage, &restore.text];
-    Report {
-        human,
-        data: serde_json::json!({
-            "id": restore.id, "target": restore.target, "member": restore.member, "by": restore.by,
-            "at_unix_ms": restore.at_unix_ms, "stage": restore.stage, "text": restore.text,
-            "backup": restore.backup, "end": restore.end, "timeline": restore.timeline,
-            "newest_commit_unix_ms": restore.newest_commit_unix_ms, "keep_aside": restore.keep_aside,
-        }),
-        rows: vec![columns, cells.map(Clone::clone).to_vec()],
-    }
+    let columns = ["id", "target", "stage", "text"];
+    let cells = [&*restore.id, &restore.target, &restore.stage, &restore.text];
+    Report::record(human, json!(restore), columns, cells)
 }

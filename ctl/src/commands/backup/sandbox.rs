@@ -1,8 +1,10 @@
 //! `restore --sandbox`: starts a temporary read-only copy of the cluster at an earlier point, for
 //! example to recover one table.
 
+use cluster_proto::json::extend;
 use cluster_proto::v1;
 use cluster_proto::v1::restores_client::RestoresClient;
+use serde_json::json;
 
 use super::dispatch::{call_first_capable_member, target};
 use crate::cli::Restore;
@@ -43,22 +45,14 @@ fn report(sandbox: &v1::Sandbox) -> Report {
     let until = at(sandbox.until_unix_ms);
     let columns = ["member", "dsn", "at", "backup", "until"];
     let dsn = format!("host={folder} dbname=postgres");
-    let cells = [member, &dsn, &sandbox.at, &sandbox.backup, &until];
-    Report {
-        human: format!(
-            "A read-only copy is running on {member}: {newest}, LSN {}. It will be removed \
+    let cells = [member.as_str(), &dsn, &sandbox.at, &sandbox.backup, &until];
+    let human = format!(
+        "A read-only copy is running on {member}: {newest}, LSN {}. It will be removed \
              at {until}.\nOn {member}, as the PostgreSQL user:\n  psql '{dsn}'\n  pg_dump \
              'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  pg_ctl -D {folder} \
              stop    # stops and removes it early\n",
-            sandbox.at
-        ),
-        data: serde_json::json!({
-            "member": member, "folder": folder, "dsn": dsn, "at": sandbox.at, "backup": sandbox.backup,
-            "newest_commit_unix_ms": sandbox.newest_commit_unix_ms, "until_unix_ms": sandbox.until_unix_ms,
-        }),
-        rows: vec![
-            columns.map(str::to_owned).to_vec(),
-            cells.map(String::clone).to_vec(),
-        ],
-    }
+        sandbox.at
+    );
+    let data = extend(sandbox, json!({ "dsn": dsn }));
+    Report::record(human, data, columns, cells)
 }

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use cluster_proto::v1;
 use cluster_proto::v1::snapshots_client::SnapshotsClient;
+use serde_json::json;
 
 use crate::cli::{CreateSnapshot, RestoreSnapshot, SnapshotCommand};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Align, Paint, Report};
 use crate::units::format_timestamp;
 
 /// Timeout for each chunk of a download.
@@ -83,15 +84,10 @@ async fn create(context: &Context, args: &CreateSnapshot) -> Result<(), CliError
             SnapshotsClient::new(channel).create(request).await
         })
         .await?;
-    let (uuid, status) = (snapshot.id.clone(), snapshot.status.clone());
-    context.write(&Report {
-        human: format!("uuid = {uuid}\nstatus = {status}\n"),
-        data: to_json(&snapshot),
-        rows: vec![
-            vec!["uuid".to_owned(), "status".to_owned()],
-            vec![uuid, status],
-        ],
-    })
+    let (uuid, status) = (snapshot.id.as_str(), snapshot.status.as_str());
+    let human = format!("uuid = {uuid}\nstatus = {status}\n");
+    let report = Report::record(human, json!(snapshot), ["uuid", "status"], [uuid, status]);
+    context.write(&report)
 }
 
 async fn get(context: &Context, uuid: &str) -> Result<v1::Snapshot, CliError> {
@@ -123,8 +119,6 @@ pub fn status(snapshot: &v1::Snapshot, paint: Paint) -> Report {
             ]
         })
         .collect();
-    let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
-    rows.extend(cells.clone());
     let mut human = format!("uuid = {}\nstatus = {}\n", snapshot.id, snapshot.status);
     if !snapshot.why.is_empty() {
         human.push_str(&format!("reason = {}\n", snapshot.why));
@@ -135,12 +129,9 @@ pub fn status(snapshot: &v1::Snapshot, paint: Paint) -> Report {
             file.bytes, snapshot.taker, file.major, file.end, file.timeline, file.sha256
         ));
     }
-    human.push_str(&table("", &columns, &cells, paint));
-    Report {
-        human,
-        data: to_json(snapshot),
-        rows,
-    }
+    let mut report = Report::table("", &columns, cells, json!(snapshot), paint);
+    report.human.insert_str(0, &human);
+    report
 }
 
 /// Renders `snapshot list`.
@@ -180,62 +171,14 @@ pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
             ]
         })
         .collect();
-    let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
-    rows.extend(cells.clone());
-    let mut human = table("Snapshots", &columns, &cells, paint);
-    let origin = reply.origin.as_ref();
-    if let Some(origin) = origin {
-        human.push_str(&format!(
+    let mut report = Report::table("Snapshots", &columns, cells, json!(reply), paint);
+    if let Some(origin) = &reply.origin {
+        report.human.push_str(&format!(
             "This cluster was restored from snapshot {} of cluster {} (epoch {}, consistent at {} on timeline {}).\n",
             origin.snapshot, origin.cluster_id, origin.epoch, origin.end, origin.timeline
         ));
     }
-    let snapshots: Vec<serde_json::Value> = reply.snapshots.iter().map(to_json).collect();
-    let origin = origin.map(|source| {
-        serde_json::json!({
-            "snapshot": source.snapshot,
-            "cluster_id": source.cluster_id,
-            "generation": source.generation,
-            "epoch": source.epoch,
-            "timeline": source.timeline,
-            "end": source.end,
-        })
-    });
-    Report {
-        human,
-        data: serde_json::json!({ "snapshots": snapshots, "origin": origin }),
-        rows,
-    }
-}
-
-fn to_json(snapshot: &v1::Snapshot) -> serde_json::Value {
-    let members = snapshot
-        .members
-        .iter()
-        .map(|member| serde_json::json!({ "name": member.name, "status": member.status, "reason": member.why }));
-    let members: Vec<serde_json::Value> = members.collect();
-    let file = snapshot.file.as_ref().map(|file| {
-        serde_json::json!({
-            "bytes": file.bytes,
-            "sha256": file.sha256,
-            "timeline": file.timeline,
-            "start": file.start,
-            "end": file.end,
-            "major": file.major,
-        })
-    });
-    serde_json::json!({
-        "uuid": snapshot.id,
-        "status": snapshot.status,
-        "reason": snapshot.why,
-        "by": snapshot.by,
-        "at_unix_ms": snapshot.at_unix_ms,
-        "member": snapshot.taker,
-        "epoch": snapshot.epoch,
-        "recipients": snapshot.recipients,
-        "members": members,
-        "file": file,
-    })
+    report
 }
 
 async fn download(context: &Context, uuid: &str) -> Result<(), CliError> {

@@ -11,9 +11,8 @@ use crate::commands::Context;
 use crate::commands::request;
 use crate::commands::request::{OperatorRequest, requester};
 use crate::exit::CliError;
-use crate::output::Report;
 use crate::output::confirm;
-use crate::output::view::StatusView;
+use crate::output::{Report, text};
 use crate::units::{format_bytes, format_duration};
 
 /// Side effects of every restart of the primary, shown before the prompt.
@@ -26,7 +25,7 @@ impl Context {
         &self,
         verb: &str,
         change: &ChangeArgs,
-        question: impl FnOnce(&StatusView) -> String,
+        question: impl FnOnce(&v1::Status) -> String,
     ) -> Result<(), CliError> {
         if change.dry_run || self.global.yes {
             return Ok(());
@@ -67,7 +66,7 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliE
     let at = schedule::scheduled_time(args.scheduled.as_ref());
     context
         .confirm("switchover", &args.change, |status| {
-            let primary = status.primary.as_deref().unwrap_or("(no primary)");
+            let primary = status.primary().unwrap_or("(no primary)");
             let (from, when) = match (at, &args.from) {
                 (None, _) => (primary, String::new()),
                 (Some(at), None) => ("the primary at that time", format!(" at {at}")),
@@ -125,7 +124,7 @@ pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError
 }
 
 /// Describes the known risk of data loss when failing over to `to`.
-pub fn at_risk(status: &StatusView, to: &str) -> String {
+pub fn at_risk(status: &v1::Status, to: &str) -> String {
     let Some(member) = status.member(to) else {
         return format!("This cluster has no member {to}.");
     };
@@ -181,10 +180,7 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> 
         .confirm("restart", &args.change, |status| {
             let when = at.map_or_else(String::new, |at| format!(" at {at}"));
             let mut question = format!("Restart PostgreSQL{when} on {}.", members.join(", "));
-            if members
-                .iter()
-                .any(|name| Some(name) == status.primary.as_ref())
-            {
+            if members.iter().any(|name| *name == status.primary) {
                 question = format!("{question} This includes the primary. {START_COSTS}");
             }
             question
@@ -214,16 +210,12 @@ async fn restart_pending(context: &Context, args: &Restart) -> Result<(), CliErr
                 .iter()
                 .filter(|member| member.pending_restart);
             let lines: Vec<String> = pending
-                .map(|member| format!("  {}: {}\n", member.name, member.pending_text()))
+                .map(|member| format!("  {}: {}\n", member.name, text::pending_changes(member)))
                 .collect();
             // A standby refuses to lower some parameters until the primary has done so.
-            let is_primary = |name: &String| Some(name) == status.primary.as_ref();
+            let is_primary = |name: &String| *name == status.primary;
             let lowers_parameter = status.members.iter().any(|member| {
-                is_primary(&member.name)
-                    && member
-                        .pending_restart_reason
-                        .iter()
-                        .any(|parameter| parameter.held)
+                is_primary(&member.name) && member.pending.iter().any(|parameter| parameter.held)
             });
             let order = if lowers_parameter {
                 "The primary is restarted first, in place, because it must record the lower \

@@ -1,16 +1,17 @@
 //! Schedules and cancels switchovers and restarts, and selects the members to restart.
 
+use cluster_proto::json::extend;
 use cluster_proto::v1;
 use cluster_proto::v1::planned_client::PlannedClient;
 use cluster_proto::v1::schedule_request::Work;
 use cluster_proto::v1::unschedule_request::What;
+use serde_json::json;
 
 use crate::cli::{Flush, Restart, Switchover};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
-use crate::output::view::{MemberView, ScheduleView, StatusView};
 
 /// Returns the time given with `--scheduled`, or `None` if it is absent or `now`.
 pub fn scheduled_time(scheduled: Option<&String>) -> Option<&str> {
@@ -82,13 +83,12 @@ async fn schedule(
 
 /// Renders what was, or would be, scheduled.
 pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: bool) -> Report {
-    let view = ScheduleView::from(scheduled);
     let verb = if dry_run {
         "Would schedule"
     } else {
         "Scheduled"
     };
-    let mut human = format!("{verb}: {} at {}\n", view.what, view.due);
+    let mut human = format!("{verb}: {} at {}\n", scheduled.text, scheduled.due);
     for note in notes {
         human.push_str(&format!("  - {note}\n"));
     }
@@ -98,12 +98,13 @@ pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: boo
         "It is checked again when it is due. Show it with `clusterctl status`; cancel it \
          with `clusterctl flush`.\n"
     });
-    let mut data = serde_json::to_value(&view).unwrap_or_default();
-    data["dry_run"] = dry_run.into();
-    data["notes"] = notes.into();
-    let columns = ["id", "what", "due"].map(str::to_owned).to_vec();
-    let rows = vec![columns, vec![view.id, view.what, view.due]];
-    Report { human, data, rows }
+    let extra = json!({ "dry_run": dry_run, "notes": notes });
+    report(scheduled, human, extra)
+}
+
+fn report(schedule: &v1::Schedule, human: String, extra: serde_json::Value) -> Report {
+    let cells = [&*schedule.id, &schedule.text, &schedule.due];
+    Report::record(human, extend(schedule, extra), ["id", "what", "due"], cells)
 }
 
 /// Runs `flush`.
@@ -130,16 +131,9 @@ pub async fn flush(context: &Context, args: &Flush) -> Result<(), CliError> {
 }
 
 fn flushed_report(cancelled: &v1::Schedule, dry_run: bool) -> Report {
-    let view = ScheduleView::from(cancelled);
     let verb = if dry_run { "Would cancel" } else { "Cancelled" };
-    let mut data = serde_json::to_value(&view).unwrap_or_default();
-    data["dry_run"] = dry_run.into();
-    let columns = ["id", "what", "due"].map(str::to_owned).to_vec();
-    Report {
-        human: format!("{verb}: {} at {}\n", view.what, view.due),
-        data,
-        rows: vec![columns, vec![view.id, view.what, view.due]],
-    }
+    let human = format!("{verb}: {} at {}\n", cancelled.text, cancelled.due);
+    report(cancelled, human, json!({ "dry_run": dry_run }))
 }
 
 /// Parses `switchover`, or `restart` with member names before or after it.
@@ -203,7 +197,7 @@ pub async fn matching_members(context: &Context, args: &Restart) -> Result<Vec<S
 }
 
 /// Returns `members`, or all members except witnesses if it is empty.
-pub fn members_or_all(members: &[String], status: &StatusView) -> Vec<String> {
+pub fn members_or_all(members: &[String], status: &v1::Status) -> Vec<String> {
     if !members.is_empty() {
         return members.to_vec();
     }
@@ -211,7 +205,11 @@ pub fn members_or_all(members: &[String], status: &StatusView) -> Vec<String> {
     databases.map(|member| member.name.clone()).collect()
 }
 
-fn unmet_condition(member: &MemberView, args: &Restart, older_than: Option<u32>) -> Option<String> {
+fn unmet_condition(
+    member: &v1::MemberStatus,
+    args: &Restart,
+    older_than: Option<u32>,
+) -> Option<String> {
     let conditions = &args.conditions;
     if let Some(role) = &conditions.role {
         let actual = if member.is_primary() {

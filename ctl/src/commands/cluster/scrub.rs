@@ -9,7 +9,7 @@ use crate::cli::Scrub;
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Paint, Report};
 use crate::units::{format_bytes, format_timestamp};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -74,31 +74,7 @@ fn render(members: &[v1::MemberScrub], paint: Paint) -> Report {
         "Member", "Result", "Running", "Ended", "Read", "Pages", "amcheck", "Detail",
     ];
     let cells: Vec<_> = members.iter().map(cells).collect();
-    let data = members.iter().map(|member| {
-        json!({
-            "member": member.member,
-            "result": member.result,
-            "detail": member.detail,
-            "is_running": member.is_running,
-            "last_scrub": member.ended_unix_ms.map(|ended| json!({
-                "ended_unix_ms": ended,
-                "bytes": member.bytes,
-                "has_checksums": member.has_checksums,
-                "databases": member.databases,
-                "amcheck_databases": member.amcheck_databases,
-            })),
-        })
-    });
-    Report {
-        human: table(
-            "Scrubs",
-            &columns.map(|name| (name, Align::Left)),
-            &cells,
-            paint,
-        ),
-        data: data.collect(),
-        rows: [vec![columns.map(str::to_lowercase).to_vec()], cells].concat(),
-    }
+    Report::listing("Scrubs", &columns, cells, json!(members), paint)
 }
 
 fn cells(member: &v1::MemberScrub) -> Vec<String> {

@@ -302,14 +302,8 @@ pub(super) fn changes_report(reply: &v1::SiteRoleReply, is_dry_run: bool) -> Rep
 fn outcome_report(id: &str, outcome: &str, end: &v1::DemotionProgress) -> Report {
     let columns = ["request", "outcome", "primary", "text"];
     let cells = [id, outcome, end.primary(), end.text.as_str()];
-    Report {
-        human: format!("Done: {}\n", end.text),
-        data: serde_json::json!({
-            "request": id, "outcome": outcome, "primary": end.primary, "text": end.text,
-        }),
-        rows: vec![
-            columns.map(str::to_owned).to_vec(),
-            cells.map(str::to_owned).to_vec(),
-        ],
-    }
+    let data = serde_json::json!({
+        "request": id, "outcome": outcome, "primary": end.primary, "text": end.text,
+    });
+    Report::record(format!("Done: {}\n", end.text), data, columns, cells)
 }

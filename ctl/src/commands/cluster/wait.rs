@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use cluster_proto::v1;
 use tokio::time::Instant;
 
 use crate::cli::Wait;
 use crate::client::quorum::best_member;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::Report;
-use crate::output::view::{MemberView, StatusView};
+use crate::output::{Report, text};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// See [`until`].
 pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
     let status = until(context, wanted.timeout, |status| unmet(status, wanted)).await?;
-    let primary = status.primary.as_deref().unwrap_or("");
+    let primary = status.primary().unwrap_or("");
     context.write(&Report::single("primary", primary))
 }
 
@@ -30,8 +30,8 @@ pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
 pub async fn until(
     context: &Context,
     timeout: Duration,
-    unmet: impl Fn(&StatusView) -> Vec<String>,
-) -> Result<StatusView, CliError> {
+    unmet: impl Fn(&v1::Status) -> Vec<String>,
+) -> Result<v1::Status, CliError> {
     let deadline = Instant::now() + timeout;
     let mut missing = Vec::new();
     let mut last_error = None;
@@ -39,7 +39,6 @@ pub async fn until(
         // No warning about a stale view: that is normal while members start.
         match tokio::time::timeout_at(deadline, best_member(&context.client)).await {
             Ok(Ok((_, status))) => {
-                let status = StatusView::from(&status);
                 last_error = None;
                 missing = unmet(&status);
                 if missing.is_empty() {
@@ -65,16 +64,16 @@ pub async fn until(
 }
 
 /// Returns a description of each unmet condition.
-pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
+pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
     let mut missing = Vec::new();
-    if status.is_stale {
+    if status.is_stale() {
         missing.push("a member that has a quorum".to_owned());
     }
     let is_open = status
         .reign
         .as_ref()
         .is_some_and(|epoch| epoch.is_activated);
-    let primary = status.primary.as_deref().filter(|_| is_open);
+    let primary = status.primary().filter(|_| is_open);
     if let Some(name) = &wanted.primary
         && primary != Some(name)
     {
@@ -105,7 +104,7 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
                 status.voters_total, status.voters_up
             ));
         }
-        if status.raft_leader.is_none() {
+        if status.raft_leader().is_none() {
             missing.push("a Raft leader".to_owned());
         }
         for member in status.members.iter().filter(|member| member.busy.is_some()) {
@@ -114,11 +113,15 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
                 member.name
             ));
         }
-        if status.confirming.is_settling {
+        if status.confirming().is_settling {
             missing.push("a stable set of synchronous standbys".to_owned());
         }
         for check in status.failed_checks() {
-            missing.push(format!("a fix for {} {}", check.subject(), check.summary()));
+            missing.push(format!(
+                "a fix for {} {}",
+                text::check_subject(check),
+                text::check_summary(check)
+            ));
         }
     }
     missing
@@ -126,8 +129,9 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
 
 /// Returns whether `member` streams in the current epoch. A standby cluster has no epoch to
 /// compare.
-fn streams(member: &MemberView, status: &StatusView) -> bool {
-    let is_current = status.standby_cluster.is_some() || member.epoch == Some(status.epoch);
+fn streams(member: &v1::MemberStatus, status: &v1::Status) -> bool {
+    let is_current =
+        status.standby_cluster.is_some() || status.epoch_of(member) == Some(status.epoch);
     // The standby leader of a warm site is not meant to stream.
     let lag = status.site.as_ref().and_then(|site| site.lag.as_ref());
     let is_warm = lag.is_some_and(|lag| lag.at_most_ms.is_some());

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use cluster_proto::v1;
 use clusterd_guard::processes::{DirectoryId, has_ended};
 use tokio::time::Instant;
 
@@ -18,7 +19,6 @@ use crate::client::Client;
 use crate::client::config::ClientConfig;
 use crate::client::quorum::best_member;
 use crate::commands::cluster::wait::unmet;
-use crate::output::view::StatusView;
 
 /// The limit of each wait. It allows for the `wan` preset on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -105,9 +105,9 @@ impl Cluster {
         (pid > 0 && !has_ended(pid)).then_some(pid)
     }
 
-    pub async fn status(&self) -> Result<StatusView> {
+    pub async fn status(&self) -> Result<v1::Status> {
         let (_, status) = Box::pin(best_member(&self.client)).await?;
-        Ok(StatusView::from(&status))
+        Ok(status)
     }
 
     /// The primary, provided that both standbys stream and commits are synchronous.
@@ -182,7 +182,7 @@ impl Drop for Cluster {
     }
 }
 
-fn ready_primary(status: &StatusView) -> Result<usize> {
+fn ready_primary(status: &v1::Status) -> Result<usize> {
     // Not `healthy`: an unprivileged member does not pass the checks of a production host.
     let wanted = Wait {
         healthy: false,
@@ -195,11 +195,11 @@ fn ready_primary(status: &StatusView) -> Result<usize> {
     if status.voters_up < 3 {
         missing.push("three voters".to_owned());
     }
-    let sync = &status.confirming;
+    let sync = status.confirming();
     if sync.is_settling || !sync.is_proven || sync.members.is_empty() {
         missing.push("synchronous replication".to_owned());
     }
-    let is_primary = |name: &&str| status.primary.as_deref() == Some(*name);
+    let is_primary = |name: &&str| status.primary() == Some(*name);
     match MEMBERS.iter().position(is_primary) {
         Some(primary) if missing.is_empty() => Ok(primary),
         Some(_) | None => bail!("missing: {}", missing.join("; ")),

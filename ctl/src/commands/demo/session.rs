@@ -40,7 +40,7 @@ async fn members(cluster: &Cluster) -> String {
         let Some(member) = status.member(name) else {
             continue;
         };
-        let (role, state) = (&member.role, &member.state);
+        let (role, state) = (member.role().name(), &member.state);
         let timeline = member.timeline.map_or("-".to_owned(), |id| id.to_string());
         text += &format!("\n  {name}  {role:<13} {state:<12} timeline {timeline:<3}");
         if let Some(pid) = cluster.postmaster(index) {

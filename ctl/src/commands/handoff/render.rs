@@ -2,7 +2,7 @@
 
 use cluster_proto::v1;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::output::{Align, Paint, Report, table};
 use crate::units::{format_bytes, format_duration, format_timestamp};
@@ -14,14 +14,6 @@ pub(super) fn time(unix_ms: Option<u64>) -> String {
         Some(time) => time.strftime("%Y-%m-%d %H:%M:%S%.3f UTC").to_string(),
         None => "unknown".to_owned(),
     }
-}
-
-fn wal_document(wal: &v1::HandoffWal) -> Value {
-    json!({
-        "timeline": wal.timeline,
-        "lsn": wal.lsn,
-        "last_commit_unix_ms": wal.last_commit_unix_ms,
-    })
 }
 
 fn wal_row(source: &str, wal: Option<&v1::HandoffWal>, note: String) -> Vec<String> {
@@ -81,28 +73,7 @@ pub(super) fn report(report: &v1::HandoffReport, paint: Paint) -> Report {
         loss(report.estimated_loss.as_ref()),
         report.token,
     );
-    let members = report.members.iter().map(|member| {
-        json!({
-            "member": member.member,
-            "replayed": member.replayed.as_ref().map(wal_document),
-            "received_lsn": member.received_lsn,
-        })
-    });
-    let loss = report.estimated_loss.as_ref().map(|loss| {
-        json!({ "bytes": loss.bytes, "ms": loss.ms, "contact_unix_ms": loss.contact_unix_ms })
-    });
-    let data = json!({
-        "token": report.token,
-        "surviving": wal_document(&surviving),
-        "members": members.collect::<Vec<_>>(),
-        "archive": {
-            "state": report.archive_state,
-            "wal": report.archive_wal.as_ref().map(wal_document),
-            "error": report.archive_error,
-        },
-        "estimated_loss": loss,
-        "is_source_primary": report.is_source_primary,
-    });
+    let data = json!(report);
     let header = ["source", "last_commit", "timeline", "lsn", "note"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     rows.extend(cells);
@@ -137,27 +108,9 @@ pub(super) fn status(status: &v1::HandoffStatus, paint: Paint) -> Report {
         lines.push(paint.warn("This site is unprotected: it has no verified backup."));
     }
     lines.extend(status.next_command.iter().map(|it| format!("Next: {it}")));
-    let steps = status.steps.iter().map(|step| {
-        json!({
-            "step": step.step,
-            "state": step.state,
-            "at_unix_ms": step.at_unix_ms,
-            "detail": step.detail,
-        })
-    });
     Report {
         human: lines.join("\n") + "\n",
-        data: json!({
-            "revision": status.revision,
-            "id": status.id,
-            "by": status.by,
-            "token": status.token,
-            "last_commit_unix_ms": status.last_commit_unix_ms,
-            "steps": steps.collect::<Vec<_>>(),
-            "next_command": status.next_command,
-            "is_unprotected": status.is_unprotected,
-            "is_source_primary": status.is_source_primary,
-        }),
+        data: json!(status),
         rows: [vec![columns.map(str::to_lowercase).to_vec()], cells].concat(),
     }
 }

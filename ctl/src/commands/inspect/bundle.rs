@@ -18,7 +18,6 @@ use crate::client::Admin;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
-use crate::output::view::{HistoryView, SettingsView, StatusView};
 use crate::units::{format_timestamp, now_unix_ms};
 
 /// Timeout for one call to one member.
@@ -224,17 +223,11 @@ async fn public_files(
     status: &v1::Status,
 ) -> (Vec<v1::CollectedFile>, Vec<String>) {
     let history = with_timeout(admin.get_history(v1::GetHistoryRequest { limit: 0 })).await;
-    let history = history.map(|reply| {
-        reply
-            .entries
-            .iter()
-            .map(HistoryView::from)
-            .collect::<Vec<_>>()
-    });
+    let history = history.map(|reply| reply.entries);
     let settings = with_timeout(admin.get_settings(v1::GetSettingsRequest {})).await;
-    let settings = settings.map(|reply| SettingsView::from(&reply));
+    let settings = settings.map(|reply| crate::output::settings::document(&reply));
     let all = [
-        ("status.json", json(Ok(StatusView::from(status)))),
+        ("status.json", json(Ok(status))),
         ("history.json", json(history)),
         ("settings.json", json(settings)),
         ("explain.txt", Ok(explanations(admin, status).await)),

@@ -5,14 +5,14 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::is_advisory;
+use cluster_proto::json::{extend, non_empty};
 use cluster_proto::v1;
 
 use crate::cli::Format;
 use crate::client::Client;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::{CheckView, StatusView};
-use crate::output::{Paint, Report};
+use crate::output::{Paint, Report, text};
 
 /// Advice must not hold up `doctor` for long while a member is down.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,21 +22,20 @@ const ADVICE_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Errors
 /// No member responds, or a check that is not advisory does not pass.
 pub async fn run(context: &Context) -> Result<(), CliError> {
-    let reply = context.client.status().await?;
-    let mut status = StatusView::from(&reply);
+    let mut status = context.status().await?;
     if status.checks.is_empty() {
-        status.checks.push(CheckView::from(&v1::Check {
+        status.checks.push(v1::Check {
             name: "daemon".to_owned(),
             member: status.answered_by.clone(),
             result: v1::CheckResult::Unknown.into(),
             message: "this release of clusterd does not run checks".to_owned(),
             remedy: "upgrade it, or name an upgraded member with --endpoints".to_owned(),
-        }));
+        });
     }
     let mut report = render(&status, context.paint);
     // A TSV row could not be told from a check.
     if context.global.output != Format::Tsv {
-        let advice = collect_advice(&context.client, &reply).await;
+        let advice = collect_advice(&context.client, &status).await;
         add_advice(&mut report, &advice, context.paint);
     }
     context.write(&report)?;
@@ -87,7 +86,7 @@ async fn collect_advice(client: &Client, status: &v1::Status) -> Advice {
     let mut requests = Vec::new();
     for member in others.filter(|member| member.name != status.answered_by) {
         let client = client.clone();
-        let address = member.addresses.clone().unwrap_or_default().peer;
+        let address = member.addresses().peer.clone();
         let request = tokio::spawn(async move {
             let reply = tokio::time::timeout(ADVICE_TIMEOUT, client.status_of(&address)).await;
             reply.ok().and_then(Result::ok)
@@ -111,12 +110,7 @@ fn add_advice(report: &mut Report, advice: &Advice, paint: Paint) {
         let (name, on) = (paint.warn(&advisory.name), members.join(", "));
         let _ = writeln!(human, "  {name} ({on}): {}", advisory.message);
         let _ = writeln!(human, "    Fix: {}", advisory.remedy);
-        advisories.push(serde_json::json!({
-            "name": advisory.name,
-            "members": members,
-            "message": advisory.message,
-            "remedy": advisory.remedy,
-        }));
+        advisories.push(extend(advisory, serde_json::json!({ "members": members })));
     }
     if !advice.unchecked.is_empty() {
         let _ = writeln!(human, "  Not checked: {}", advice.unchecked.join(", "));
@@ -127,45 +121,43 @@ fn add_advice(report: &mut Report, advice: &Advice, paint: Paint) {
     });
 }
 
-fn is_ready(check: &CheckView) -> bool {
-    check.has_passed() || is_advisory(&check.name)
+fn is_ready(check: &v1::Check) -> bool {
+    check.result() == v1::CheckResult::Passed || is_advisory(&check.name)
 }
 
 /// Renders the checks in every output format.
-pub fn render(status: &StatusView, paint: Paint) -> Report {
+pub fn render(status: &v1::Status, paint: Paint) -> Report {
     let title = format!("Failover readiness, as reported by {}", status.answered_by);
     let mut human = format!("{}\n", paint.heading(&title));
     let columns = ["member", "name", "result", "message", "remedy"];
     let mut rows = vec![columns.map(str::to_owned).to_vec()];
     for check in &status.checks {
-        let result = format!("{:<8}", check.result);
-        let result = if check.has_passed() {
-            paint.good(&result)
-        } else if check.has_failed() {
-            paint.bad(&result)
-        } else {
-            paint.warn(&result)
+        let result = format!("{:<8}", check.result().name());
+        let result = match check.result() {
+            v1::CheckResult::Passed => paint.good(&result),
+            v1::CheckResult::Failed => paint.bad(&result),
+            v1::CheckResult::Warning | v1::CheckResult::Unknown => paint.warn(&result),
         };
         let _ = writeln!(
             human,
             "  {result} {:<12} {}",
-            check.subject(),
-            check.summary()
+            text::check_subject(check),
+            text::check_summary(check)
         );
-        if let Some(remedy) = &check.remedy {
+        if let Some(remedy) = non_empty(&check.remedy) {
             let _ = writeln!(human, "{:24}Next step: {remedy}", "");
         }
         rows.push(vec![
-            check.member.clone().unwrap_or_default(),
+            check.member.clone(),
             check.name.clone(),
-            check.result.to_owned(),
-            check.message.clone().unwrap_or_default(),
-            check.remedy.clone().unwrap_or_default(),
+            check.result().name().to_owned(),
+            check.message.clone(),
+            check.remedy.clone(),
         ]);
     }
     let data = serde_json::json!({
         "answered_by": status.answered_by,
-        "is_stale": status.is_stale,
+        "is_stale": status.is_stale(),
         "is_ready": status.checks.iter().all(is_ready),
         "checks": status.checks,
     });
@@ -178,12 +170,10 @@ mod tests {
 
     #[test]
     fn only_an_advisory_warning_leaves_the_cluster_ready() {
-        let warning = |name: &str| {
-            CheckView::from(&v1::Check {
-                name: name.to_owned(),
-                result: v1::CheckResult::Warning.into(),
-                ..v1::Check::default()
-            })
+        let warning = |name: &str| v1::Check {
+            name: name.to_owned(),
+            result: v1::CheckResult::Warning.into(),
+            ..v1::Check::default()
         };
         assert!(is_ready(&warning("hba-order")));
         assert!(!is_ready(&warning("quorum")));
@@ -203,7 +193,7 @@ mod tests {
         for (member, status) in [("a", Some(&status)), ("b", Some(&status)), ("c", None)] {
             advice.add(member, status);
         }
-        let mut report = render(&StatusView::from(&status), Paint::plain());
+        let mut report = render(&status, Paint::plain());
         add_advice(&mut report, &advice, Paint::plain());
         assert!(report.human.contains("no-tls (a, b)"), "{}", report.human);
         assert!(report.human.contains("Not checked: c"), "{}", report.human);

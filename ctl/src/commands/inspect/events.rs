@@ -6,16 +6,19 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use cluster_core::model::cluster::history;
+use cluster_proto::json::{extend, format_lsn};
 use cluster_proto::v1;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
+use serde_json::json;
 use tonic::{Code, Status, Streaming};
 
 use crate::cli::{Events, Format};
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::EventView;
 use crate::output::{Align, Report, table, write_chunk};
+use crate::units::format_timestamp;
 
 /// Delay before reconnecting.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,18 +71,18 @@ pub async fn run(context: &Context, args: Events) -> Result<(), CliError> {
 }
 
 /// The cells of a row. Tables show the event's message as the reason; TSV has the stored reason.
-fn cells(event: &EventView, reason: &str) -> Vec<String> {
+fn cells(event: &v1::Event, reason: &str) -> Vec<String> {
     vec![
         event.index.to_string(),
-        event.at.clone(),
+        format_timestamp(event.at_unix_ms),
         event.epoch.to_string(),
         event.what.clone(),
-        event.member.clone().unwrap_or_default(),
+        event.member.clone(),
         event
             .timeline
             .map(|timeline| timeline.to_string())
             .unwrap_or_default(),
-        event.lsn.clone().unwrap_or_default(),
+        event.lsn.map(format_lsn).unwrap_or_default(),
         reason.to_owned(),
         event.who.clone(),
     ]
@@ -110,13 +113,13 @@ impl Reader<'_> {
         }
         let (shown, rows): (Vec<_>, Vec<_>) = events
             .iter()
-            .map(|event| (cells(event, &event.message), cells(event, &event.reason)))
+            .map(|event| (cells(event, &message(event)), cells(event, &event.reason)))
             .unzip();
         let human = table("", &COLUMNS, &shown, self.context.paint);
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
         self.context.write(&Report {
             human,
-            data: serde_json::to_value(&events).unwrap_or_default(),
+            data: events.iter().map(document).collect(),
             rows: [vec![names], rows].concat(),
         })
     }
@@ -154,12 +157,12 @@ impl Reader<'_> {
     }
 
     /// Returns the event unless it has already been shown. Reports a gap on stderr.
-    fn take(&mut self, reply: v1::FollowEventsReply) -> Option<EventView> {
+    fn take(&mut self, reply: v1::FollowEventsReply) -> Option<v1::Event> {
         match reply.told? {
             Told::Event(event) if self.seen.is_some_and(|seen| event.index <= seen) => None,
             Told::Event(event) => {
                 self.seen = Some(event.index);
-                Some(EventView::from(&event))
+                Some(event)
             }
             Told::Forgotten(gap) => {
                 eprintln!(
@@ -172,7 +175,7 @@ impl Reader<'_> {
         }
     }
 
-    fn write(&mut self, event: &EventView) -> Result<ControlFlow<()>, CliError> {
+    fn write(&mut self, event: &v1::Event) -> Result<ControlFlow<()>, CliError> {
         let format = self.context.global.output;
         let cells = cells(event, &event.reason);
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
@@ -181,7 +184,7 @@ impl Reader<'_> {
         } else {
             vec![cells]
         };
-        let data = serde_json::to_value(event).unwrap_or_default();
+        let data = document(event);
         match format {
             Format::Table => write_chunk(&format_line(event)),
             // One object per line, because an endless stream cannot be a single document.
@@ -244,15 +247,29 @@ fn error_message(status: &Status) -> String {
 }
 
 /// Formats an event as one line. Column widths of a table cannot be computed for a stream.
-fn format_line(event: &EventView) -> String {
+fn format_line(event: &v1::Event) -> String {
     let by = match event.who.as_str() {
         "cluster" => String::new(),
         who if event.reason.contains(who) => String::new(),
         who => format!(" (by {who})"),
     };
-    let member = event.member.as_deref().unwrap_or("");
+    let member = &event.member;
     format!(
         "{}  epoch {:<4} {:<14} {:<12} {}{by}\n",
-        event.at, event.epoch, event.what, member, event.message
+        format_timestamp(event.at_unix_ms),
+        event.epoch,
+        event.what,
+        member,
+        message(event)
     )
+}
+
+fn message(event: &v1::Event) -> String {
+    history::message(&event.what, &event.reason)
+}
+
+/// `GET /events` has `time` in ISO 8601 in place of `at`.
+fn document(event: &v1::Event) -> serde_json::Value {
+    let at = format_timestamp(event.at_unix_ms);
+    extend(event, json!({ "at": at, "message": message(event) }))
 }

@@ -30,18 +30,13 @@ pub async fn report(context: &Context, member: &str) -> Result<Report, CliError>
 pub fn render(heading: &str, explanation: &v1::Explanation, paint: Paint) -> Report {
     let mut human = format!("{}\n", paint.heading(heading));
     let mut rows = vec![vec!["code".to_owned(), "text".to_owned()]];
-    let mut data = Vec::new();
     for line in &explanation.lines {
         human.push_str(&format!("  {} ({})\n", line.text, line.code));
         rows.push(vec![line.code.clone(), line.text.clone()]);
-        data.push(serde_json::json!({ "code": line.code, "text": line.text }));
     }
     if explanation.lines.is_empty() {
         human.push_str("  no action: there is no primary\n");
     }
-    Report {
-        human,
-        data: data.into(),
-        rows,
-    }
+    let data = serde_json::json!(explanation.lines);
+    Report { human, data, rows }
 }

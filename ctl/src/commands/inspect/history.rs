@@ -1,12 +1,14 @@
 //! `history`: shows the cluster history, oldest first.
 
 use cluster_core::model::cluster::history::message;
+use cluster_proto::json::format_lsn;
 use cluster_proto::v1;
+use serde_json::json;
 
 use crate::commands::Context;
 use crate::exit::CliError;
-use crate::output::view::HistoryView;
 use crate::output::{Align, Paint, Report, table};
+use crate::units::format_timestamp;
 
 /// Fetches and renders the history.
 ///
@@ -22,7 +24,7 @@ pub async fn report(context: &Context, limit: u32) -> Result<Report, CliError> {
 
 /// Renders the history as a table.
 pub fn render(history: &v1::History, paint: Paint) -> Report {
-    let entries: Vec<HistoryView> = history.entries.iter().map(HistoryView::from).collect();
+    let entries = &history.entries;
     let columns = [
         ("Time", Align::Left),
         ("Epoch", Align::Right),
@@ -32,17 +34,17 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
         ("LSN", Align::Right),
         ("Reason", Align::Left),
     ];
-    let row = |entry: &HistoryView, reason: String| {
+    let row = |entry: &v1::HistoryEntry, reason: String| {
         vec![
-            entry.at.clone(),
+            format_timestamp(entry.at_unix_ms),
             entry.epoch.to_string(),
             entry.what.clone(),
-            entry.member.clone().unwrap_or_default(),
+            entry.member.clone(),
             entry
                 .timeline
                 .map(|timeline| timeline.to_string())
                 .unwrap_or_default(),
-            entry.lsn.clone().unwrap_or_default(),
+            entry.lsn.map(format_lsn).unwrap_or_default(),
             reason,
         ]
     };
@@ -61,7 +63,7 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
     rows.extend(entries.iter().map(|entry| row(entry, entry.reason.clone())));
     Report {
         human,
-        data: serde_json::to_value(&entries).unwrap_or_default(),
+        data: json!(entries),
         rows,
     }
 }

@@ -6,7 +6,7 @@ use crate::cli::{Dsn, DsnRole};
 use crate::commands::Context;
 use crate::commands::member::membership::server_version;
 use crate::exit::CliError;
-use crate::output::{Align, Report, table};
+use crate::output::{Align, Report};
 
 /// Runs `dsn`.
 ///
@@ -15,7 +15,7 @@ use crate::output::{Align, Report, table};
 pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
     let response = dsn_for_role(context, args.role).await?;
     let mut report = Report::single("dsn", &response.dsn);
-    report.data = serde_json::json!({ "dsn": response.dsn, "epoch": response.epoch });
+    report.data = serde_json::json!(response);
     context.write(&report)
 }
 
@@ -70,12 +70,6 @@ pub async fn version(context: &Context) -> Result<(), CliError> {
     let data = cells
         .iter()
         .map(|row| serde_json::json!({ "who": row[0], "version": row[1], "postgresql": row[2] }))
-        .collect::<Vec<_>>();
-    let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
-    rows.extend(cells.clone());
-    context.write(&Report {
-        human: table("", &columns, &cells, context.paint),
-        data: data.into(),
-        rows,
-    })
+        .collect();
+    context.write(&Report::table("", &columns, cells, data, context.paint))
 }

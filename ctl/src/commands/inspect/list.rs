@@ -1,18 +1,20 @@
 //! `list` and `topology`: shows members with the columns of `patronictl list`, plus the epoch.
 
+use cluster_proto::json::{format_lsn, non_empty};
+use cluster_proto::v1;
 use serde_json::{Map, Value};
 
 use cluster_core::model::cluster::address::Address;
 
-use crate::output::view::{MemberView, StatusView};
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Align, Paint, Report, table, text};
+use crate::units::format_timestamp;
 
 /// A column. `title` is its table heading and `name` its key in JSON, YAML and TSV.
 struct Column {
     title: &'static str,
     name: &'static str,
     align: Align,
-    cell: fn(&MemberView, &StatusView) -> Value,
+    cell: fn(&v1::MemberStatus, &v1::Status) -> Value,
 }
 
 const COLUMNS: [Column; 14] = [
@@ -32,7 +34,7 @@ const COLUMNS: [Column; 14] = [
         title: "Role",
         name: "Role",
         align: Align::Left,
-        cell: |m, _| text(&m.role),
+        cell: |m, _| text(m.role().name()),
     },
     Column {
         title: "State",
@@ -50,7 +52,7 @@ const COLUMNS: [Column; 14] = [
         title: "Receive LSN",
         name: "Receive LSN",
         align: Align::Right,
-        cell: |m, _| position(m, m.receive_lsn.as_deref()),
+        cell: |m, _| position(m, m.receive_lsn),
     },
     Column {
         title: "Lag",
@@ -62,7 +64,7 @@ const COLUMNS: [Column; 14] = [
         title: "Replay LSN",
         name: "Replay LSN",
         align: Align::Right,
-        cell: |m, _| position(m, m.replay_lsn.as_deref()),
+        cell: |m, _| position(m, m.replay_lsn),
     },
     Column {
         title: "Lag",
@@ -74,7 +76,7 @@ const COLUMNS: [Column; 14] = [
         title: "Epoch",
         name: "Epoch",
         align: Align::Right,
-        cell: |m, _| number(m.epoch),
+        cell: |m, s| number(s.epoch_of(m)),
     },
     Column {
         title: "Pending restart",
@@ -86,7 +88,7 @@ const COLUMNS: [Column; 14] = [
         title: "Pending restart reason",
         name: RESTART_REASON_COLUMN,
         align: Align::Left,
-        cell: |m, _| text(&m.pending_text()),
+        cell: |m, _| text(&text::pending_changes(m)),
     },
     Column {
         title: "Scheduled restart",
@@ -98,7 +100,7 @@ const COLUMNS: [Column; 14] = [
         title: "Tags",
         name: "Tags",
         align: Align::Left,
-        cell: |m, _| text(&m.tags_text()),
+        cell: |m, _| text(&text::tags(m)),
     },
 ];
 
@@ -109,17 +111,17 @@ const FIXED_COLUMNS: usize = 10;
 const RESTART_REASON_COLUMN: &str = "Pending restart reason";
 
 /// Renders `list`.
-pub fn list(status: &StatusView, paint: Paint) -> Report {
+pub fn list(status: &v1::Status, paint: Paint) -> Report {
     render_members(status, false, paint)
 }
 
 /// Renders `list --extended`.
-pub fn extended(status: &StatusView, paint: Paint) -> Report {
+pub fn extended(status: &v1::Status, paint: Paint) -> Report {
     render_members(status, true, paint)
 }
 
-fn render_members(status: &StatusView, show_all: bool, paint: Paint) -> Report {
-    let members: Vec<(String, &MemberView)> = status
+fn render_members(status: &v1::Status, show_all: bool, paint: Paint) -> Report {
+    let members: Vec<(String, &v1::MemberStatus)> = status
         .members
         .iter()
         .map(|member| (member.name.clone(), member))
@@ -128,10 +130,10 @@ fn render_members(status: &StatusView, show_all: bool, paint: Paint) -> Report {
 }
 
 /// Renders `topology`: the primary, its standbys, then the witnesses.
-pub fn topology(status: &StatusView, paint: Paint) -> Report {
-    let is_root = |member: &&MemberView| member.is_primary() || member.is_standby_leader();
+pub fn topology(status: &v1::Status, paint: Paint) -> Report {
+    let is_root = |member: &&v1::MemberStatus| member.is_primary() || member.is_standby_leader();
     let has_root = status.members.iter().any(|member| is_root(&member));
-    let mut members: Vec<(String, &MemberView)> = Vec::new();
+    let mut members: Vec<(String, &v1::MemberStatus)> = Vec::new();
     for member in status.members.iter().filter(is_root) {
         members.push((member.name.clone(), member));
     }
@@ -147,8 +149,8 @@ pub fn topology(status: &StatusView, paint: Paint) -> Report {
 }
 
 fn report(
-    status: &StatusView,
-    members: &[(String, &MemberView)],
+    status: &v1::Status,
+    members: &[(String, &v1::MemberStatus)],
     show_all: bool,
     paint: Paint,
 ) -> Report {
@@ -203,62 +205,63 @@ fn report(
 }
 
 /// Returns a title such as `Cluster: main (7012345678901234567)`.
-fn title(status: &StatusView) -> String {
+fn title(status: &v1::Status) -> String {
     if status.cluster.is_empty() {
         return "Cluster: not formed yet".to_owned();
     }
-    let identifier = match (status.system_identifier, &status.initializer) {
-        (Some(identifier), _) => identifier.to_string(),
-        (None, Some(_)) => "initializing".to_owned(),
-        (None, None) => "uninitialized".to_owned(),
+    let identifier = match (status.system_identifier, status.initializer.as_str()) {
+        (0, "") => "uninitialized".to_owned(),
+        (0, _) => "initializing".to_owned(),
+        (identifier, _) => identifier.to_string(),
     };
     format!("Cluster: {} ({identifier})", status.cluster)
 }
 
-fn footer(status: &StatusView, paint: Paint) -> String {
+fn footer(status: &v1::Status, paint: Paint) -> String {
     let mut lines = String::new();
     if let Some(pause) = &status.pause {
         let text = format!(
             " Maintenance mode: on (since {}, by {})",
-            pause.at, pause.by
+            format_timestamp(pause.at_unix_ms),
+            pause.by
         );
         lines.push_str(&format!("{}\n", paint.warn(&text)));
     }
     for maintenance in &status.maintenance {
         let text = format!(
             " Maintenance of {}: until {}, by {}",
-            maintenance.member, maintenance.until, maintenance.by
+            maintenance.member,
+            format_timestamp(maintenance.until_unix_ms),
+            maintenance.by
         );
         lines.push_str(&format!("{}\n", paint.warn(&text)));
     }
-    let switchover = status
-        .schedules
-        .iter()
-        .find(|schedule| schedule.member.is_none());
-    if let Some(schedule) = switchover {
+    let mut schedules = status.schedules.iter();
+    if let Some((schedule, switchover)) = schedules.find_map(|it| Some((it, it.switchover()?))) {
         lines.push_str(&format!(" Switchover scheduled at: {}\n", schedule.due));
-        for (label, name) in [("from", &schedule.from), ("to", &schedule.to)] {
-            if let Some(name) = name {
+        for (label, name) in [("from", &switchover.from), ("to", &switchover.to)] {
+            if !name.is_empty() {
                 lines.push_str(&format!("{label:>24}: {name}\n"));
             }
         }
     }
-    for request in status.requests.iter().filter(|request| request.is_open) {
-        let to = request.member.as_deref().unwrap_or("the best standby");
+    for request in status.requests.iter().filter(|request| request.is_open()) {
+        let to = request.member().unwrap_or("the best standby");
         lines.push_str(&format!(
             " In progress: {} to {to}, {}\n",
-            request.verb, request.step
+            request.verb(),
+            request.step().name()
         ));
     }
     lines
 }
 
 /// Returns the time of a scheduled restart and its version condition, in Patroni's format.
-fn scheduled_restart(member: &MemberView, status: &StatusView) -> String {
-    let mut all = status.schedules.iter();
-    let scheduled = all.find(|schedule| schedule.member.as_ref() == Some(&member.name));
-    match scheduled {
-        Some(schedule) => match &schedule.older_than {
+fn scheduled_restart(member: &v1::MemberStatus, status: &v1::Status) -> String {
+    let all = status.schedules.iter();
+    let mut restarts = all.filter_map(|schedule| Some((schedule, schedule.restart()?)));
+    match restarts.find(|(_, restart)| restart.member == member.name) {
+        Some((schedule, restart)) => match non_empty(&restart.older_than) {
             Some(version) => format!("{} if version < {version}", schedule.due),
             None => schedule.due.clone(),
         },
@@ -268,30 +271,30 @@ fn scheduled_restart(member: &MemberView, status: &StatusView) -> String {
 
 /// Returns the host that clients connect to, with the port if any member does not use 5432 or two
 /// share a host.
-fn host(member: &MemberView, status: &StatusView) -> String {
+fn host(member: &v1::MemberStatus, status: &v1::Status) -> String {
     let split = |address: &str| -> (String, String) {
         match address.parse::<Address>() {
             Ok(address) => (address.host().to_owned(), address.port().to_string()),
             Err(_) => (address.to_owned(), String::new()),
         }
     };
-    if member.postgres.is_empty() {
-        return split(&member.peer).0;
+    if member.addresses().postgres.is_empty() {
+        return split(&member.addresses().peer).0;
     }
     let all: Vec<(String, String)> = status
         .members
         .iter()
-        .filter(|m| !m.postgres.is_empty())
-        .map(|m| split(&m.postgres))
+        .filter(|m| !m.addresses().postgres.is_empty())
+        .map(|m| split(&m.addresses().postgres))
         .collect();
     let repeats = all
         .iter()
         .enumerate()
         .any(|(i, (host, _))| all[..i].iter().any(|(h, _)| h == host));
     if repeats || all.iter().any(|(_, port)| port != "5432") {
-        member.postgres.clone()
+        member.addresses().postgres.clone()
     } else {
-        split(&member.postgres).0
+        split(&member.addresses().postgres).0
     }
 }
 
@@ -305,15 +308,15 @@ fn number(number: Option<impl Into<Value>>) -> Value {
 
 /// Returns the LSN cell: `unknown` for a standby without an LSN, empty for the primary and
 /// witnesses.
-fn position(member: &MemberView, lsn: Option<&str>) -> Value {
+fn position(member: &v1::MemberStatus, lsn: Option<u64>) -> Value {
     if member.is_primary() || member.is_witness() {
         return Value::from("");
     }
-    Value::from(lsn.unwrap_or("unknown"))
+    Value::from(lsn.map_or_else(|| "unknown".to_owned(), format_lsn))
 }
 
 /// Rounds to whole megabytes, as Patroni does.
-fn megabytes(member: &MemberView, bytes: Option<u64>) -> Value {
+fn megabytes(member: &v1::MemberStatus, bytes: Option<u64>) -> Value {
     if member.is_primary() || member.is_witness() {
         return Value::from("");
     }

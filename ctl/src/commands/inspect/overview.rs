@@ -1,8 +1,9 @@
 //! `overview`: shows whether each member is consistent with the cluster, and if not, why.
 
+use cluster_proto::json::format_lsn;
+use cluster_proto::v1;
 use serde_json::json;
 
-use crate::output::view::{MemberView, StatusView};
 use crate::output::{Align, Paint, Report, table};
 
 const COLUMNS: [(&str, Align); 8] = [
@@ -20,8 +21,8 @@ const COLUMNS: [(&str, Align); 8] = [
 const MAX_REPORT_AGE_MS: u64 = 10_000;
 
 /// Renders the overview.
-pub fn report(status: &StatusView, paint: Paint) -> Report {
-    let results: Vec<(&MemberView, Option<String>)> = status
+pub fn report(status: &v1::Status, paint: Paint) -> Report {
+    let results: Vec<(&v1::MemberStatus, Option<String>)> = status
         .members
         .iter()
         .map(|member| (member, inconsistency(status, member)))
@@ -53,7 +54,7 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
     let members = results.iter().map(|(member, problem)| {
         json!({
             "name": member.name,
-            "role": member.role,
+            "role": member.role().name(),
             "state": member.state,
             "timeline": member.timeline,
             "lsn": lsn(member),
@@ -69,7 +70,7 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
             "cluster": status.cluster,
             "cluster_id": status.cluster_id,
             "epoch": status.epoch,
-            "primary": status.primary,
+            "primary": status.primary(),
             "is_consistent": all_consistent,
             "members": members,
         }),
@@ -77,7 +78,7 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
     }
 }
 
-fn summary_suffix(status: &StatusView) -> String {
+fn summary_suffix(status: &v1::Status) -> String {
     match (&status.standby_cluster, &status.reign) {
         (Some(remote), _) => format!(" with the cluster of {remote}"),
         (None, Some(epoch)) => format!(": epoch {}, timeline {}", status.epoch, epoch.timeline),
@@ -85,12 +86,11 @@ fn summary_suffix(status: &StatusView) -> String {
     }
 }
 
-fn lsn(member: &MemberView) -> Option<&str> {
-    let replayed = member.replay_lsn.as_deref();
-    replayed.or(member.receive_lsn.as_deref())
+fn lsn(member: &v1::MemberStatus) -> Option<String> {
+    member.replay_lsn.or(member.receive_lsn).map(format_lsn)
 }
 
-fn cells(member: &MemberView, problem: &Option<String>) -> Vec<String> {
+fn cells(member: &v1::MemberStatus, problem: &Option<String>) -> Vec<String> {
     let lag = if member.is_witness() || member.is_primary() {
         None
     } else {
@@ -99,10 +99,10 @@ fn cells(member: &MemberView, problem: &Option<String>) -> Vec<String> {
     let text = |value: Option<u64>| value.map(|number| number.to_string()).unwrap_or_default();
     vec![
         member.name.clone(),
-        member.role.clone(),
+        member.role().name().to_owned(),
         member.state.clone(),
         text(member.timeline.map(u64::from)),
-        lsn(member).unwrap_or_default().to_owned(),
+        lsn(member).unwrap_or_default(),
         text(lag),
         if problem.is_none() { "yes" } else { "no" }.to_owned(),
         problem.clone().unwrap_or_default(),
@@ -113,7 +113,7 @@ fn cells(member: &MemberView, problem: &Option<String>) -> Vec<String> {
 ///
 /// The primary must hold the current epoch and accept clients. A standby must stream on the
 /// primary's timeline and in its epoch. A witness must be reachable.
-fn inconsistency(status: &StatusView, member: &MemberView) -> Option<String> {
+fn inconsistency(status: &v1::Status, member: &v1::MemberStatus) -> Option<String> {
     let Some(age) = member.report_age_ms else {
         return Some("has not reported yet".to_owned());
     };
@@ -144,7 +144,7 @@ fn inconsistency(status: &StatusView, member: &MemberView) -> Option<String> {
             epoch.timeline
         ));
     }
-    if member.epoch != Some(status.epoch) {
+    if status.epoch_of(member) != Some(status.epoch) {
         return Some(format!("not following epoch {} yet", status.epoch));
     }
     let expected_state = if member.is_primary() {

@@ -59,7 +59,7 @@ fn connection(conninfo: &str, args: &Query) -> String {
 async fn member_conninfo(context: &Context, name: &str) -> Result<String, CliError> {
     let status = context.status().await?;
     let member = status.member(name);
-    let address = member.and_then(|member| member.postgres.parse::<Address>().ok());
+    let address = member.and_then(|member| member.addresses().postgres.parse::<Address>().ok());
     match address {
         Some(address) => Ok(format!("host={} port={}", address.host(), address.port())),
         None => Err(CliError::new(

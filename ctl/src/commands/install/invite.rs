@@ -14,7 +14,6 @@ use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
-use crate::output::view::StatusView;
 use crate::units::format_duration;
 
 /// The lifetime of the string that `init` prints.
@@ -93,15 +92,15 @@ fn milliseconds(duration: Duration) -> u64 {
 
 /// Returns the database members that let hosts join, and their CA. A witness lacks the passwords.
 async fn find_endpoints(client: &Client) -> Result<(Vec<String>, Fingerprint), CliError> {
-    let mut members = StatusView::from(&client.status().await?).members;
+    let mut members = client.status().await?.members;
     members.retain(|member| !member.is_witness());
     members.sort_by_key(|member| member.state == "unknown");
     let (mut endpoints, mut authority, mut failure) = (Vec::new(), None, None);
     for member in members {
-        match Box::pin(probe(client, &member.peer)).await {
+        match Box::pin(probe(client, &member.addresses().peer)).await {
             Ok(found) => {
                 authority = authority.or(Some(found));
-                endpoints.push(member.peer);
+                endpoints.push(member.addresses().peer.clone());
             }
             Err(error) => failure = failure.or(Some(error)),
         }

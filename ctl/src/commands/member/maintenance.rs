@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use cluster_proto::json::extend;
 use cluster_proto::v1;
 use cluster_proto::v1::planned_client::PlannedClient;
+use serde_json::json;
 use tokio::time::Instant;
 
 use crate::cli::{MaintenanceOff, MaintenanceOn};
@@ -12,7 +14,7 @@ use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
-use crate::output::view::{MaintenanceView, StatusView};
+use crate::units::format_timestamp;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -34,28 +36,25 @@ pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), CliError>
             PlannedClient::new(channel).begin_maintenance(request).await
         })
         .await?;
-    let view = MaintenanceView::from(&reply.maintenance.unwrap_or_default());
+    let window = reply.maintenance.unwrap_or_default();
+    let (member, until) = (&window.member, format_timestamp(window.until_unix_ms));
     if args.change.dry_run {
-        let human = format!(
-            "Would start maintenance of {} until {}\nNothing was changed.\n",
-            view.member, view.until
-        );
-        return context.write(&report(&view, human, true));
+        let human =
+            format!("Would start maintenance of {member} until {until}\nNothing was changed.\n");
+        return context.write(&report(&window, human, true));
     }
     if args.waiting.no_wait || args.force {
         let human = format!(
-            "Started maintenance of {} until {}; commits may still depend on it (see \
-             `clusterctl status`)\n",
-            view.member, view.until
+            "Started maintenance of {member} until {until}; commits may still depend on it (see \
+             `clusterctl status`)\n"
         );
-        return context.write(&report(&view, human, false));
+        return context.write(&report(&window, human, false));
     }
     wait_until_safe_to_stop(context, args).await?;
     let human = format!(
-        "{} is safe to stop until {}: no commit waits for it and it will not be promoted\n",
-        view.member, view.until
+        "{member} is safe to stop until {until}: no commit waits for it and it will not be promoted\n"
     );
-    context.write(&report(&view, human, false))
+    context.write(&report(&window, human, false))
 }
 
 /// Waits until the member is in no sync quorum.
@@ -83,7 +82,7 @@ async fn wait_until_safe_to_stop(context: &Context, args: &MaintenanceOn) -> Res
 }
 
 /// Returns why the member is not safe to stop yet, if there is a reason.
-fn still_needed_reason(status: &StatusView, member: &str) -> Option<String> {
+fn still_needed_reason(status: &v1::Status, member: &str) -> Option<String> {
     if !status
         .maintenance
         .iter()
@@ -94,9 +93,7 @@ fn still_needed_reason(status: &StatusView, member: &str) -> Option<String> {
             status.answered_by
         ));
     }
-    let includes_member = |quorum: &&crate::output::view::SyncQuorumView| {
-        quorum.members.iter().any(|name| name == member)
-    };
+    let includes_member = |quorum: &&v1::Rule| quorum.members.iter().any(|name| name == member);
     let sync_quorum = status.rules.iter().find(includes_member)?;
     Some(format!(
         "{member} may still acknowledge commits (sync quorum {})",
@@ -120,24 +117,19 @@ pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), CliErro
             PlannedClient::new(channel).end_maintenance(request).await
         })
         .await?;
-    let view = MaintenanceView::from(&reply.maintenance.unwrap_or_default());
+    let window = reply.maintenance.unwrap_or_default();
     let verb = if args.change.dry_run {
         "Would end"
     } else {
         "Ended"
     };
     let human = format!("{verb} maintenance of {}\n", args.member);
-    context.write(&report(&view, human, args.change.dry_run))
+    context.write(&report(&window, human, args.change.dry_run))
 }
 
-fn report(view: &MaintenanceView, human: String, dry_run: bool) -> Report {
-    let mut data = serde_json::to_value(view).unwrap_or_default();
-    data["dry_run"] = dry_run.into();
-    let columns = ["member", "until", "by"].map(str::to_owned).to_vec();
-    let row = vec![view.member.clone(), view.until.clone(), view.by.clone()];
-    Report {
-        human,
-        data,
-        rows: vec![columns, row],
-    }
+fn report(window: &v1::Maintenance, human: String, dry_run: bool) -> Report {
+    let data = extend(window, json!({ "dry_run": dry_run }));
+    let until = format_timestamp(window.until_unix_ms);
+    let cells = [&*window.member, &until, &window.by];
+    Report::record(human, data, ["member", "until", "by"], cells)
 }

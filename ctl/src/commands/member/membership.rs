@@ -7,12 +7,11 @@ use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::CliError;
 use crate::output::confirm;
-use crate::output::view::StatusView;
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Align, Paint, Report};
 use crate::units::format_duration;
 
 /// Renders `members list`.
-pub fn list(status: &StatusView, paint: Paint) -> Report {
+pub fn list(status: &v1::Status, paint: Paint) -> Report {
     let columns = [
         ("Member", Align::Left),
         ("Id", Align::Right),
@@ -39,9 +38,9 @@ pub fn list(status: &StatusView, paint: Paint) -> Report {
                 member.name.clone(),
                 member.node_id.to_string(),
                 vote.to_owned(),
-                member.peer.clone(),
-                member.http.clone(),
-                member.postgres.clone(),
+                member.addresses().peer.clone(),
+                member.addresses().http.clone(),
+                member.addresses().postgres.clone(),
                 member.version.clone(),
                 member
                     .server_version
@@ -54,11 +53,8 @@ pub fn list(status: &StatusView, paint: Paint) -> Report {
             ]
         })
         .collect();
-    let human = table("", &columns, &cells, paint);
-    let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
-    rows.extend(cells);
-    let data = serde_json::to_value(&status.members).unwrap_or_default();
-    Report { human, data, rows }
+    let data = cluster_proto::json::members(status);
+    Report::table("", &columns, cells, data, paint)
 }
 
 /// Formats a `server_version_num`: `150014` becomes `15.14`. A bare major version has no minor

@@ -10,12 +10,11 @@ use cluster_proto::v1::{self, quorum_recovery_client::QuorumRecoveryClient};
 use tokio::time::Instant;
 
 use crate::cli::recover::Recover;
-use crate::client::{self, Client, quorum};
+use crate::client::{self, Client};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
-use crate::output::view::StatusView;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Allows every survivor to read the WAL archive.
@@ -182,13 +181,12 @@ async fn wait_for_leader(
 }
 
 fn open_leader(status: &v1::Status) -> Option<String> {
-    if quorum::is_stale(status) || status.raft_leader.is_empty() {
+    if status.is_stale() || status.raft_leader.is_empty() {
         return None;
     }
-    let view = StatusView::from(status);
-    if view.standby_cluster.is_some() {
-        return view.standby_leader().map(|member| member.name.clone());
+    if status.standby_cluster.is_some() {
+        return status.standby_leader().map(|member| member.name.clone());
     }
-    let is_activated = view.reign.is_some_and(|epoch| epoch.is_activated);
-    view.primary.filter(|_| is_activated)
+    let is_activated = status.reign.as_ref()?.is_activated;
+    status.primary().filter(|_| is_activated).map(str::to_owned)
 }

@@ -1,18 +1,10 @@
 //! Formats the plan and the result of a recovery.
 
-use cluster_core::model::Lsn;
+use cluster_proto::json::{extend, format_lsn};
 use cluster_proto::v1;
 use serde_json::json;
 
 use crate::output::{Align, Paint, Report, table};
-
-fn loss(plan: &v1::RecoverQuorumReply) -> &'static str {
-    if plan.is_lossless { "none" } else { "unknown" }
-}
-
-fn position(lsn: Option<u64>) -> Option<String> {
-    lsn.map(|lsn| Lsn(lsn).to_string())
-}
 
 /// The plan as text.
 pub(super) fn describe(plan: &v1::RecoverQuorumReply, paint: Paint) -> String {
@@ -22,9 +14,13 @@ pub(super) fn describe(plan: &v1::RecoverQuorumReply, paint: Paint) -> String {
     let mut lines = vec![
         format!("Lost members:  {}", plan.lost.join(", ")),
         format!("Cluster state: from {}", plan.source),
-        format!("Data loss:     {}", loss(plan)),
+        format!("Data loss:     {}", plan.loss()),
     ];
-    lines.extend(position(plan.archived_lsn).map(|end| format!("WAL archive:   usable to {end}")));
+    lines.extend(
+        plan.archived_lsn
+            .map(format_lsn)
+            .map(|end| format!("WAL archive:   usable to {end}")),
+    );
     if plan.is_resumed {
         lines.push("This recovery was started earlier.".to_owned());
     }
@@ -40,7 +36,7 @@ fn cells(member: &v1::SurvivingMember) -> Vec<String> {
         member.log_index.to_string(),
         if member.has_data { "yes" } else { "no" }.to_owned(),
         timeline.unwrap_or_default(),
-        position(member.lsn).unwrap_or_default(),
+        member.lsn.map(format_lsn).unwrap_or_default(),
     ]
 }
 
@@ -53,38 +49,18 @@ pub(super) fn render(plan: &v1::RecoverQuorumReply, leader: Option<&str>, paint:
         ),
         None => "Dry run: nothing was changed".to_owned(),
     };
-    let survivors = plan.survivors.iter().map(|member| {
-        json!({
-            "name": member.name,
-            "log_index": member.log_index,
-            "has_data": member.has_data,
-            "timeline": member.timeline,
-            "lsn": position(member.lsn),
-        })
-    });
+    let outcome = json!({ "dry_run": leader.is_none(), "leader": leader });
     let header = ["generation", "lost", "source", "loss", "leader", "warnings"];
     Report {
         human: format!("{}{result}\n", describe(plan, paint)),
-        data: json!({
-            "dry_run": leader.is_none(),
-            "is_resumed": plan.is_resumed,
-            "generation": plan.generation,
-            "lost": plan.lost,
-            "survivors": survivors.collect::<Vec<_>>(),
-            "source": plan.source,
-            "loss": loss(plan),
-            "archived_lsn": position(plan.archived_lsn),
-            "blocks_writes": plan.blocks_writes,
-            "warnings": plan.warnings,
-            "leader": leader,
-        }),
+        data: extend(plan, outcome),
         rows: vec![
             header.map(str::to_owned).to_vec(),
             vec![
                 plan.generation.to_string(),
                 plan.lost.join(","),
                 plan.source.clone(),
-                loss(plan).to_owned(),
+                plan.loss().to_owned(),
                 leader.unwrap_or_default().to_owned(),
                 plan.warnings.join("; "),
             ],

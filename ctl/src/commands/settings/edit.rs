@@ -138,7 +138,6 @@ mod tests {
     use super::*;
     use crate::cli::Format;
     use crate::output::Paint;
-    use crate::output::view::SettingsView;
 
     fn applied(text: &str) -> Settings {
         let input = input::read(text).expect(text);
@@ -228,7 +227,7 @@ mod tests {
         );
         let reply = reply(&settings);
         assert_eq!(applied(&text(&reply)), settings);
-        let report = super::super::render(&SettingsView::from(&reply), Paint::plain());
+        let report = super::super::render(&reply, Paint::plain());
         for format in [Format::Json, Format::Yaml, Format::Tsv] {
             let shown = report.text(format).expect("serializable");
             assert_eq!(applied(&shown), settings, "{shown}");

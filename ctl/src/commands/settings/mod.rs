@@ -14,8 +14,8 @@ use crate::cli::{SetSettings, SettingsCommand};
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
-use crate::output::view::SettingsView;
-use crate::output::{Align, Paint, Report, table};
+use crate::output::settings::{document, overrides};
+use crate::output::{Paint, Report};
 
 /// Runs a `settings` subcommand.
 ///
@@ -25,7 +25,7 @@ pub async fn run(context: &Context, command: &SettingsCommand) -> Result<(), Cli
     match command {
         SettingsCommand::Show => {
             let reply = settings(context).await?;
-            context.write(&render(&SettingsView::from(&reply), context.paint))
+            context.write(&render(&reply, context.paint))
         }
         SettingsCommand::Set(args) => set(context, args).await,
         SettingsCommand::Edit(change) => edit::edit(context, change).await,
@@ -53,29 +53,34 @@ pub async fn settings(context: &Context) -> Result<v1::SettingsReply, CliError> 
 }
 
 /// Renders the settings as a table.
-pub fn render(settings: &SettingsView, paint: Paint) -> Report {
+pub fn render(settings: &v1::SettingsReply, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = settings
         .rows
         .iter()
         .map(|row| vec![row.key.clone(), row.value.clone()])
         .collect();
-    let columns = [("Key", Align::Left), ("Value", Align::Left)];
-    let mut human = table("", &columns, &cells, paint);
-    for member in &settings.members {
-        let overrides = member.overrides_text();
+    // TSV contains only the settings, so that `settings apply` can read it back.
+    let mut report = Report::listing("", &["Key", "Value"], cells, document(settings), paint);
+    for member in &settings.priorities {
+        let overrides = describe_overrides(&overrides(settings, &member.member));
         let text = match member.priority {
             0 => "never a synchronous standby".to_owned(),
             priority => format!("synchronous priority {priority}"),
         };
-        let _ = writeln!(human, "{:<12} {text}{overrides}", member.member);
+        let _ = writeln!(report.human, "{:<12} {text}{overrides}", member.member);
     }
-    // TSV contains only the settings, so that `settings apply` can read it back.
-    let mut rows = vec![vec!["key".to_owned(), "value".to_owned()]];
-    rows.extend(cells);
-    Report {
-        human,
-        data: serde_json::to_value(settings).unwrap_or_default(),
-        rows,
+    report
+}
+
+/// Formats the overrides of the synchronous priority in brackets, if there are any.
+fn describe_overrides(own: &v1::MemberSettings) -> String {
+    let nosync = own.nosync.map(|it| format!("nosync={it}"));
+    let priority = own.sync_priority.map(|it| format!("sync_priority={it}"));
+    let set: Vec<String> = nosync.into_iter().chain(priority).collect();
+    if set.is_empty() {
+        String::new()
+    } else {
+        format!(" [set: {}]", set.join(", "))
     }
 }
 

@@ -3,35 +3,18 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::v1;
-use serde::Serialize;
+use serde_json::json;
 
 use super::Context;
 use crate::cli::{Diff, Rollback};
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Align, Paint, Report};
 use crate::units::format_timestamp;
-
-#[derive(Clone, Debug, Serialize)]
-struct RevisionView {
-    revision: u64,
-    at: Option<String>,
-    by: String,
-    changes: Vec<String>,
-}
 
 /// Renders the revisions, oldest first.
 pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
-    let all: Vec<RevisionView> = reply
-        .revisions
-        .iter()
-        .map(|entry| RevisionView {
-            revision: entry.revision,
-            at: (entry.at_unix_ms > 0).then(|| format_timestamp(entry.at_unix_ms)),
-            by: entry.by.clone(),
-            changes: entry.changes.clone(),
-        })
-        .collect();
+    let all = &reply.revisions;
     let columns = [
         ("Revision", Align::Right),
         ("Time", Align::Left),
@@ -41,26 +24,20 @@ pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = all
         .iter()
         .map(|entry| {
+            let at = entry.changed_unix_ms().map(format_timestamp);
             vec![
                 entry.revision.to_string(),
-                entry.at.clone().unwrap_or_default(),
+                at.unwrap_or_default(),
                 entry.by.clone(),
                 entry.changes.join(", "),
             ]
         })
         .collect();
-    let human = if all.is_empty() {
-        "The settings have not changed since the cluster was formed.\n".to_owned()
-    } else {
-        table("", &columns, &cells, paint)
-    };
-    let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
-    rows.extend(cells);
-    Report {
-        human,
-        data: serde_json::to_value(&all).unwrap_or_default(),
-        rows,
+    let mut report = Report::table("", &columns, cells, json!(all), paint);
+    if all.is_empty() {
+        report.human = "The settings have not changed since the cluster was formed.\n".to_owned();
     }
+    report
 }
 
 /// Compares two revisions, or one revision with the current settings.
@@ -108,7 +85,7 @@ pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, CliError> 
     }
     let data = rows[1..]
         .iter()
-        .map(|row| serde_json::json!({"key": row[0], "from": row[1], "to": row[2]}))
+        .map(|row| json!({"key": row[0], "from": row[1], "to": row[2]}))
         .collect();
     Ok(Report { human, data, rows })
 }

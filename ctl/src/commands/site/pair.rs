@@ -14,7 +14,6 @@ use crate::commands::Context;
 use crate::commands::cluster::wait;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::StatusView;
 use crate::output::{Report, confirm};
 
 /// Pairs the two clusters, and waits until each has received the other's report.
@@ -143,7 +142,7 @@ async fn send(
 }
 
 /// What a site lacks until it has a report under the pairing that was applied at `index`.
-fn missing_report(status: &StatusView, index: u64) -> Vec<String> {
+fn missing_report(status: &v1::Status, index: u64) -> Vec<String> {
     let other = status.site.as_ref().and_then(|site| site.other.as_ref());
     match other.filter(|_| status.applied_index >= index) {
         Some(other) if other.is_reachable() => Vec::new(),

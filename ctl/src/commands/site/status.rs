@@ -2,16 +2,17 @@
 
 use std::fmt::Write as _;
 
+use cluster_proto::v1;
+
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::{PairedSiteView, SiteView, StatusView};
-use crate::output::{Paint, Report};
+use crate::output::{Paint, Report, text};
 use crate::units::format_timestamp;
 
 /// A label, its text, and whether it needs attention.
 type Line = (&'static str, String, bool);
 
 /// Renders the report.
-pub(super) fn report(status: &StatusView, paint: Paint) -> Result<Report, CliError> {
+pub(super) fn report(status: &v1::Status, paint: Paint) -> Result<Report, CliError> {
     let Some(site) = &status.site else {
         let text = format!("{} does not support sites; upgrade it", status.answered_by);
         return Err(CliError::new(ExitKind::Refused, text));
@@ -23,22 +24,22 @@ pub(super) fn report(status: &StatusView, paint: Paint) -> Result<Report, CliErr
         let text = if is_bad { paint.bad(&text) } else { text };
         let _ = writeln!(human, "{label:<13}{text}");
     }
-    let mut data = serde_json::to_value(site).map_err(CliError::unexpected)?;
+    let mut data = serde_json::json!(site);
     data["cluster"] = status.cluster.clone().into();
     data["source"] = status.standby_cluster.clone().into();
-    data["is_stale"] = status.is_stale.into();
+    data["is_stale"] = status.is_stale().into();
     Ok(Report { human, data, rows })
 }
 
-fn lines(status: &StatusView, site: &SiteView) -> Vec<Line> {
+fn lines(status: &v1::Status, site: &v1::SiteStatus) -> Vec<Line> {
     let mut lines = vec![
         ("Site", status.cluster.clone(), false),
         ("Role", site.role.clone(), false),
     ];
     lines.extend(site.term.map(|term| ("Term", term.to_string(), false)));
-    match (&status.standby_cluster, &status.primary) {
+    match (&status.standby_cluster, status.primary()) {
         (Some(source), _) => lines.push(("Source", source.clone(), false)),
-        (None, Some(primary)) => lines.push(("Primary", primary.clone(), false)),
+        (None, Some(primary)) => lines.push(("Primary", primary.to_owned(), false)),
         (None, None) => lines.push(("Primary", "none".to_owned(), true)),
     }
     match &site.other {
@@ -46,7 +47,7 @@ fn lines(status: &StatusView, site: &SiteView) -> Vec<Line> {
         None => lines.push(("Other site", "not paired".to_owned(), false)),
     }
     if let Some(lag) = &site.lag {
-        lines.push(("Lag", lag.text(), lag.is_unknown()));
+        lines.push(("Lag", text::site_lag(lag), lag.is_unknown()));
     }
     if let Some(change) = &site.change {
         let parts = [
@@ -73,7 +74,7 @@ fn lines(status: &StatusView, site: &SiteView) -> Vec<Line> {
     lines
 }
 
-fn other_text(other: &PairedSiteView) -> String {
+fn other_text(other: &v1::PairedSite) -> String {
     let mut parts = vec![other.cluster.clone(), other.contact.clone()];
     if other.is_reachable() {
         parts.extend(other.role.clone());

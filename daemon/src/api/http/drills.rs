@@ -5,7 +5,7 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use cluster_proto::v1;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::reply::{HttpReply, status_code, unsupported};
 use super::{HttpState, actor, read_body};
@@ -30,9 +30,7 @@ impl HttpState {
     pub(super) async fn drills(&self, request: Request) -> HttpReply {
         let is_cancel = match *request.method() {
             Method::GET | Method::HEAD | Method::OPTIONS => {
-                let all = drills::list(&self.cluster);
-                let body: Value = all.iter().map(document).collect();
-                return HttpReply::json(StatusCode::OK, &body);
+                return HttpReply::json(StatusCode::OK, &json!(drills::list(&self.cluster)));
             }
             Method::POST => false,
             Method::DELETE => true,
@@ -55,9 +53,9 @@ impl HttpState {
         };
         match result {
             Ok(drill) if drill.outcome == "running" => {
-                HttpReply::json(StatusCode::ACCEPTED, &document(&drill))
+                HttpReply::json(StatusCode::ACCEPTED, &json!(drill))
             }
-            Ok(drill) => HttpReply::json(StatusCode::OK, &document(&drill)),
+            Ok(drill) => HttpReply::json(StatusCode::OK, &json!(drill)),
             Err(error) => {
                 HttpReply::json(status_code(&error), &json!({"error": error.to_string()}))
             }
@@ -77,25 +75,4 @@ impl HttpState {
         };
         drills::start(&self.cluster, self.lease.as_ref(), message).await
     }
-}
-
-fn document(drill: &v1::Drill) -> Value {
-    json!({
-        "id": drill.id,
-        "kind": drill.kind,
-        "fault": drill.fault,
-        "member": drill.member,
-        "by": drill.by,
-        "reason": drill.reason,
-        "is_scheduled": drill.is_scheduled,
-        "began_unix_ms": drill.began_unix_ms,
-        "ended_unix_ms": drill.ended_unix_ms,
-        "outcome": drill.outcome,
-        "detail": drill.detail,
-        "rto_ms": drill.rto_ms,
-        "rpo_ms": drill.rpo_ms,
-        "rto_objective_ms": drill.rto_objective_ms,
-        "rpo_objective_ms": drill.rpo_objective_ms,
-        "caused_epoch": drill.caused_epoch,
-    })
 }

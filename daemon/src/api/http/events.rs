@@ -26,10 +26,7 @@ pub(crate) fn server_sent(
             Ok(Told::Event(event)) => sse::Event::default()
                 .id(event.index.to_string())
                 .data(events::json(&event).to_string()),
-            Ok(Told::Forgotten(gap)) => named(
-                "forgotten",
-                json!({ "after": gap.after, "oldest": gap.oldest }),
-            ),
+            Ok(Told::Forgotten(gap)) => named("forgotten", json!(gap)),
             Err(reason) => named("dropped", json!({ "why": reason.to_string() })),
         })
     });

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
-use cluster_core::model::site::{HandoffStep, SurvivingWal};
+use cluster_core::model::site::HandoffStep;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::reply::status_code;
 use super::{HttpReply, HttpState, actor, read_body, unsupported};
 use crate::ops::OpError;
-use crate::ops::handoff::report::{HandoffContext, HandoffReport, ReportRequest};
+use crate::ops::handoff::report::{HandoffContext, ReportRequest};
 use crate::ops::handoff::steps::Change;
 
 /// The body of a change. An unknown field is an error, so that a misspelled limit is not ignored.
@@ -87,7 +87,7 @@ async fn perform(
     match action {
         "report-timestamp" => {
             let report = context.report(&request).await?;
-            return Ok((StatusCode::OK, report_document(&report)));
+            return Ok((StatusCode::OK, json!(report.encode())));
         }
         "database" => {
             let oldest = body.oldest_acceptable.as_deref();
@@ -99,7 +99,7 @@ async fn perform(
     }
     let mut document = json!(context.status());
     if let Some(report) = &report {
-        document["report"] = report_document(report);
+        document["report"] = json!(report.encode());
     }
     let code = if change.dry_run {
         StatusCode::OK
@@ -118,43 +118,4 @@ fn step_of(action: &str) -> Result<HandoffStep, OpError> {
         "protect" => Ok(HandoffStep::Protection),
         _ => Err(OpError::NotFound("no such step of a handoff".to_owned())),
     }
-}
-
-fn wal_document(wal: SurvivingWal) -> Value {
-    json!({
-        "timeline": wal.end.timeline.0,
-        "lsn": wal.end.lsn.to_string(),
-        "last_commit_unix_ms": wal.last_commit_unix_ms,
-    })
-}
-
-/// The same document as `clusterctl handoff report-timestamp -o json`.
-fn report_document(report: &HandoffReport) -> Value {
-    let (survival, confirmation) = (&report.survival, &report.survival.confirmation);
-    let members = survival.members.iter().map(|(name, wal)| {
-        json!({
-            "member": name.as_str(),
-            "replayed": wal_document(wal.replayed),
-            "received_lsn": wal.received.to_string(),
-        })
-    });
-    let loss = survival.loss.map(|loss| {
-        json!({ "bytes": loss.bytes, "ms": loss.ms, "contact_unix_ms": loss.contact_unix_ms })
-    });
-    let surviving = SurvivingWal {
-        end: confirmation.end,
-        last_commit_unix_ms: confirmation.last_commit_unix_ms,
-    };
-    json!({
-        "token": confirmation.to_string(),
-        "surviving": wal_document(surviving),
-        "members": members.collect::<Vec<_>>(),
-        "archive": {
-            "state": report.archive.as_str(),
-            "wal": report.archive.wal().map(wal_document),
-            "error": report.archive.error(),
-        },
-        "estimated_loss": loss,
-        "is_source_primary": report.is_source_primary,
-    })
 }

@@ -9,6 +9,7 @@ mod failovers;
 
 use std::time::Duration;
 
+use cluster_proto::json::non_empty;
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
@@ -62,10 +63,7 @@ pub fn state(
 ) -> Value {
     let cluster_status = cluster::build(local_status, lease, forecast);
     let now = lease.now();
-    let open = |request: &&v1::Request| {
-        let step = request.step();
-        step != v1::RequestStep::Done && step != v1::RequestStep::Failed
-    };
+    let open = |request: &&v1::Request| request.is_open();
     let members = cluster_status
         .members
         .iter()
@@ -134,9 +132,7 @@ pub fn state(
             .iter()
             .map(|(code, text)| json!({ "code": code, "text": text }))
             .collect::<Vec<_>>(),
-        "decisions": cluster_status.verdicts.iter().map(|line| json!({
-            "rule": line.rule, "code": line.code, "text": line.text, "age_ms": line.age_ms,
-        })).collect::<Vec<_>>(),
+        "decisions": cluster_status.verdicts,
         "requests": cluster_status.requests.iter().filter(open).map(|request| json!({
             "id": request.id, "by": request.by, "to": non_empty(&request.to), "text": request.text,
         })).collect::<Vec<_>>(),
@@ -146,10 +142,6 @@ pub fn state(
 
 fn millis(length: Duration) -> u64 {
     u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn non_empty(text: &str) -> Option<&str> {
-    (!text.is_empty()).then_some(text)
 }
 
 /// Explains why this member's view may be stale, or returns `None` while it is in contact with the
@@ -178,7 +170,7 @@ fn stale_reason(
             "{me} is the Raft leader but has had no contact with a majority for {seconds} s"
         ));
     }
-    if cluster_status.voters_up * 2 <= cluster_status.voters_total {
+    if !cluster_status.has_quorum() {
         return Some(format!(
             "{me} can reach only {} of {} voters, which is not a majority",
             cluster_status.voters_up, cluster_status.voters_total
@@ -188,7 +180,7 @@ fn stale_reason(
 }
 
 fn durability(cluster_status: &v1::Status) -> Value {
-    let confirming = cluster_status.confirming.clone().unwrap_or_default();
+    let confirming = cluster_status.confirming();
     json!({
         "mode": cluster_status.mode,
         "wanted_k": confirming.wanted_k,
@@ -250,17 +242,9 @@ fn member(cluster_status: &v1::Status, member_status: &v1::MemberStatus) -> Valu
         "is_raft_leader": member_status.is_raft_leader,
         "is_voter": member_status.is_voter,
         "confirms": member_status.confirms,
-        "busy": member_status.busy.as_ref().map(|busy| json!({
-            "with": busy.with,
-            "for_ms": busy.for_ms,
-            "done_bytes": busy.done_bytes,
-            "total_bytes": busy.total_bytes,
-        })),
+        "busy": member_status.busy,
         "version": member_status.version,
         "server_version": member_status.server_version,
-        "why": explain::member(cluster_status, member_status)
-            .into_iter()
-            .map(|line| json!({ "code": line.code, "text": line.text }))
-            .collect::<Vec<_>>(),
+        "why": explain::member(cluster_status, member_status),
     })
 }

@@ -10,6 +10,7 @@ use cluster_core::decide::leader::site::{
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::site::{Confirmation, SurvivingWal, WalEnd};
 use cluster_core::model::{MemberName, PostgresStatus};
+use cluster_proto::v1;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::time::{Instant, sleep};
 
@@ -70,6 +71,44 @@ pub(crate) struct HandoffReport {
     pub survival: Survival,
     pub archive: ArchiveWal,
     pub is_source_primary: bool,
+}
+
+impl HandoffReport {
+    /// The message for gRPC and HTTP.
+    pub(crate) fn encode(&self) -> v1::HandoffReport {
+        let (survival, confirmation) = (&self.survival, &self.survival.confirmation);
+        let members = survival.members.iter();
+        let members = members.map(|(name, wal)| v1::HandoffMember {
+            member: name.to_string(),
+            replayed: Some(encode_wal(wal.replayed)),
+            received_lsn: wal.received.to_string(),
+        });
+        v1::HandoffReport {
+            token: confirmation.to_string(),
+            surviving: Some(encode_wal(SurvivingWal {
+                end: confirmation.end,
+                last_commit_unix_ms: confirmation.last_commit_unix_ms,
+            })),
+            members: members.collect(),
+            archive_state: self.archive.as_str().to_owned(),
+            archive_wal: self.archive.wal().map(encode_wal),
+            archive_error: self.archive.error().map(str::to_owned),
+            estimated_loss: survival.loss.map(|loss| v1::HandoffLoss {
+                bytes: loss.bytes,
+                ms: loss.ms,
+                contact_unix_ms: loss.contact_unix_ms,
+            }),
+            is_source_primary: self.is_source_primary,
+        }
+    }
+}
+
+fn encode_wal(wal: SurvivingWal) -> v1::HandoffWal {
+    v1::HandoffWal {
+        timeline: wal.end.timeline.0,
+        lsn: wal.end.lsn.to_string(),
+        last_commit_unix_ms: wal.last_commit_unix_ms,
+    }
 }
 
 /// What to report on.

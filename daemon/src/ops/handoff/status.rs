@@ -3,36 +3,9 @@
 use cluster_core::decide::leader::site::is_source_primary;
 use cluster_core::model::ClusterState;
 use cluster_core::model::site::{Handoff, HandoffStep, StepState};
-use serde::Serialize;
+use cluster_proto::v1;
 
 use super::report::HandoffContext;
-
-/// One step of a handoff.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct StepStatus {
-    pub step: HandoffStep,
-    /// `pending`, `running`, `done` or `failed`.
-    pub state: &'static str,
-    pub at_unix_ms: Option<u64>,
-    /// The result, the cause of the failure, or what a running step waits for.
-    pub detail: Option<String>,
-}
-
-/// The latest handoff. Without one, every step is pending.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct HandoffStatus {
-    /// Increases with every change, so that a client can ignore a member that lags.
-    pub revision: u64,
-    pub id: Option<String>,
-    pub by: Option<String>,
-    /// The accepted report.
-    pub token: Option<String>,
-    pub last_commit_unix_ms: Option<u64>,
-    pub steps: Vec<StepStatus>,
-    pub next_command: Option<String>,
-    pub is_unprotected: bool,
-    pub is_source_primary: bool,
-}
 
 /// The handoff, unless the site has been demoted since its promotion.
 pub(super) fn current(state: &ClusterState) -> Option<&Handoff> {
@@ -42,8 +15,8 @@ pub(super) fn current(state: &ClusterState) -> Option<&Handoff> {
 }
 
 impl HandoffContext {
-    /// The handoff as this member has applied it.
-    pub(crate) fn status(&self) -> HandoffStatus {
+    /// The handoff as this member has applied it. Without one, every step is pending.
+    pub(crate) fn status(&self) -> v1::HandoffStatus {
         let local = self.cluster.local_status();
         let handoff = current(&local.state);
         let confirmation = handoff.and_then(|handoff| handoff.confirmation.as_ref());
@@ -65,15 +38,15 @@ impl HandoffContext {
                     ("failed", Some(*at_unix_ms), Some(cause.clone()))
                 }
             };
-            StepStatus {
-                step,
-                state,
+            v1::HandoffStepStatus {
+                step: step.to_string(),
+                state: state.to_owned(),
                 at_unix_ms,
                 detail,
             }
         };
         let is_passive = local.state.settings.standby_cluster.is_some();
-        HandoffStatus {
+        v1::HandoffStatus {
             revision: local.state.site.revision,
             id: handoff.map(|handoff| handoff.id.to_string()),
             by: handoff.map(|handoff| handoff.by.clone()),

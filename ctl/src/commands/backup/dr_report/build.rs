@@ -8,9 +8,7 @@ use cluster_proto::v1;
 
 use super::changes;
 use super::model::{Entry, FAILED, Objectives, Occurrence, PASSED, RecoveryReport, Value};
-use crate::client::quorum::is_stale;
 use crate::commands::backup::dr_records::Records;
-use crate::output::view::ObjectiveView;
 use crate::units::format_timestamp;
 
 /// The requested period, in Unix milliseconds. Both ends are included.
@@ -43,13 +41,13 @@ pub(super) fn build(records: &Records, period: Period, now_unix_ms: u64) -> Reco
         cluster_id: status.cluster_id.clone(),
         generated_unix_ms: now_unix_ms,
         answered_by: status.answered_by.clone(),
-        is_stale: is_stale(status),
+        is_stale: status.is_stale(),
         since_unix_ms: 0,
         until_unix_ms: 0,
         is_complete: false,
         caveats: Vec::new(),
         objectives,
-        current: status.objectives.iter().map(ObjectiveView::from).collect(),
+        current: status.objectives.clone(),
         failovers: select(changes.failovers),
         site_operations: select(changes.site_operations),
         drills: drills.map(|drills| select(drills.iter().map(drill).collect())),
@@ -79,7 +77,7 @@ fn covered(report: &RecoveryReport, records: &Records, period: Period) -> (u64, 
 fn caveats(records: &Records, since_unix_ms: u64) -> Vec<String> {
     let (status, mut caveats) = (&records.status, Vec::new());
     let member = &status.answered_by;
-    if is_stale(status) {
+    if status.is_stale() {
         caveats.push(format!(
             "The view is stale: {member} reached only {} of {} voters, so recent records may be \
              missing.",

@@ -1,8 +1,8 @@
 //! The disaster recovery report. Its serialized form is the JSON report.
 
+use cluster_proto::v1;
 use serde::{Serialize, Serializer};
 
-use crate::output::view::ObjectiveView;
 use crate::units::{format_duration, format_timestamp};
 
 /// Recovery objectives against everything that put them to the test in a period.
@@ -23,7 +23,7 @@ pub(super) struct RecoveryReport {
     pub caveats: Vec<String>,
     pub objectives: Objectives,
     /// The objectives as `dr status` shows them now.
-    pub current: Vec<ObjectiveView>,
+    pub current: Vec<v1::Objective>,
     /// Failovers and crash restarts that no drill caused.
     pub failovers: Vec<Entry>,
     /// Site switchovers, demotions, promotions, handoffs and quorum recoveries.

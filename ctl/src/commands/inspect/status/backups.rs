@@ -2,15 +2,17 @@
 
 use std::fmt::Write as _;
 
+use cluster_proto::json::non_empty;
+use cluster_proto::v1;
+
 use crate::commands::backup::dr;
-use crate::output::view::StatusView;
 use crate::units::{format_duration, format_timestamp};
 
 use super::Screen;
 
 impl Screen {
     /// Shows how far WAL has been archived, and any archiving failure.
-    pub(super) fn archive(&mut self, status: &StatusView, now: u64) {
+    pub(super) fn archive(&mut self, status: &v1::Status, now: u64) {
         let primary = status.members.iter().find(|member| member.is_primary());
         let Some(archive) = primary.and_then(|member| member.archive.as_ref()) else {
             return;
@@ -24,7 +26,7 @@ impl Screen {
             ),
             None => "no WAL from this primary is known to be archived yet".to_owned(),
         };
-        if let Some(error) = &archive.failure {
+        if let Some(error) = non_empty(&archive.failure) {
             let since = archive.failing_since_unix_ms.map(age);
             let _ = write!(
                 text,
@@ -40,7 +42,7 @@ impl Screen {
     }
 
     /// Shows the scheduled jobs and the recovery objectives.
-    pub(super) fn backups(&mut self, status: &StatusView, now: u64) {
+    pub(super) fn backups(&mut self, status: &v1::Status, now: u64) {
         if let Some(audit) = &status.audit {
             let (is_good, text) = dr::describe_recovery_window(audit, now);
             // Show only problems here; `dr status` also shows a clean audit.

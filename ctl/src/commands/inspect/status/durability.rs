@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::output::view::StatusView;
+use cluster_proto::json::non_empty;
+use cluster_proto::v1;
+
 use crate::units::{format_bytes, format_duration};
 
 use super::Screen;
@@ -16,8 +18,8 @@ fn names(members: &[String]) -> String {
 
 impl Screen {
     /// Shows the mode, and the required and current synchronous standbys.
-    pub(super) fn durability_mode(&mut self, status: &StatusView) {
-        let sync = &status.confirming;
+    pub(super) fn durability_mode(&mut self, status: &v1::Status) {
+        let sync = status.confirming();
         let quorum = sync.in_force.as_ref();
         let lag = format_bytes(status.maximum_lag_on_failover_bytes);
         let mode = status.mode.as_str();
@@ -57,9 +59,9 @@ impl Screen {
     }
 
     /// Shows the mode, every live sync quorum, and which failures are tolerated.
-    pub(super) fn durability(&mut self, status: &StatusView) {
+    pub(super) fn durability(&mut self, status: &v1::Status) {
         self.durability_mode(status);
-        let sync = &status.confirming;
+        let sync = status.confirming();
         let quorums = status.rules.iter().map(|quorum| {
             let is_in_effect = sync.in_force.as_ref().map(|current| current.id) == Some(quorum.id);
             let state = match (
@@ -97,7 +99,7 @@ impl Screen {
     }
 
     /// Shows the missing members that block a failover, the data at risk, and how to override.
-    pub(super) fn blocked(&mut self, status: &StatusView) {
+    pub(super) fn blocked(&mut self, status: &v1::Status) {
         let Some(blocked) = &status.blocked else {
             return;
         };
@@ -114,14 +116,14 @@ impl Screen {
         }
         self.item("Failover continues automatically once enough of these members are back.");
         self.item(&format!("At risk without them: {}", blocked.at_risk));
-        match &blocked.command {
+        match non_empty(&blocked.command) {
             Some(command) => self.item(&format!("To accept that loss: {command}")),
             None => self.item("No reachable member can be promoted instead."),
         }
     }
 
     /// Shows commits that bypass the synchronous replication that the mode requires.
-    pub(super) fn unacknowledged_commits(&mut self, status: &StatusView) {
+    pub(super) fn unacknowledged_commits(&mut self, status: &v1::Status) {
         let mut lines = Vec::new();
         for member in &status.members {
             let overrides = member.commit_overrides.iter();

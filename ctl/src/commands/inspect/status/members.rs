@@ -2,23 +2,23 @@
 
 use std::fmt::Write as _;
 
-use crate::output::view::{MemberView, StatusView};
+use cluster_proto::json::non_empty;
+use cluster_proto::v1;
+
+use crate::output::text;
 use crate::units::{format_bytes, format_duration};
 
 use super::Screen;
 
 impl Screen {
-    pub(super) fn members(&mut self, status: &StatusView) {
+    pub(super) fn members(&mut self, status: &v1::Status) {
         self.heading("Members");
-        let in_force = status.confirming.in_force.as_ref();
+        let in_force = status.confirming().in_force.as_ref();
         let is_sync_required =
-            in_force.is_some_and(|quorum| status.confirming.wanted_k > 0 || quorum.k > 0);
+            in_force.is_some_and(|quorum| status.confirming().wanted_k > 0 || quorum.k > 0);
         for member in &status.members {
             let mut line = self.member(member);
-            if let Some(reason) = member
-                .why_not_confirming
-                .as_ref()
-                .filter(|_| is_sync_required)
+            if let Some(reason) = non_empty(&member.why_not_confirming).filter(|_| is_sync_required)
             {
                 let _ = write!(line, "; not synchronous: {reason}");
             }
@@ -26,7 +26,7 @@ impl Screen {
         }
     }
 
-    pub(super) fn member(&self, member: &MemberView) -> String {
+    pub(super) fn member(&self, member: &v1::MemberStatus) -> String {
         let state = match (member.is_witness(), member.report_age_ms) {
             (_, None) => self.paint.bad("unreachable"),
             (_, Some(age)) if member.state == "unknown" => self
@@ -35,7 +35,7 @@ impl Screen {
             (true, Some(_)) => "voting".to_owned(),
             (false, Some(_)) => member.state.clone(),
         };
-        let mut text = format!("{:<12} {:<14} {state}", member.name, member.role);
+        let mut text = format!("{:<12} {:<14} {state}", member.name, member.role().name());
         if !member.is_primary() {
             let is_caught_up = member.replay_lag_bytes == Some(0);
             let received = (member.receive_lag_bytes, member.receive_delay_ms);
@@ -79,21 +79,25 @@ impl Screen {
             }
         }
         if member.pending_restart {
-            let _ = write!(text, ", pending restart ({})", member.pending_text());
+            let _ = write!(
+                text,
+                ", pending restart ({})",
+                text::pending_changes(member)
+            );
         }
-        if let Some(refused) = &member.parameters_refused {
+        if let Some(refused) = non_empty(&member.parameters_refused) {
             let _ = write!(
                 text,
                 ", could not start with {refused}: running with its previous parameters"
             );
         }
-        if !member.tags.is_empty() {
-            let _ = write!(text, " [{}]", member.tags_text());
+        if !member.non_default_tags().is_empty() {
+            let _ = write!(text, " [{}]", text::tags(member));
         }
         text
     }
 
-    pub(super) fn candidates(&mut self, status: &StatusView) {
+    pub(super) fn candidates(&mut self, status: &v1::Status) {
         if status.candidates.is_empty() {
             return;
         }
@@ -112,7 +116,7 @@ impl Screen {
         }
     }
 
-    pub(super) fn probes(&mut self, status: &StatusView) {
+    pub(super) fn probes(&mut self, status: &v1::Status) {
         let unhealthy: Vec<String> = status
             .members
             .iter()

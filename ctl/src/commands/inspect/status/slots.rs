@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::output::view::StatusView;
+use cluster_proto::json::non_empty;
+use cluster_proto::v1;
+
 use crate::units::format_bytes;
 
 use super::Screen;
@@ -13,12 +15,12 @@ use super::Screen;
 const RETAINED_WAL_WARNING_BYTES: u64 = 1 << 30;
 
 impl Screen {
-    pub(super) fn slots(&mut self, status: &StatusView) {
+    pub(super) fn slots(&mut self, status: &v1::Status) {
         let mut permanent: BTreeMap<&str, (Vec<&str>, Vec<String>)> = BTreeMap::new();
         for member in &status.members {
             for slot in member.slots.iter().filter(|slot| slot.is_permanent) {
                 let (usable, unusable) = permanent.entry(&slot.name).or_default();
-                match &slot.trouble {
+                match non_empty(&slot.trouble) {
                     None => usable.push(&member.name),
                     Some(problem) => unusable.push(format!("{}: {problem}", member.name)),
                 }

@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
-use crate::output::view::{StatusView, SummaryView};
+use cluster_proto::v1;
 
 use super::Screen;
 
 impl Screen {
     /// Shows the verdict, each problem with its cause and remedy, and the warnings.
-    pub(super) fn summary(&mut self, status: &StatusView, summary: &SummaryView) {
+    pub(super) fn summary(&mut self, status: &v1::Status, summary: &v1::Summary) {
         let verdict = summary.verdict.to_uppercase();
         let verdict = match summary.verdict.as_str() {
             "healthy" => self.paint.good(&verdict),
@@ -38,7 +38,7 @@ impl Screen {
     }
 
     /// Shows the members and the few facts that matter from day to day.
-    pub(super) fn essentials(&mut self, status: &StatusView, since: Option<u64>, now: u64) {
+    pub(super) fn essentials(&mut self, status: &v1::Status, since: Option<u64>, now: u64) {
         self.heading(&format!("Members, as reported by {}", status.answered_by));
         for member in &status.members {
             let line = self.member(member);
@@ -47,7 +47,7 @@ impl Screen {
         self.text.push('\n');
         let primary = self.primary(status, since, now);
         self.line("Primary", &primary);
-        if status.primary.is_some() && !status.is_stale {
+        if status.primary().is_some() && !status.is_stale() {
             self.durability_mode(status);
         }
         self.archive(status, now);

@@ -19,6 +19,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cluster_proto::v1;
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
 use tokio::time::{Instant, sleep};
@@ -29,7 +30,6 @@ use crate::client::Client;
 use crate::client::config::{ClientConfig, Published, Tls, read_token};
 use crate::client::quorum::best_member;
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::StatusView;
 
 use config::{Candidate, Effective, PostgresTable};
 pub use config::{Database, Existing, Member, Peer, Secrets};
@@ -306,18 +306,15 @@ impl Host {
     pub async fn wait(
         &self,
         client: &Client,
-        mut unmet: impl FnMut(&StatusView) -> Option<String>,
-    ) -> Result<StatusView, CliError> {
+        mut unmet: impl FnMut(&v1::Status) -> Option<String>,
+    ) -> Result<v1::Status, CliError> {
         let mut waiting = self.waiting()?;
         loop {
             let awaited = match Box::pin(best_member(client)).await {
-                Ok((_, status)) => {
-                    let status = StatusView::from(&status);
-                    match unmet(&status) {
-                        Some(awaited) => awaited,
-                        None => return Ok(status),
-                    }
-                }
+                Ok((_, status)) => match unmet(&status) {
+                    Some(awaited) => awaited,
+                    None => return Ok(status),
+                },
                 Err(error) if error.kind == ExitKind::Unreachable => {
                     format!("a response: {}", error.message)
                 }

@@ -22,7 +22,6 @@ use crate::client::config::read_token;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
-use crate::output::view::StatusView;
 
 /// Exists from before `clusterd.toml` is written until the cluster is complete. Without it, a
 /// repeated `init` would undo an operator's later choice of TLS mode.
@@ -196,10 +195,10 @@ fn secrets() -> Result<Secrets, CliError> {
     Ok(secrets)
 }
 
-fn awaited_primary(status: &StatusView) -> Option<String> {
+fn awaited_primary(status: &v1::Status) -> Option<String> {
     let is_open = status.reign.as_ref().is_some_and(|it| it.is_activated);
-    let is_serving = (is_open && status.primary.is_some()) || status.standby_cluster.is_some();
-    if is_serving && !status.is_stale {
+    let is_serving = (is_open && status.primary().is_some()) || status.standby_cluster.is_some();
+    if is_serving && !status.is_stale() {
         return None;
     }
     let members = status.members.iter();
@@ -257,10 +256,12 @@ pub(super) fn connection_string(servers: &[Address], postgres: Option<&PostgresT
     text + " target_session_attrs=read-write"
 }
 
-fn report(existing: &Existing, status: &StatusView, join_string: &str, changed: bool) -> Report {
+fn report(existing: &Existing, status: &v1::Status, join_string: &str, changed: bool) -> Report {
     let postgres = existing.config.postgres.as_ref();
     let members = status.members.iter();
-    let servers: Vec<Address> = members.filter_map(|it| it.postgres.parse().ok()).collect();
+    let servers: Vec<Address> = members
+        .filter_map(|it| it.addresses().postgres.parse().ok())
+        .collect();
     let dsn = connection_string(&servers, postgres);
     let password_file = postgres.and_then(|it| it.app_password_file.as_deref());
     let password_file = password_file.map(|path| path.display().to_string());

@@ -12,7 +12,6 @@ use crate::client::Client;
 use crate::commands::install::host::{GRPC_PORT, Peer};
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::StatusView;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Another join can move the Raft leadership, which interrupts proposals for an election.
@@ -32,9 +31,9 @@ fn explain(error: CliError) -> CliError {
 }
 
 /// Returns the status of a member that has a quorum.
-pub(super) async fn status(client: &Client) -> Result<StatusView, CliError> {
-    let status = StatusView::from(&client.status().await.map_err(explain)?);
-    if status.is_stale || status.cluster.is_empty() {
+pub(super) async fn status(client: &Client) -> Result<v1::Status, CliError> {
+    let status = client.status().await.map_err(explain)?;
+    if status.is_stale() || status.cluster.is_empty() {
         let text = format!(
             "{} has no quorum, so no host can join now",
             status.answered_by
@@ -96,13 +95,13 @@ pub(super) async fn fetch_if_reachable(
 }
 
 /// Checks that this host reaches the server that it will clone.
-pub(super) async fn check_primary(status: &StatusView) -> Result<(), CliError> {
-    let is_primary = |name: &str| status.primary.as_deref() == Some(name);
+pub(super) async fn check_primary(status: &v1::Status) -> Result<(), CliError> {
+    let is_primary = |name: &str| status.primary() == Some(name);
     let mut members = status.members.iter();
     let Some(primary) = members.find(|member| is_primary(&member.name)) else {
         return Ok(());
     };
-    let address = primary.postgres.as_str();
+    let address = primary.addresses().postgres.as_str();
     let cause = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => return Ok(()),
         Ok(Err(error)) => error.to_string(),
@@ -140,7 +139,7 @@ pub(super) async fn add(client: &Client, own: &Peer) -> Result<(), CliError> {
 }
 
 async fn add_once(client: &Client, own: &Peer) -> Result<(), CliError> {
-    let status = StatusView::from(&client.status().await?);
+    let status = client.status().await?;
     if member::find_own(&status, own)?.is_some() {
         return Ok(());
     }

@@ -4,7 +4,6 @@ use cluster_proto::v1;
 
 use crate::commands::install::host::{Database, Member, Peer, Postgres, Secrets};
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::{MemberView, StatusView};
 
 fn refused(text: String) -> CliError {
     CliError::new(ExitKind::Refused, text)
@@ -23,12 +22,12 @@ fn kind(is_witness: bool) -> &'static str {
 /// # Errors
 /// The name or the address belongs to another member.
 pub(super) fn find_own<'a>(
-    status: &'a StatusView,
+    status: &'a v1::Status,
     own: &Peer,
-) -> Result<Option<&'a MemberView>, CliError> {
+) -> Result<Option<&'a v1::MemberStatus>, CliError> {
     let mut found = None;
     for member in &status.members {
-        let (name, peer) = (&member.name, &member.peer);
+        let (name, peer) = (&member.name, &member.addresses().peer);
         match (*name == own.name, *peer == own.peer) {
             (false, false) => {}
             (false, true) => {
@@ -55,7 +54,7 @@ pub(super) fn find_own<'a>(
 }
 
 /// Checks that a host without a Raft store can take the place of `own`.
-pub(super) fn check_vacant(status: &StatusView, own: &Peer) -> Result<(), CliError> {
+pub(super) fn check_vacant(status: &v1::Status, own: &Peer) -> Result<(), CliError> {
     match find_own(status, own)? {
         Some(member) if !member.is_joining => Err(refused(format!(
             "{name} is already a member; if its disk was lost, first run `clusterctl members \
@@ -67,7 +66,7 @@ pub(super) fn check_vacant(status: &StatusView, own: &Peer) -> Result<(), CliErr
 }
 
 /// Returns the major version of the cluster's PostgreSQL, preferably as the primary reports it.
-pub(super) fn major_version(status: &StatusView) -> Result<u32, CliError> {
+pub(super) fn major_version(status: &v1::Status) -> Result<u32, CliError> {
     let primary = status.members.iter().filter(|member| member.is_primary());
     let mut members = primary.chain(&status.members);
     match members.find_map(|member| member.server_version) {
@@ -82,7 +81,7 @@ pub(super) fn major_version(status: &StatusView) -> Result<u32, CliError> {
 
 /// Returns this host's configuration. `postgres` is `None` on a witness.
 pub(super) fn describe(
-    status: &StatusView,
+    status: &v1::Status,
     reply: &v1::EnrollReply,
     own: &Peer,
     postgres: Option<Postgres>,
@@ -90,7 +89,7 @@ pub(super) fn describe(
     let others = status.members.iter().filter(|other| other.name != own.name);
     let others = others.map(|other| Peer {
         name: other.name.clone(),
-        peer: other.peer.clone(),
+        peer: other.addresses().peer.clone(),
         is_witness: other.is_witness(),
     });
     let mut security = toml::Table::new();
@@ -156,8 +155,8 @@ pub(super) fn secrets(reply: v1::EnrollReply) -> Secrets {
 }
 
 /// Completes "waiting for" with what member `name` still lacks; `None` once it votes and has its data.
-pub(super) fn unmet(status: &StatusView, name: &str) -> Option<String> {
-    if status.is_stale {
+pub(super) fn unmet(status: &v1::Status, name: &str) -> Option<String> {
+    if status.is_stale() {
         return Some(format!("{} to reach a quorum", status.answered_by));
     }
     let Some(member) = status.members.iter().find(|member| member.name == name) else {
@@ -169,17 +168,17 @@ pub(super) fn unmet(status: &StatusView, name: &str) -> Option<String> {
     let is_ready = if member.is_witness() {
         member.state != "unknown"
     } else {
-        member.state == "streaming" || status.primary.as_deref() == Some(name)
+        member.state == "streaming" || status.primary() == Some(name)
     };
     let (state, verdict) = (&member.state, &member.verdict);
     (!is_ready).then(|| format!("{name} to be ready (state: {state}; {verdict})"))
 }
 
 /// Whether commits need a synchronous standby and have none yet.
-pub(super) fn lacks_sync_standby(status: &StatusView) -> bool {
+pub(super) fn lacks_sync_standby(status: &v1::Status) -> bool {
     let databases = status.members.iter().filter(|member| !member.is_witness());
-    status.confirming.wanted_k > 0
-        && status.primary.is_some()
+    status.confirming().wanted_k > 0
+        && status.primary().is_some()
         && databases.count() > 1
         && !status.members.iter().any(|member| member.confirms)
 }
@@ -188,7 +187,7 @@ pub(super) fn lacks_sync_standby(status: &StatusView) -> bool {
 mod tests {
     use super::*;
 
-    fn cluster(edit: impl FnOnce(&mut v1::MemberStatus)) -> StatusView {
+    fn cluster(edit: impl FnOnce(&mut v1::MemberStatus)) -> v1::Status {
         let member = |name: &str, role: v1::Role, state: &str| v1::MemberStatus {
             name: name.to_owned(),
             role: role.into(),
@@ -203,12 +202,12 @@ mod tests {
         };
         let mut second = member("db2", v1::Role::Standby, "streaming");
         edit(&mut second);
-        StatusView::from(&v1::Status {
+        v1::Status {
             cluster: "main".to_owned(),
             primary: "db1".to_owned(),
             members: vec![second, member("db1", v1::Role::Primary, "running")],
             ..v1::Status::default()
-        })
+        }
     }
 
     fn peer(name: &str, host: &str, is_witness: bool) -> Peer {
@@ -244,7 +243,7 @@ mod tests {
 
     #[test]
     fn member_has_joined_only_once_it_votes_and_streams() {
-        let is_done = |status: StatusView| unmet(&status, "db2").is_none();
+        let is_done = |status: v1::Status| unmet(&status, "db2").is_none();
         assert!(is_done(cluster(|_| {})));
         assert!(!is_done(cluster(|member| member.is_joining = true)));
         assert!(!is_done(cluster(|member| member.is_voter = false)));

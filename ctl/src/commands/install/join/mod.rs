@@ -12,6 +12,7 @@ mod report;
 use std::io::{self, Read as _};
 use std::time::Duration;
 
+use cluster_proto::v1;
 use tokio::time::Instant;
 
 use super::host::{self, Existing, Host, Peer, Postgres, Secrets};
@@ -21,7 +22,6 @@ use crate::cli::join::Join;
 use crate::client::Client;
 use crate::client::config::Published;
 use crate::exit::{CliError, ExitKind};
-use crate::output::view::StatusView;
 use progress::CloneProgress;
 
 /// More than any join string.
@@ -170,16 +170,16 @@ async fn wait_until_ready(
     host: &Host,
     client: &Client,
     name: &str,
-) -> Result<StatusView, CliError> {
+) -> Result<v1::Status, CliError> {
     let mut progress = CloneProgress::default();
     let mut ready_since: Option<Instant> = None;
-    let unmet = |status: &StatusView| {
+    let unmet = |status: &v1::Status| {
         let own = status.members.iter().find(|member| member.name == name);
         progress.update(own.and_then(|member| member.busy.as_ref()));
         member::unmet(status, name).or_else(|| {
             let waited = ready_since.get_or_insert_with(Instant::now).elapsed();
             // Until then, losing the primary could lose commits or block the failover.
-            let is_settling = status.confirming.is_settling || member::lacks_sync_standby(status);
+            let is_settling = status.confirming().is_settling || member::lacks_sync_standby(status);
             (is_settling && waited < SYNC_TIMEOUT).then(|| "synchronous replication".to_owned())
         })
     };

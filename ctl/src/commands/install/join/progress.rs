@@ -3,10 +3,10 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use cluster_proto::v1;
 use tokio::time::Instant;
 
 use crate::commands::request::BytesBar;
-use crate::output::view::BusyView;
 use crate::units::format_bytes;
 
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ pub(super) struct CloneProgress {
 
 impl CloneProgress {
     /// Shows what the member reports.
-    pub(super) fn update(&mut self, busy: Option<&BusyView>) {
+    pub(super) fn update(&mut self, busy: Option<&v1::Busy>) {
         let Some(done) = busy.and_then(|busy| busy.done_bytes) else {
             self.bar = None;
             return;

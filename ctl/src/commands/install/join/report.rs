@@ -12,7 +12,6 @@ use crate::commands::install::init::connection_string;
 use crate::commands::install::invite::redundancy_warning;
 use crate::exit::CliError;
 use crate::output::Report;
-use crate::output::view::StatusView;
 
 /// The result of `--dry-run`.
 pub(super) fn dry_run(name: &str, changed: bool) -> Report {
@@ -29,13 +28,13 @@ pub(super) fn dry_run(name: &str, changed: bool) -> Report {
 /// The result of a join, with a connection string for all current members.
 pub(super) async fn joined(
     client: &Client,
-    status: &StatusView,
+    status: &v1::Status,
     name: &str,
     changed: bool,
 ) -> Result<Report, CliError> {
     let postgres = Existing::read()?.and_then(|existing| existing.config.postgres);
     let members = status.members.iter();
-    let servers = members.filter_map(|member| member.postgres.parse().ok());
+    let servers = members.filter_map(|member| member.addresses().postgres.parse().ok());
     let servers: Vec<Address> = servers.collect();
     let mut dsn = connection_string(&servers, postgres.as_ref());
     let mut password_file = None;
@@ -85,7 +84,7 @@ async fn application_login(client: &Client) -> Option<String> {
 }
 
 /// The reasons why the cluster would not survive the loss of a host.
-pub(super) fn warnings(status: &StatusView) -> Vec<String> {
+pub(super) fn warnings(status: &v1::Status) -> Vec<String> {
     let voters = status.members.iter().filter(|member| member.is_voter);
     let mut warnings: Vec<String> = redundancy_warning(voters.count()).into_iter().collect();
     let databases = status.members.iter().filter(|member| !member.is_witness());
