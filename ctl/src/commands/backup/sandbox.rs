@@ -48,9 +48,9 @@ fn report(sandbox: &v1::Sandbox) -> Report {
     let cells = [member.as_str(), &dsn, &sandbox.at, &sandbox.backup, &until];
     let human = format!(
         "A read-only copy is running on {member}: {newest}, LSN {}. It will be removed \
-             at {until}.\nOn {member}, as the PostgreSQL user:\n  psql '{dsn}'\n  pg_dump \
-             'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  pg_ctl -D {folder} \
-             stop    # stops and removes it early\n",
+         at {until}.\nOn {member}, as the PostgreSQL user:\n  psql '{dsn}'\n  pg_dump \
+         'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  pg_ctl -D {folder} \
+         stop    # stops and removes it early\n",
         sandbox.at
     );
     let data = extend(sandbox, json!({ "dsn": dsn }));

@@ -35,3 +35,26 @@ pub(crate) fn server_sent(
         .text("alive");
     sse::Sse::new(lines).keep_alive(keep_alive)
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_proto::v1;
+
+    use super::*;
+    use crate::status::timestamp::timestamp_iso;
+
+    #[test]
+    fn events_and_gaps_keep_their_released_form() {
+        let expected = json!({
+            "index": 0, "time": timestamp_iso(0), "at_unix_ms": 0, "epoch": 0, "what": "",
+            "member": null, "timeline": null, "lsn": null, "reason": "", "message": "", "who": "",
+            "outcome": null,
+        });
+        assert_eq!(events::json(&v1::Event::default()), expected);
+        let gap = v1::Forgotten {
+            after: 1,
+            oldest: 2,
+        };
+        assert_eq!(json!(gap), json!({ "after": 1, "oldest": 2 }));
+    }
+}
