@@ -18,7 +18,7 @@ const PLAIN: &str = "\
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
     ScheduledBackups SiteChange SiteDivergedCopy SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus \
-    VerdictLine Verification WhoAmIReply";
+    VerdictLine Verification VerifyBackupReply PruneBackupsReply WhoAmIReply";
 
 /// Messages to which `src/json.rs` adds computed keys.
 const EXTENDED: &str = "\

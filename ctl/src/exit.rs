@@ -15,7 +15,7 @@ Exit codes:
   5  timed out: the outcome is unknown
   6  not allowed: the token is missing or wrong; nothing changed
   7  failed after starting: the message describes the current state
-  8  doctor, scrub, audit: a check did not pass";
+  8  doctor, scrub, audit, backup verify: a check did not pass";
 
 /// The kind of failure, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

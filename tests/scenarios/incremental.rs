@@ -44,7 +44,7 @@ fn tool(cluster: &Cluster, verb: &str, arguments: &[&str]) -> Result<String> {
     Host::run(command)
 }
 
-fn private_folder(cluster: &Cluster, name: &str) -> Result<String> {
+pub fn private_folder(cluster: &Cluster, name: &str) -> Result<String> {
     let folder = cluster.folder.join(name);
     std::fs::create_dir_all(&folder)?;
     chown_to_postgres(&folder)?;

@@ -1,13 +1,17 @@
 //! Scheduled pruning, verification and archive audits, and the recovery objectives that they feed.
 
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::write_private;
+use cluster_tests::orphans;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::backup_schedule::far_away;
+use crate::incremental::private_folder;
 
 /// A verification starts on the minute and takes a few seconds; this allows for two.
 const LIMIT: std::time::Duration = WAIT_TIMEOUT.saturating_mul(3);
@@ -323,5 +327,92 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
         }
     }
     cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.finish()
+}
+
+#[test]
+fn clusterctl_verifies_and_prunes_an_encrypted_repository() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("verify-prune").repository().make()?;
+    let key = format!("{}/backup.key", private_folder(&cluster, "keys")?);
+    let mut generate = cluster
+        .clients
+        .command_as_postgres(&cluster.backup_program());
+    generate.args(["key", "generate", &key]);
+    let table = format!(
+        "[backup]\nrecipients = [\"{}\"]",
+        Host::run(generate)?.trim()
+    );
+    for member in 0..3 {
+        cluster.edit_config(member, "[backup]", &table)?;
+    }
+    // Only one member has the private key.
+    cluster.edit_config(2, "[backup]", &format!("[backup]\nidentity = \"{key}\""))?;
+    cluster.start_all()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let run = |line: &str, code: i32| -> Result<Value> {
+        let words: Vec<&str> = line.split(' ').chain(["-o", "json"]).collect();
+        let output = orphans::output(&mut cluster.ctl_command(&words)?)?;
+        ensure!(output.status.code() == Some(code), "{line}: {output:?}");
+        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+    };
+    run("backup verify", 3)?;
+    let [keyless, reader] = [0, 2].map(|member| &cluster.members[member].name);
+    let primary = &cluster.members[cluster.wait_primary(WAIT_TIMEOUT)?].name;
+    let create = || -> Result<String> {
+        let backup = run(&format!("backup create --member {primary}"), 0)?;
+        Ok(backup["id"].as_str().context("an ID")?.to_owned())
+    };
+    let (old, new) = (create()?, create()?);
+    run("backup verify --backup none", 3)?;
+    run(&format!("backup verify --member {keyless}"), 3)?;
+    ensure!(run("backup verify --dry-run", 0)?["verdict"].is_null());
+
+    ensure!(run("backup prune --dry-run", 0)?["would_delete"] == json!([]));
+    run("backup prune --keep-window 7 --yes", 2)?;
+    let prune = "backup prune --keep-window 1ms --keep-at-least 1";
+    run(prune, 2)?;
+    let plan = run(&format!("{prune} --dry-run"), 0)?;
+    ensure!(plan["would_delete"] == json!([old]), "{plan}");
+    let verify_old = format!("backup verify --level files --backup {old}");
+    run(&verify_old, 0)?;
+    let files = Command::new("find")
+        .arg(cluster.repository())
+        .args(["-path", &format!("*/{old}/base.tar*"), "-delete"])
+        .status()?;
+    ensure!(files.success());
+    ensure!(run(&verify_old, 8)?["verdict"] == "FAILED");
+    run(&format!("{prune} --yes --reason space"), 0)?;
+    run(&verify_old, 3)?;
+
+    let verified = run("backup verify", 0)?;
+    ensure!(
+        verified["backup"] == *new && verified["member"] == **reader && verified["rto_ms"].is_u64(),
+        "{verified}"
+    );
+    let mut find = Command::new("find");
+    find.arg(cluster.repository()).args(["-user", "root"]);
+    let owned_by_root = Host::run(find)?;
+    ensure!(owned_by_root.is_empty(), "{owned_by_root}");
+    wait_until("the audit records", WAIT_TIMEOUT, || {
+        let log = cluster
+            .ctl(&["audit", "list", "-o", "tsv"])
+            .map_err(|error| error.to_string())?;
+        let count = |rpc: &str, word: &str| {
+            log.lines()
+                .filter(|line| line.contains(rpc) && line.contains(word))
+                .count()
+        };
+        let counts = [
+            count("VerifyBackup", "succeeded"),
+            count("VerifyBackup", "failed"),
+            count("PruneBackups", "space"),
+            count("PruneBackups", ""),
+        ];
+        if counts == [2, 1, 1, 1] {
+            Ok(())
+        } else {
+            Err(log)
+        }
+    })?;
     cluster.finish()
 }

@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use cluster_core::model::settings::recovery::VerifyLevel;
 
 use crate::exit::EXIT_CODES_HELP;
 use crate::units::parse_duration;
@@ -179,7 +180,7 @@ pub enum Command {
     Access(access::Access),
     /// Rebuild the cluster from its survivors after a majority of the members is permanently lost
     Recover(recover::Recover),
-    /// Create and list base backups
+    /// Create, list, verify and prune base backups
     Backup(Backup),
     /// Restore the running cluster to a point in time (PITR); can be undone until confirmed
     Restore(Restore),
@@ -926,6 +927,54 @@ pub enum BackupCommand {
     Create(CreateBackup),
     /// List the backups in the repository
     List,
+    /// Check that a backup can be restored, by default with a test restore on a standby's host
+    Verify(VerifyBackup),
+    /// Delete the backups and WAL that retention no longer requires
+    Prune(PruneBackups),
+}
+
+/// Arguments of `backup verify`.
+#[derive(Clone, Debug, Args)]
+pub struct VerifyBackup {
+    /// Verify this backup (default: the latest)
+    #[arg(long, value_name = "BACKUP")]
+    pub backup: Option<String>,
+    /// Verify to this depth: files, archive, start or replay (default: the setting verify_level)
+    #[arg(long, value_name = "LEVEL")]
+    pub level: Option<VerifyLevel>,
+    /// Member, dry run, reason and timeout.
+    #[command(flatten)]
+    pub job: RepositoryJob,
+}
+
+/// Arguments of `backup prune`.
+#[derive(Clone, Debug, Args)]
+pub struct PruneBackups {
+    /// Keep point-in-time recovery possible this far back (default: the setting keep_window)
+    // Unlike a timeout, this needs a unit: `7` must not be read as seconds.
+    #[arg(long, value_name = "TIME", value_parser = cluster_core::model::units::duration)]
+    pub keep_window: Option<Duration>,
+    /// Keep at least this many backups (default: the setting keep_at_least)
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    pub keep_at_least: Option<u32>,
+    /// Member, dry run, reason and timeout.
+    #[command(flatten)]
+    pub job: RepositoryJob,
+}
+
+/// Options of `backup verify` and `backup prune`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("reason", |reason| reason.help("Record this reason in the audit log")))]
+pub struct RepositoryJob {
+    /// Run on this member (default: one that can read the repository, preferably a standby)
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait this long for the result, e.g. 30min, 6h; the job continues afterwards
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
+    pub timeout: Duration,
 }
 
 /// Arguments of `backup create`.

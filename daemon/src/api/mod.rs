@@ -312,6 +312,15 @@ async fn grpc_routers(
                 store: deps.snapshots,
             },
         ))
+        .add_service(v1::repository_server::RepositoryServer::new(
+            crate::ops::repository::RepositoryOperations {
+                cluster: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+                backups: deps.backups.clone(),
+                restores: deps.restores.clone(),
+                running: tokio::sync::Mutex::default(),
+            },
+        ))
         .add_service(v1::restores_server::RestoresServer::new(
             grpc::restores::RestoreService {
                 cluster: cluster.clone(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::mirror::Copied;
-use cluster_backup::retention::reply::PruneReply;
+use cluster_backup::retention::reply::{PrunePlan, PruneReply};
 use cluster_backup::verify::{self, Level, Report};
 use cluster_backup::wal::gaps::AuditReport;
 use cluster_core::model::backup::restore::RestoreTarget;
@@ -19,6 +19,7 @@ use tokio::process::Command;
 
 use super::clock::now_unix_ms;
 
+use super::error::BackupError;
 use crate::config::MirrorTarget;
 
 /// Maximum number of problems kept in the replicated state; the log has all of them.
@@ -78,6 +79,12 @@ pub struct BackupCli {
 }
 
 impl BackupCli {
+    /// The system identifier, if this cluster may use the repository, which others may share.
+    pub(crate) fn database(&self, state: &ClusterState) -> Result<u64, BackupError> {
+        super::require_own_repository(state, &self.repository)?;
+        state.system_identifier.ok_or(BackupError::NotBootstrapped)
+    }
+
     /// Verifies the latest backup of this database.
     pub async fn verify(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
         self.verify_with(database, settings, &["--by", "schedule"])
@@ -100,7 +107,7 @@ impl BackupCli {
     }
 
     /// Like [`BackupCli::verify_with`], but returns the whole report.
-    pub(super) async fn verify_report(
+    pub(crate) async fn verify_report(
         &self,
         database: u64,
         settings: &RecoverySettings,
@@ -121,17 +128,37 @@ impl BackupCli {
         run(&mut command, limit).await
     }
 
-    /// Deletes this database's backups and WAL that retention no longer requires.
-    pub async fn prune(&self, database: u64, state: &ClusterState) -> BackupOutcome {
-        let settings = &state.settings.recovery;
+    fn prune_command(&self, database: u64, settings: &RecoverySettings) -> Command {
         let mut command = self.command("prune", self.prune_credentials.as_ref(), database);
+        command.args(["--keep-window", &format!("{}ms", settings.keep_window_ms)]);
+        command.args(["--keep-at-least", &settings.keep_at_least.to_string()]);
+        command.arg("--json").kill_on_drop(true);
+        command
+    }
+
+    /// Returns what [`BackupCli::prune`] would delete.
+    pub(crate) async fn plan_prune(
+        &self,
+        database: u64,
+        settings: &RecoverySettings,
+    ) -> Result<PrunePlan, CliError> {
+        let mut command = self.prune_command(database, settings);
+        run(command.arg("--dry-run"), AUDIT_LIMIT).await
+    }
+
+    /// Deletes this database's backups and WAL that `settings` no longer require.
+    pub async fn prune(
+        &self,
+        database: u64,
+        state: &ClusterState,
+        settings: &RecoverySettings,
+        by: &str,
+    ) -> BackupOutcome {
+        let mut command = self.prune_command(database, settings);
         if let Some(generation) = ClusterGeneration::of(state) {
             command.arg(format!("--generation={generation}"));
         }
-        command.args(["--by", "schedule"]);
-        command.args(["--keep-window", &format!("{}ms", settings.keep_window_ms)]);
-        command.args(["--keep-at-least", &settings.keep_at_least.to_string()]);
-        command.args(["--yes", "--json"]).kill_on_drop(true);
+        command.args(["--yes", &format!("--by={by}")]);
         match run::<PruneReply>(&mut command, PRUNE_LIMIT).await {
             Ok(reply) => BackupOutcome::Pruned {
                 what: reply.summary(),
@@ -284,7 +311,7 @@ pub(super) fn outcome(report: Report) -> BackupOutcome {
     BackupOutcome::Verified(Box::new(verification(report)))
 }
 
-fn verification(report: Report) -> Verification {
+pub(crate) fn verification(report: Report) -> Verification {
     let problems = report.levels.iter().flat_map(|level| &level.problems);
     let problems: Vec<&String> = report.problems.iter().chain(problems).collect();
     for problem in &problems {

@@ -8,6 +8,7 @@ use cluster_backup::format::restore_messages::{Planned, RunningSandbox};
 use cluster_core::model::backup::restore::RestoreTarget;
 use cluster_core::model::{CataloguedBackup, MemberName};
 
+use super::cli::BackupCli;
 use super::error::{BackupError, RestoreError};
 
 /// Base backup operations on this member.
@@ -63,6 +64,8 @@ pub enum RequestedBackupType {
 /// Point-in-time recovery operations on this member.
 #[async_trait]
 pub trait RestoreControl: Send + Sync {
+    /// The repository that restores read.
+    fn repository(&self) -> &BackupCli;
     /// Selects the backup and timeline for restoring to `target`, or fails if that is impossible.
     /// Changes nothing.
     async fn plan(

@@ -6,7 +6,7 @@
 
 pub mod archiving;
 mod audit_log;
-mod cli;
+pub(crate) mod cli;
 mod clock;
 pub mod control;
 mod drills;

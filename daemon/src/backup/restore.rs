@@ -70,12 +70,6 @@ pub struct RestoreRunner {
 }
 
 impl RestorePlanner {
-    /// The system identifier, if this member may restore from its repository.
-    fn database(&self, state: &ClusterState) -> Result<u64, BackupError> {
-        require_own_repository(state, &self.cli.repository)?;
-        state.system_identifier.ok_or(BackupError::NotBootstrapped)
-    }
-
     /// Fails if this member cannot swap its directories, or another reports that it cannot.
     async fn require_replaceable(&self) -> Result<(), RestoreError> {
         let status = Arc::clone(&self.status.borrow());
@@ -123,13 +117,17 @@ impl RestorePlanner {
 
 #[async_trait]
 impl RestoreControl for RestorePlanner {
+    fn repository(&self) -> &BackupCli {
+        &self.cli
+    }
+
     async fn plan(
         &self,
         target: &RestoreTarget,
         backup: Option<&str>,
     ) -> Result<Planned, RestoreError> {
         let status = Arc::clone(&self.status.borrow());
-        let database = self.database(&status.state)?;
+        let database = self.cli.database(&status.state)?;
         reject_future_target(&status, target)?;
         self.require_replaceable().await?;
         let into = self.postgres.restored_path();
@@ -153,7 +151,7 @@ impl RestoreControl for RestorePlanner {
         by: &str,
     ) -> Result<RunningSandbox, RestoreError> {
         let status = Arc::clone(&self.status.borrow());
-        let database = self.database(&status.state)?;
+        let database = self.cli.database(&status.state)?;
         reject_future_target(&status, target)?;
         let into = self
             .cli
@@ -304,7 +302,7 @@ impl RestoreRunner {
         state: &ClusterState,
         restore: &Restore,
     ) -> Option<Result<Rebuilt, RestoreError>> {
-        let database = match self.planner.database(state) {
+        let database = match self.planner.cli.database(state) {
             Ok(database) => database,
             Err(error) => return Some(Err(error.into())),
         };
@@ -440,7 +438,10 @@ impl Repository for RestorePlanner {
         into: &RebuildTarget,
         purpose: &str,
     ) -> Result<TimelineId, String> {
-        let database = self.database(state).map_err(|error| error.to_string())?;
+        let database = self
+            .cli
+            .database(state)
+            .map_err(|error| error.to_string())?;
         let copied = copy_newest(&self.cli, Some(database), into, purpose).await;
         copied.map_err(|error| error.to_string())
     }

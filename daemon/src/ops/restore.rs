@@ -97,7 +97,7 @@ pub(crate) async fn start_sandbox(
     ))
 }
 
-fn no_repository(cluster: &ClusterHandle) -> OpError {
+pub(super) fn no_repository(cluster: &ClusterHandle) -> OpError {
     OpError::Refused(format!(
         "{} has no readable backup repository (check [backup] and its identity in the \
          configuration file)",

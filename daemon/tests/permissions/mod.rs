@@ -59,7 +59,7 @@ const EXPECTED: &[(&str, &str)] = &[
     (
         "backup-operator dr-operator",
         "Admin/CreateBackup Snapshots/Create Snapshots/Download Restores/Plan \
-         Restores/StartSandbox POST:/snapshot GET:/snapshot/{uuid}.tar",
+         Restores/StartSandbox Repository/VerifyBackup POST:/snapshot GET:/snapshot/{uuid}.tar",
     ),
     (
         "dr-operator",
@@ -76,7 +76,7 @@ const EXPECTED: &[(&str, &str)] = &[
          Access/CreateToken Access/RevokeToken Access/BindCertificate Access/UnbindCertificate \
          Access/ListCredentials Certificates/SetTlsMode Certificates/IssueCertificate \
          Certificates/RotateAuthority SiteRoles/DemoteSite Sites/DescribeSite Sites/PairSite \
-         Sites/UnpairSite Enrollment/Enroll PATCH:/config PUT:/config",
+         Sites/UnpairSite Enrollment/Enroll Repository/PruneBackups PATCH:/config PUT:/config",
     ),
 ];
 

@@ -1,13 +1,13 @@
-//! Builds the recovery target of a restore or sandbox request, and finds a member that accepts it.
+//! Builds the recovery target of a restore or sandbox request, and finds a member that can use the
+//! repository.
 
 use std::time::Duration;
 
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
-use cluster_proto::v1::restores_client::RestoresClient;
 use tonic::{Request, Response, Status};
 
-use crate::cli::{Restore, RestoreTarget};
+use crate::cli::RestoreTarget;
 use crate::client::Channel;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
@@ -27,13 +27,13 @@ pub(super) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
 /// load off the primary.
 pub(super) async fn call_first_capable_member<M: Clone, T>(
     context: &Context,
-    args: &Restore,
+    wanted: Option<&str>,
     status: &v1::Status,
     timeout: Duration,
     message: M,
-    call: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
+    call: impl AsyncFn(Channel, Request<M>) -> Result<Response<T>, Status>,
 ) -> Result<T, CliError> {
-    let is_wanted = |name: &str| args.member.as_deref().is_none_or(|wanted| wanted == name);
+    let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted == name);
     let mut members: Vec<_> = status.members.iter().collect();
     members.retain(|member| is_wanted(&member.name) && !member.is_witness());
     members.sort_by_key(|member| (member.is_primary(), member.state != "streaming"));
@@ -47,9 +47,12 @@ pub(super) async fn call_first_capable_member<M: Clone, T>(
             }
         };
         let request = context.client.authorised(message.clone())?;
-        let response = call(RestoresClient::new(channel), request);
+        let response = call(channel, request);
         match tokio::time::timeout(timeout, response).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                refused.push(format!("{} must be upgraded for this command", member.name));
+            }
             Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {
                 return Err(CliError::from_status(&status));
             }

@@ -114,8 +114,9 @@ async fn plan(
         target: Some(target(&args.target)),
         backup: args.backup.clone().unwrap_or_default(),
     };
-    let call = async |mut client: RestoresClient<Channel>, request| client.plan(request).await;
-    call_first_capable_member(context, args, status, PLAN_TIMEOUT, message, call).await
+    let call = async |channel: Channel, request| RestoresClient::new(channel).plan(request).await;
+    let member = args.member.as_deref();
+    call_first_capable_member(context, member, status, PLAN_TIMEOUT, message, call).await
 }
 
 fn describe_plan(plan: &v1::RestorePlan, status: &v1::Status) -> String {

@@ -29,9 +29,10 @@ pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
     };
     eprintln!("Creating the sandbox; this takes as long as a restore …");
     let call =
-        async |mut client: RestoresClient<Channel>, request| client.start_sandbox(request).await;
+        async |channel: Channel, request| RestoresClient::new(channel).start_sandbox(request).await;
+    let member = args.member.as_deref();
     let sandbox =
-        call_first_capable_member(context, args, &status, args.timeout, message, call).await?;
+        call_first_capable_member(context, member, &status, args.timeout, message, call).await?;
     context.write(&report(&sandbox))
 }
 

@@ -4,6 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// The result of a dry run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrunePlan {
+    /// The backups that would be deleted. pgBackRest does not report them.
+    pub expired: Vec<String>,
+    /// What would be kept and deleted, for people.
+    pub text: String,
+}
+
 /// The result of a completed prune.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PruneReply {

@@ -88,9 +88,10 @@ pub(super) fn rpc(path: &str) -> Rule {
         ("Admin", "LocalCollect") => Rule::SensitiveRead(OPERATORS),
         ("Admin", "CancelRequest") => Rule::Change(&[Operator, DrOperator]),
 
-        ("Admin", "CreateBackup") | ("Snapshots", "Create") | ("Restores", "StartSandbox") => {
-            BACK_UP
-        }
+        ("Admin", "CreateBackup")
+        | ("Repository", "VerifyBackup")
+        | ("Snapshots", "Create")
+        | ("Restores", "StartSandbox") => BACK_UP,
         ("Snapshots", "Download") | ("Restores", "Plan") => DOWNLOAD,
 
         ("Drills", "StartDrill" | "CancelDrill")
@@ -106,6 +107,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         ("Access", "CreateToken" | "RevokeToken" | "BindCertificate" | "UnbindCertificate")
         | ("Admin", "ChangeSettings" | "AddMember" | "RemoveMember" | "ReplaceMember")
         | ("Certificates", "SetTlsMode" | "IssueCertificate" | "RotateAuthority")
+        | ("Repository", "PruneBackups")
         | ("SiteRoles", "DemoteSite")
         | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
         ("Access", "ListCredentials") | ("Enrollment", "Enroll") | ("Sites", "DescribeSite") => {

@@ -15,6 +15,7 @@ use super::limits::RequestSummary;
 use super::listener::Connection;
 use crate::audit::{AuditLog, PendingRecord, new_record};
 use outcome::StreamWatcher;
+pub(in crate::api) use outcome::with_outcome;
 
 /// Reading the log page by page would otherwise extend it.
 const UNRECORDED_READS: [&str; 2] = ["Audit/ListAudit", "Audit/VerifyAudit"];

@@ -47,8 +47,23 @@ pub(super) fn stream_of(path: &str, response: &Response) -> Option<Stream> {
     }
 }
 
+/// Marks a response with the status `OK` whose message reports a failure.
+#[derive(Clone, Copy)]
+struct ReportsFailure;
+
+/// Builds the response of a unary call whose outcome is in its message.
+pub(in crate::api) fn with_outcome<T>(has_failed: bool, message: T) -> tonic::Response<T> {
+    let mut response = tonic::Response::new(message);
+    if has_failed {
+        response.extensions_mut().insert(ReportsFailure);
+    }
+    response
+}
+
 pub(super) fn of_response(path: &str, response: &Response) -> Outcome {
-    if path.starts_with(GRPC_PREFIX) && response.status() == StatusCode::OK {
+    if response.extensions().get::<ReportsFailure>().is_some() {
+        (AuditOutcome::Failed, "job failed".to_owned())
+    } else if path.starts_with(GRPC_PREFIX) && response.status() == StatusCode::OK {
         // A unary call has its status in the headers only if it fails.
         of_grpc(grpc_code(response.headers()).unwrap_or(Code::Ok))
     } else {

@@ -14,7 +14,6 @@ use crate::sys::telemetry;
 
 use super::base_backup::Backups;
 use crate::backup::cli::BackupCli;
-use crate::backup::require_own_repository;
 
 /// Delay before retrying to report an outcome.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -131,17 +130,16 @@ impl ScheduleRunner {
 
     /// Verifies or prunes only this cluster's database; other clusters may share the repository.
     async fn verify_or_prune(&self, state: &ClusterState, what: RunKind) -> BackupOutcome {
-        if let Err(error) = require_own_repository(state, &self.cli.repository) {
-            let why = error.to_string();
-            return BackupOutcome::Failed { why };
-        }
-        let Some(database) = state.system_identifier else {
-            let why = "the cluster has not been bootstrapped yet".to_owned();
-            return BackupOutcome::Failed { why };
+        let database = match self.cli.database(state) {
+            Ok(database) => database,
+            Err(error) => {
+                let why = error.to_string();
+                return BackupOutcome::Failed { why };
+            }
         };
         let settings = &state.settings.recovery;
         match what {
-            RunKind::Prune => self.cli.prune(database, state).await,
+            RunKind::Prune => self.cli.prune(database, state, settings, "schedule").await,
             RunKind::Backup | RunKind::Verify => self.cli.verify(database, settings).await,
         }
     }

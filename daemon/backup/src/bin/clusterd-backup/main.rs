@@ -70,6 +70,7 @@ enum Command {
     /// directories.
     Confined(commands::confined::Flags),
     /// Initialize a directory or bucket as a repository. A new cluster does this automatically.
+    #[command(visible_alias = "init-repository")]
     Init {
         #[command(flatten)]
         repository: RepositoryArgs,
@@ -127,6 +128,7 @@ enum Command {
     Check(RepositoryArgs),
     /// Check the WAL archive for gaps since the oldest backup. Exits with 0 only if it finds no
     /// problem.
+    #[command(visible_alias = "audit-archive")]
     Audit(commands::audit::Flags),
     /// Copy missing objects to another repository, such as an off-site mirror.
     Copy(commands::copy::Flags),

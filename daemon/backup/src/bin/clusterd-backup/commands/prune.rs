@@ -1,5 +1,6 @@
 //! `clusterd-backup prune`: applies a retention policy.
 
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -7,7 +8,7 @@ use clap::Args;
 use cluster_backup::Repository;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::retention::prune;
-use cluster_backup::retention::reply::{Deletion, PruneReply};
+use cluster_backup::retention::reply::{Deletion, PrunePlan, PruneReply};
 use cluster_backup::retention::{self, Inventory, Plan, Policy};
 use cluster_backup::storage::holds::{Pin, now_unix_ms};
 use cluster_backup::storage::pgbackrest::Stanza;
@@ -33,10 +34,10 @@ pub struct Flags {
     #[arg(long)]
     pin: Vec<String>,
     /// Print what would be deleted, and change nothing (the default without --yes).
-    #[arg(long, conflicts_with = "yes")]
+    #[arg(long, group = "mode")]
     dry_run: bool,
     /// Delete the objects.
-    #[arg(long)]
+    #[arg(long, group = "mode")]
     yes: bool,
     /// Record this name as the requester. Defaults to the current user.
     #[arg(long)]
@@ -44,8 +45,8 @@ pub struct Flags {
     /// Delete as this generation of the cluster. Required after a quorum recovery.
     #[arg(long)]
     generation: Option<ClusterGeneration>,
-    /// Print only what was deleted, as JSON. Requires --yes.
-    #[arg(long, requires = "yes", conflicts_with = "dry_run")]
+    /// Print JSON: what was deleted with --yes, or the plan with --dry-run.
+    #[arg(long, requires = "mode")]
     json: bool,
 }
 
@@ -64,7 +65,7 @@ pub async fn prune(flags: &Flags) -> Result<()> {
         Some(stanza) => expire(flags, stanza, report).await?,
         None => apply_policy(flags, &repository, report).await?,
     }
-    if flags.json {
+    if flags.json && flags.yes {
         println!("{}", serde_json::to_string_pretty(&PruneReply { deleted })?);
     }
     Ok(())
@@ -86,6 +87,7 @@ async fn apply_policy(
     let by = flags.by.clone().unwrap_or_else(operator::user);
     // Plan every database before deleting anything.
     let mut plans = Vec::new();
+    let mut summary = PrunePlan::default();
     let mut databases = databases(repository).await?;
     databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
     for database in databases {
@@ -98,9 +100,8 @@ async fn apply_policy(
             at_unix_ms: now,
         }));
         let plan = retention::plan(&inventory, policy, now)?;
-        if !flags.json {
-            print_plan(database, &inventory, &plan);
-        }
+        summary.expired.extend(plan.backups.iter().cloned());
+        describe_plan(&mut summary.text, database, &inventory, &plan)?;
         plans.push((database, inventory, plan, now));
     }
     let known = |id: &String| {
@@ -112,8 +113,8 @@ async fn apply_policy(
     if let Some(id) = flags.pin.iter().find(|id| !known(id)) {
         bail!("--pin {id}: there is no backup with this ID; nothing was changed");
     }
+    print_plan(flags, &summary)?;
     if !flags.yes {
-        println!("Dry run: nothing was changed. Use --yes to delete.");
         return Ok(());
     }
     for (database, inventory, plan, now) in plans {
@@ -136,11 +137,9 @@ async fn expire(flags: &Flags, stanza: &Stanza, report: impl FnOnce(Deletion)) -
     );
     let days = flags.keep_window.as_secs().div_ceil(24 * 3600);
     if !flags.yes {
-        println!(
-            "Dry run: nothing was changed. Use --yes to have pgBackRest expire backups older \
-             than {days} days."
-        );
-        return Ok(());
+        let text = format!("pgBackRest would expire backups older than {days} days.\n");
+        let expired = Vec::new();
+        return print_plan(flags, &PrunePlan { expired, text });
     }
     stanza.expire(days).await?;
     report(Deletion::Expired {
@@ -149,40 +148,65 @@ async fn expire(flags: &Flags, stanza: &Stanza, report: impl FnOnce(Deletion)) -
     Ok(())
 }
 
-fn print_plan(database: u64, inventory: &Inventory, plan: &Plan) {
-    println!("Database {database}:");
+fn print_plan(flags: &Flags, plan: &PrunePlan) -> Result<()> {
+    let text = &plan.text;
+    match (flags.json, flags.yes) {
+        (false, false) => println!("{text}Dry run: nothing was changed. Use --yes to delete."),
+        (false, true) => print!("{text}"),
+        (true, false) => println!("{}", serde_json::to_string_pretty(plan)?),
+        (true, true) => {}
+    }
+    Ok(())
+}
+
+fn describe_plan(
+    out: &mut String,
+    database: u64,
+    inventory: &Inventory,
+    plan: &Plan,
+) -> Result<()> {
+    writeln!(out, "Database {database}:")?;
     for (id, reasons) in &plan.keep {
-        println!("  keep    {id}  ({})", reasons.join("; "));
+        writeln!(out, "  keep    {id}  ({})", reasons.join("; "))?;
     }
     for id in &plan.backups {
-        println!("  delete  {id}");
+        writeln!(out, "  delete  {id}")?;
     }
     for id in &plan.aborted {
-        println!("  delete  {id}  (files of an aborted backup)");
+        writeln!(out, "  delete  {id}  (files of an aborted backup)")?;
     }
     for (timeline, first, last, count) in prune::ranges(&plan.wal) {
         let (first, last) = (first.as_str(), last.as_str());
-        println!("  delete  {count} WAL files of timeline {timeline}, {first} to {last}");
+        writeln!(
+            out,
+            "  delete  {count} WAL files of timeline {timeline}, {first} to {last}"
+        )?;
     }
     if !plan.partial_wal.is_empty() {
-        println!(
+        writeln!(
+            out,
             "  delete  {} partial WAL chunks of archived or deleted segments",
             plan.partial_wal.len()
-        );
+        )?;
     }
     if !plan.keys.is_empty() {
-        println!("  delete  {} data keys of deleted backups", plan.keys.len());
+        writeln!(
+            out,
+            "  delete  {} data keys of deleted backups",
+            plan.keys.len()
+        )?;
     }
-    println!("  keep    {} WAL files", plan.wal_kept);
+    writeln!(out, "  keep    {} WAL files", plan.wal_kept)?;
     for pin in &inventory.pins {
         if !inventory
             .backups
             .iter()
             .any(|backup| backup.id == pin.backup)
         {
-            println!("  note    pinned backup {} does not exist", pin.backup);
+            writeln!(out, "  note    pinned backup {} does not exist", pin.backup)?;
         }
     }
+    Ok(())
 }
 
 async fn databases(repository: &Repository) -> Result<Vec<u64>> {
