@@ -380,29 +380,6 @@ fn shows_scheduled_actions() {
 }
 
 #[test]
-fn every_help_text() {
-    let mut command = Arguments::command().term_width(100);
-    command.build();
-    let mut text = String::new();
-    collect_help(&mut command, &mut text);
-    assert_golden("help.txt", &text);
-}
-
-fn collect_help(command: &mut clap::Command, text: &mut String) {
-    text.push_str(&format!(
-        "==== {}\n",
-        command.get_bin_name().unwrap_or("clusterctl")
-    ));
-    text.push_str(&command.render_long_help().to_string());
-    text.push('\n');
-    for sub in command.get_subcommands_mut() {
-        if sub.get_name() != "help" {
-            collect_help(sub, text);
-        }
-    }
-}
-
-#[test]
 fn list_in_every_format() {
     let view = healthy_cluster();
     assert_golden(

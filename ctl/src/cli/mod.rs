@@ -6,6 +6,8 @@ pub mod completions;
 pub mod demo;
 pub mod dr_report;
 pub mod drill;
+pub mod handoff;
+pub mod help;
 pub mod install;
 pub mod join;
 pub mod logs;
@@ -15,14 +17,13 @@ pub mod site;
 pub mod site_role;
 pub mod tls;
 
-pub mod handoff;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cluster_core::model::settings::recovery::VerifyLevel;
 
+use self::help::TaskHelp as _;
 use crate::exit::EXIT_CODES_HELP;
 use crate::units::parse_duration;
 
@@ -48,11 +49,12 @@ Data goes to stdout, everything else to stderr.
     about = "Inspect and manage a Matriarch high-availability PostgreSQL cluster",
     after_help = format!("{CONNECTION_HELP}\n{EXIT_CODES_HELP}"),
     max_term_width = 100,
-    disable_help_subcommand = true
+    disable_help_subcommand = true,
+    with_task_help()
 )]
 pub struct Arguments {
     /// Options shared by all commands.
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Global options")]
     pub global: Global,
     /// The command to run.
     #[command(subcommand)]
@@ -72,13 +74,14 @@ pub struct Global {
         hide_env_values = true
     )]
     pub endpoints: Vec<String>,
-    /// Set the output format
+    /// Set the output format: table, json, yaml or tsv
     #[arg(
         short,
         long,
         global = true,
         value_enum,
         default_value = "table",
+        hide_possible_values = true,
         value_name = "FORMAT"
     )]
     pub output: Format,
@@ -112,7 +115,7 @@ pub enum Format {
     Tsv,
 }
 
-/// The top-level commands.
+/// The top-level commands. Each must be in one of [`help::GROUPS`].
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List members with their role, state, timeline, LSNs and lag
@@ -121,16 +124,15 @@ pub enum Command {
     Overview(WatchArgs),
     /// Show the replication topology as a tree
     Topology(WatchArgs),
-    /// Show whether the cluster is healthy, each problem with its remedy, and the members
+    /// Show the health of the cluster, each problem with its remedy, and the members
     Status(StatusArgs),
     /// Check that the cluster is ready for a failover, and show how to fix each problem
     Doctor,
     /// Check every member's data for corruption (page checksums, amcheck)
     Scrub(Scrub),
-    /// Explain what would happen if the primary failed now, or why a member is not promotable or
-    /// not synchronous
+    /// Explain what a failover would do now, or why a member is not eligible
     Explain(Explain),
-    /// Show the cluster history: epochs, requests and their reasons
+    /// Show or follow the cluster history: epochs, requests and their reasons
     History(History),
     /// Show or follow cluster events, including who caused them
     Events(Events),
@@ -138,11 +140,11 @@ pub enum Command {
     Audit(audit::Audit),
     /// Switch the primary role to the named standby, or to the best one
     Switchover(Switchover),
-    /// Force a failover that the cluster would not perform automatically; may lose transactions
+    /// Force a failover that would not happen automatically; may lose transactions
     Failover(Failover),
     /// Demote the primary and turn this cluster into a standby cluster of another one
     DemoteCluster(DemoteCluster),
-    /// Promote a standby cluster: stop following the other cluster and start accepting writes
+    /// Promote a standby cluster: stop following the other cluster and accept writes
     PromoteCluster(PromoteCluster),
     /// Hand off the database to this standby cluster after a disaster
     Handoff(handoff::Handoff),
@@ -162,11 +164,11 @@ pub enum Command {
     Cancel(Cancel),
     /// Cancel a scheduled switchover or restart
     Flush(Flush),
-    /// Put a member into or out of maintenance (not synchronous, not promoted, no new readers)
+    /// Start or end maintenance of a member: not synchronous, promoted or load balanced
     Maintenance(Maintenance),
-    /// Show and change cluster-wide settings: durability mode, zones, timing, parameters
+    /// Show and change cluster settings: durability mode, zones, timing, parameters
     Settings(Settings),
-    /// Create a cluster on this host, or adopt its PostgreSQL server, and print a join string
+    /// Create a cluster on this host, or adopt its PostgreSQL server
     Init(install::Init),
     /// Make this host a member of the cluster that a join string names
     Join(join::Join),
@@ -178,15 +180,15 @@ pub enum Command {
     Token(access::Token),
     /// Give roles to client certificates, and show who has access
     Access(access::Access),
-    /// Rebuild the cluster from its survivors after a majority of the members is permanently lost
+    /// Rebuild the cluster from its survivors after a majority is permanently lost
     Recover(recover::Recover),
     /// Create, list, verify and prune base backups
     Backup(Backup),
-    /// Restore the running cluster to a point in time (PITR); can be undone until confirmed
+    /// Restore the cluster to a point in time (PITR); can be undone until confirmed
     Restore(Restore),
     /// Create, download and restore snapshots (the whole cluster in one file)
     Snapshot(Snapshot),
-    /// Compare recovery objectives (RPO, RTO) with measured values
+    /// Check recovery objectives (RPO, RTO), run drills and write reports
     Dr(Dr),
     /// Wait until the cluster reaches a given state
     Wait(Wait),
@@ -333,6 +335,9 @@ pub struct Bundle {
 /// Arguments of `history`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct History {
+    /// Stream entries with their actors until interrupted, reconnecting if necessary
+    #[arg(short, long, conflicts_with = "watch")]
+    pub follow: bool,
     /// Show only this many of the latest entries
     #[arg(
         short = 'n',
@@ -617,10 +622,10 @@ pub enum SettingsCommand {
     /// Show all settings and each member's synchronous priority
     Show,
     /// Change one or more settings atomically
-    #[command(after_help = SETTINGS_KEYS)]
+    #[command(after_help = help::settings_keys())]
     Set(SetSettings),
     /// Edit all settings in an editor (VISUAL or EDITOR)
-    #[command(after_help = SETTINGS_KEYS)]
+    #[command(after_help = help::settings_keys())]
     Edit(ChangeArgs),
     /// Replace all settings with the contents of a file
     Apply(ApplySettings),
@@ -665,82 +670,6 @@ pub struct Rollback {
     #[command(flatten)]
     pub change: ChangeArgs,
 }
-
-const SETTINGS_KEYS: &str = "\
-Keys (see also docs/reference/settings.md):
-  mode           durability mode: sync (commits wait for sync_standbys standbys, or as many as are
-                 available), strict (never fewer than min_sync_standbys; otherwise writes block),
-                 async (commits do not wait)
-  sync_standbys (k)
-                 number of synchronous standbys, 1 to 8
-  min_sync_standbys (k_min)
-                 minimum number of synchronous standbys in strict mode
-  preset         lease and Raft timing: fast, lan or wan
-  zones.MEMBER   failure domain of a member; empty removes it
-  parameters.NAME
-                 PostgreSQL parameter for all members; empty removes it. Validated on every member
-                 first. A member's configuration file overrides it
-  primary.parameters.NAME, standby.parameters.NAME
-                 parameter for the current primary only, or for standbys only; overrides
-                 parameters.NAME
-  hba.NUMBER, ident.NUMBER
-                 pg_hba.conf or pg_ident.conf line for all members, ordered by NUMBER (1 to 9999)
-                 and placed before the lines from configuration files. Validated on every member
-                 first
-  primary.hba.NUMBER, standby.hba.NUMBER, primary.ident.NUMBER, standby.ident.NUMBER
-                 line for the current primary only, or for standbys only; placed before hba.NUMBER
-                 and ident.NUMBER
-  slots.NAME     replication slot that survives failovers: physical, or logical DATABASE PLUGIN;
-                 empty drops it
-  member_slots_ttl
-                 drop the slots of a member that is unreachable for longer; it is re-cloned if it
-                 lacks WAL when it returns. 0: keep them until the member is removed
-  accept_other_collations
-                 true: allow promoting a member whose collation library version differs from the
-                 primary's; indexes on text must then be rebuilt
-  maximum_lag_on_failover, seal_timeout (seal_patience), probe_limit, keep_standby_sessions
-                 see the [settings] table of the configuration file
-  backup_schedule
-                 when to take a base backup, in UTC: \"every 6h\", \"daily 02:00\", \"weekly sun
-                 02:00\", five cron fields (\"30 2 * * mon-fri\") or off
-  full_backup_schedule, differential_backup_schedule
-                 the first backup after each of these times has that type; the others are
-                 incremental
-  incrementals   without full_backup_schedule: the number of backups between two full ones; 0:
-                 every backup is full
-  verify_schedule, prune_schedule
-                 when to verify the latest backup, and when to delete expired backups and WAL;
-                 same syntax as backup_schedule
-  verify_level, verify_timeout
-                 depth of a verification (files, archive, start or replay) and its time limit
-  keep_window, keep_at_least
-                 retention: the point-in-time recovery window and the minimum number of backups
-  rto, rpo, backup_age, verification_age
-                 recovery objectives, each a duration or off; see `dr status`
-  scrub_schedule, scrub_rate
-                 when members check their data for corruption, and how much they read per second
-                 (32MB)
-  corruption_policy
-                 alert: report and avoid a corrupt member; repair: also rebuild it from a verified
-                 one
-  failover_drill_schedule, restore_drill_schedule, site_drill_schedule
-                 when drills are due (off); see `dr drill`
-  drill_window, drill_window_length
-                 when the window for scheduled drills opens, and for how long (1h)
-  failover_drill_fault, drill_accepts_data_loss
-                 the default fault (stop-renewals), and whether to run scheduled drills in async mode
-With --member (overrides the member's configuration file; empty removes the override):
-  parameters.NAME    PostgreSQL parameter for this member; overrides all others
-  nofailover         true: never promote this member
-  failover_priority  among equally advanced standbys the highest is promoted; 0 means never
-  noloadbalance      true: return 503 on the replica health check paths
-  clonefrom          true: prefer this member as the source of clones
-  nosync             true: never use this member as a synchronous standby
-  sync_priority      higher is preferred as a synchronous standby; 0 is the same as nosync
-  apply_delay        delay replay by this long, e.g. 4h; never synchronous and never promoted
-  replicatefrom      stream from this standby to keep load off the primary; never synchronous
-  nostream           true: fetch WAL only from the archive; never synchronous
-  tags.NAME          custom tag, for tag_NAME= in health checks";
 
 /// Arguments of `settings set`.
 #[derive(Clone, Debug, Args)]

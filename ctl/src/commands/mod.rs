@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use cluster_proto::v1;
 
-use crate::cli::audit::AuditCommand;
+use crate::cli::audit::{Audit, AuditCommand};
 use crate::cli::{
-    Arguments, Command, DrCommand, Format, Global, MaintenanceCommand, MembersCommand, Snapshot,
-    SnapshotCommand, WatchArgs,
+    Arguments, Command, DrCommand, Events, Format, Global, MaintenanceCommand, MembersCommand,
+    Snapshot, SnapshotCommand, WatchArgs,
 };
 use crate::client::Client;
 use crate::client::config::ClientConfig;
@@ -92,40 +92,26 @@ impl Context {
 /// # Errors
 /// The command fails. The error determines the exit code.
 pub async fn run(arguments: Arguments) -> Result<(), CliError> {
-    if let Command::Demo(args) = &arguments.command {
-        return Box::pin(demo::run(args, arguments.global.output)).await;
+    let Arguments { global, command } = arguments;
+    // These commands work without the client's configuration.
+    match &command {
+        Command::Demo(args) => return Box::pin(demo::run(args, global.output)).await,
+        Command::Completions(args) => return completions::run(args),
+        Command::ImportPatroni(args) => return import_patroni::run(args)?.write(global.output),
+        Command::Logs(args) => return member::local::logs::run(args, global.output).await,
+        Command::Init(args) => return Box::pin(install::init::run(&global, args)).await,
+        Command::Join(args) => return Box::pin(install::join::run(&global, args)).await,
+        Command::Local(args) => return member::local::run(&global, args).await,
+        Command::Snapshot(Snapshot {
+            command: SnapshotCommand::Restore(args),
+        }) => return Err(backup::snapshot::restore(args)),
+        Command::Audit(Audit {
+            command: AuditCommand::Verify { file: Some(file) },
+        }) => return audit::verify_file(file, global.output),
+        _ => {}
     }
-    if let Command::Completions(args) = &arguments.command {
-        return completions::run(args);
-    }
-    if let Command::ImportPatroni(args) = &arguments.command {
-        return import_patroni::run(args)?.write(arguments.global.output);
-    }
-    if let Command::Logs(args) = &arguments.command {
-        return member::local::logs::run(args, arguments.global.output).await;
-    }
-    if let Command::Init(args) = &arguments.command {
-        return Box::pin(install::init::run(&arguments.global, args)).await;
-    }
-    if let Command::Join(args) = &arguments.command {
-        return Box::pin(install::join::run(&arguments.global, args)).await;
-    }
-    if let Command::Local(local) = &arguments.command {
-        return member::local::run(&arguments.global, local).await;
-    }
-    if let Command::Snapshot(Snapshot {
-        command: SnapshotCommand::Restore(args),
-    }) = &arguments.command
-    {
-        return Err(backup::snapshot::restore(args));
-    }
-    if let Command::Audit(args) = &arguments.command
-        && let AuditCommand::Verify { file: Some(file) } = &args.command
-    {
-        return audit::verify_file(file, arguments.global.output);
-    }
-    let context = Context::new(arguments.global)?;
-    match arguments.command {
+    let context = Context::new(global)?;
+    match command {
         Command::List(args) => {
             context
                 .show(args.watch, async |context| {
@@ -173,6 +159,14 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         }
         Command::Events(args) => inspect::events::run(&context, args).await,
         Command::Audit(args) => Box::pin(audit::run(&context, &args.command)).await,
+        Command::History(args) if args.follow => {
+            let events = Events {
+                follow: true,
+                limit: args.limit,
+                after: None,
+            };
+            inspect::events::run(&context, events).await
+        }
         Command::History(history) => {
             context
                 .show(history.watch, async |context| {

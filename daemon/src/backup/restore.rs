@@ -28,8 +28,7 @@ use crate::status::model::{LocalStatus, Propose};
 use crate::sys::telemetry;
 
 use super::cli::BackupCli;
-use super::error::{BackupError, RestoreError};
-use super::require_own_repository;
+use super::error::RestoreError;
 
 /// Delay before retrying a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

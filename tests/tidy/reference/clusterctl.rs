@@ -2,30 +2,10 @@
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use clusterctl::cli::Arguments;
+use clusterctl::cli::help::{ALTERNATIVES, GROUPS};
 use clusterctl::exit::EXIT_CODES_HELP;
 
-use super::{assert_generated, code_list, table};
-
-/// The top-level commands of each block. All others go in the block "other commands".
-const GROUPS: [(&str, &str); 3] = [
-    (
-        "inspect commands",
-        "list overview topology status doctor explain history events logs bundle version",
-    ),
-    (
-        "operate commands",
-        "switchover failover demote-cluster promote-cluster handoff restart reload reinit pause resume \
-         cancel flush maintenance settings members local",
-    ),
-    ("backup commands", "scrub backup restore snapshot dr"),
-];
-const OTHER: &str = "other commands";
-
-fn group_of(command: &Command) -> &'static str {
-    let is_listed = |names: &str| names.split(' ').any(|name| name == command.get_name());
-    let group = GROUPS.iter().find(|(_, names)| is_listed(names));
-    group.map_or(OTHER, |(block, _)| *block)
-}
+use super::{assert_generated, table};
 
 /// Formats an argument as `--flag`, `--option VALUE`, `VALUE` or `[VALUE…]`.
 fn usage(argument: &Arg) -> String {
@@ -59,17 +39,24 @@ fn rows(parents: &str, command: &Command) -> Vec<Vec<String>> {
         if argument.is_positional() || argument.is_required_set() {
             synopsis.push(usage(argument));
         } else {
-            options.push(usage(argument));
+            let mut option = format!("`{}`", usage(argument));
+            if let [default] = argument.get_default_values() {
+                option += &format!(" ({})", default.display());
+            }
+            options.push(option);
         }
     }
     let mut all = Vec::new();
     if !command.is_subcommand_required_set() {
         let about = command.get_about().expect("every command has help text");
         let synopsis = format!("`{}`", synopsis.join(" "));
-        all.push(vec![synopsis, about.to_string(), code_list(&options)]);
+        all.push(vec![synopsis, about.to_string(), options.join(", ")]);
     }
     for subcommand in command.get_subcommands() {
-        all.extend(rows(&format!("{name} "), subcommand));
+        let path = format!("{name} {}", subcommand.get_name());
+        if ALTERNATIVES.iter().all(|(other, _)| *other != path) {
+            all.extend(rows(&format!("{name} "), subcommand));
+        }
     }
     all
 }
@@ -78,13 +65,22 @@ fn rows(parents: &str, command: &Command) -> Vec<Vec<String>> {
 fn clusterctl_page_is_current() {
     let root = Arguments::command();
     let mut blocks = Vec::new();
-    for block in GROUPS.iter().map(|(block, _)| *block).chain([OTHER]) {
-        let commands = root
-            .get_subcommands()
-            .filter(|command| group_of(command) == block);
-        let commands = commands.flat_map(|command| rows("", command));
-        blocks.push((block, table("Command | Purpose | Options", commands)));
+    let rows_of = |path: &str| {
+        let command = path
+            .split(' ')
+            .try_fold(&root, Command::find_subcommand)
+            .expect(path);
+        rows(path.trim_end_matches(command.get_name()), command)
+    };
+    for (task, names) in GROUPS {
+        let commands = names.split(' ').flat_map(rows_of);
+        blocks.push((*task, table("Command | Purpose | Options", commands)));
     }
+    let alternatives = ALTERNATIVES.iter().flat_map(|(name, _)| rows_of(name));
+    blocks.push((
+        "alternatives",
+        table("Command | Purpose | Options", alternatives),
+    ));
     let options = root.get_arguments().map(|option| {
         let help = option.get_help().expect("every option has help text");
         vec![format!("`{}`", usage(option)), help.to_string()]

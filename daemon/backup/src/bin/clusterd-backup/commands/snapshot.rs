@@ -140,7 +140,7 @@ fn restore(flags: &RestoreFlags, has_begun: &Cell<bool>) -> Result<(), Error> {
     println!(
         "Now start clusterd on every host of the new cluster, with this directory on one \
          host and empty ones on the others. They form a new cluster with the snapshot's \
-         settings, and the others clone from this member:\n  clusterctl overview"
+         settings, and the others clone from this member:\n  clusterctl status"
     );
     if !restored.document.origin.repositories.is_empty() {
         let repositories: Vec<&str> = restored

@@ -1,0 +1,270 @@
+//! The layout of `--help`: commands grouped by task, their examples, and the keys of `settings`.
+
+use clap::Command;
+use cluster_core::model::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SETTINGS};
+
+/// Each task with its top-level commands, in the order of the help and of the manual.
+#[rustfmt::skip]
+pub const GROUPS: &[(&str, &str)] = &[
+    ("Set up", "init invite join members import-patroni demo"),
+    ("Inspect", "status list doctor explain history logs bundle"),
+    ("Operate", "settings switchover restart reload maintenance pause resume cancel local"),
+    ("Repair", "failover reinit scrub recover"),
+    ("Back up and restore", "backup restore snapshot dr"),
+    ("Run a second site", "site handoff promote-cluster demote-cluster"),
+    ("Secure", "tls token access audit"),
+    ("Connect and script", "dsn query wait completions version"),
+];
+
+/// Commands that remain for scripts and Patroni's users, each with the one to learn instead.
+pub const ALTERNATIVES: &[(&str, &str)] = &[
+    ("overview", "status"),
+    ("topology", "list"),
+    ("events", "history"),
+    ("flush", "cancel"),
+    ("site abort", "cancel"),
+    ("handoff cancel", "cancel"),
+    ("dr drill cancel", "cancel"),
+];
+
+/// Command lines. Each appears in the help of every command that it starts with.
+pub const EXAMPLES: &[&str] = &[
+    "init --cluster shop --allow 10.0.0.0/24",
+    "init --adopt --dry-run",
+    "invite --expires-in 30min",
+    "join JOIN_STRING --name db2",
+    "members add db4 --peer 10.0.0.4:8009",
+    "members remove db3 --dry-run",
+    "members replace db3",
+    "import-patroni patroni.yml --members db1=10.0.0.1,db2=10.0.0.2,db3=10.0.0.3",
+    "demo --keep",
+    "status --watch",
+    "list --extended -o json",
+    "doctor",
+    "explain db2",
+    "history -n 20 --follow",
+    "logs -n 50 --follow",
+    "bundle incident.tar.zst",
+    "settings show",
+    "settings set mode=strict parameters.work_mem=64MB",
+    "settings set 'backup_schedule=daily 02:00' 'verify_schedule=0 4 * * sun'",
+    "settings set --member db3 nofailover=true",
+    "settings rollback 12 --dry-run",
+    "switchover --to db2 --reason 'kernel update'",
+    "restart db3",
+    "restart --pending",
+    "reload db1 db2",
+    "maintenance on db3 --for 2h",
+    "maintenance off db3",
+    "pause --reason 'network work'",
+    "resume",
+    "cancel 5f3a9c0e12b4d678",
+    "cancel switchover",
+    "local log-level debug",
+    "failover --to db2 --dry-run",
+    "reinit db3 --from-backup",
+    "scrub --status",
+    "recover --lost db1,db2 --dry-run",
+    "backup create --full",
+    "backup list",
+    "backup verify --level archive",
+    "backup prune --keep-window 14d --dry-run",
+    "restore --to '15 minutes ago' --dry-run",
+    "restore --to '2026-11-21 10:00:00 UTC' --sandbox",
+    "restore confirm",
+    "snapshot create --member db2",
+    "dr status",
+    "dr drill failover --dry-run",
+    "dr report --since 90d --html report.html",
+    "site pair --other-endpoints dr1:8009 --other-token-file dr-token",
+    "site switchover --dry-run",
+    "handoff database --oldest-acceptable '5 minutes ago'",
+    "promote-cluster --dry-run",
+    "demote-cluster --to dr1,dr2,dr3:5432 --dry-run",
+    "tls issue alice --role operator --out alice-tls",
+    "token create deploy --role operator --expires-in 30d",
+    "access whoami",
+    "audit list --since 12h",
+    "dsn --role replica",
+    "query -U postgres -c 'SELECT now()'",
+    "wait --healthy --timeout 5min",
+    "completions bash",
+    "version",
+];
+
+const WIDTH: usize = 100;
+/// The width of the column of names, with its margins.
+const INDENT: usize = 19;
+
+/// Lets the derived parser finish its help once all subcommands are defined.
+pub(super) trait TaskHelp {
+    fn with_task_help(self) -> Self;
+}
+
+impl TaskHelp for Command {
+    fn with_task_help(self) -> Self {
+        let style = *self.get_styles().get_header();
+        let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+        for (task, names) in GROUPS {
+            text += &format!("\n{style}{task}:{style:#}\n");
+            for name in names.split(' ') {
+                let about = self.find_subcommand(name).and_then(Command::get_about);
+                text += &entry(name, &about.map(ToString::to_string).unwrap_or_default());
+            }
+        }
+        let describe = |(name, preferred): &(&str, &str)| format!("{name} (see {preferred})");
+        let top_level = ALTERNATIVES.iter().filter(|(name, _)| !name.contains(' '));
+        let others: Vec<String> = top_level.map(describe).collect();
+        text += &format!("\nAlso: {}.\n", others.join(", "));
+        text += "Run `clusterctl COMMAND --help` for options and examples.\n";
+        text += &format!("\n{style}Global options:{style:#}\n{{options}}{{after-help}}");
+        self.help_template(text)
+            .mut_subcommands(|command| finish_subcommand(command, ""))
+    }
+}
+
+/// Adds the examples, and points from an alternative to the preferred command.
+fn finish_subcommand(mut command: Command, parents: &str) -> Command {
+    let path = format!("{parents}{} ", command.get_name());
+    let mut text = String::new();
+    for example in EXAMPLES {
+        if example.starts_with(&path) || *example == path.trim_end() {
+            text += &format!("  clusterctl {example}\n");
+        }
+    }
+    if !text.is_empty() {
+        let style = *command.get_styles().get_header();
+        let rest = command.get_after_help().cloned().unwrap_or_default();
+        command = command.after_help(format!("{style}Examples:{style:#}\n{text}\n{rest}"));
+    }
+    if let Some((_, preferred)) = ALTERNATIVES
+        .iter()
+        .find(|(name, _)| *name == path.trim_end())
+    {
+        let about = command.get_about().cloned().unwrap_or_default();
+        command = command.about(format!("{about} (prefer `clusterctl {preferred}`)"));
+    }
+    command.mut_subcommands(|command| finish_subcommand(command, &path))
+}
+
+/// Describes every key of `settings set`.
+pub(super) fn settings_keys() -> String {
+    let mut text = "Keys (an empty value resets an optional key):\n".to_owned();
+    for setting in SETTINGS {
+        let mut help = format!("{} Value: {}.", setting.help, setting.type_name);
+        let default = setting.default_value().to_string();
+        if !default.is_empty() {
+            help += &format!(" Default: {default}.");
+        }
+        text += &entry(&setting.names(), &help);
+    }
+    text.extend(KEY_PATTERNS.iter().map(|(key, help)| entry(key, help)));
+    text += "\nWith --member (overrides the member's configuration file):\n";
+    text.extend(MEMBER_SETTINGS.iter().map(|(key, help)| entry(key, help)));
+    text += "\nA schedule is off, 'every 6h', 'daily 02:00', 'weekly sun 02:00' or cron's, in UTC.";
+    text.replace('`', "")
+}
+
+/// Formats a name and its wrapped description. A long name gets a line of its own.
+fn entry(name: &str, description: &str) -> String {
+    let mut text = String::new();
+    let mut line = format!("  {name}");
+    for (index, word) in description.split_whitespace().enumerate() {
+        if (index == 0 && line.len() + 2 > INDENT) || line.len() + word.len() >= WIDTH {
+            text += &(std::mem::take(&mut line) + "\n");
+        }
+        line = format!("{line:width$} {word}", width = INDENT - 1);
+    }
+    text + &line + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory as _, Parser as _};
+    use cluster_core::model::{Assignment, SettingsChange};
+
+    use super::*;
+    use crate::cli::{self, Arguments, SettingsCommand};
+
+    fn grouped() -> impl Iterator<Item = &'static str> {
+        GROUPS.iter().flat_map(|(_, names)| names.split(' '))
+    }
+
+    fn help(path: &str) -> String {
+        let line = format!("clusterctl {path} --help");
+        Arguments::try_parse_from(line.split_whitespace())
+            .unwrap_err()
+            .to_string()
+    }
+
+    #[test]
+    fn every_command_is_in_one_group_or_is_an_alternative() {
+        let root = Arguments::command();
+        let mut defined: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
+        let mut listed: Vec<_> = grouped().collect();
+        for (name, preferred) in ALTERNATIVES {
+            assert!(grouped().any(|name| name == *preferred), "{preferred}");
+            assert!(help(name).contains("(prefer "), "{name}");
+            if !name.contains(' ') {
+                listed.push(name);
+            }
+        }
+        defined.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(defined, listed);
+        let text = help("");
+        for name in grouped() {
+            assert!(text.contains(&format!("\n  {name}  ")), "{name}: {text}");
+        }
+    }
+
+    #[test]
+    fn every_grouped_command_shows_an_example_and_separates_the_global_options() {
+        for path in grouped().chain(["backup prune", "settings set", "dr drill failover"]) {
+            let text = help(path);
+            let (own, global) = text.split_once("\nGlobal options:\n").expect(path);
+            assert!(!own.contains("--endpoints <"), "{text}");
+            assert!(global.contains("--endpoints <"), "{text}");
+            assert!(
+                global.contains(&format!("Examples:\n  clusterctl {path}")),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn every_example_parses() {
+        for example in EXAMPLES {
+            let mut words = vec!["clusterctl"];
+            for (index, part) in example.split('\'').enumerate() {
+                match index % 2 {
+                    0 => words.extend(part.split_whitespace()),
+                    _ => words.push(part),
+                }
+            }
+            let parsed = Arguments::try_parse_from(words).expect(example);
+            if let cli::Command::Settings(settings) = parsed.command
+                && let SettingsCommand::Set(set) = settings.command
+            {
+                for text in &set.assignments {
+                    let (key, value) = text.split_once('=').expect(example);
+                    let (_, problems) = SettingsChange::read(&[Assignment {
+                        key: key.to_owned(),
+                        value: value.to_owned(),
+                        member: set.member.clone(),
+                    }]);
+                    assert!(problems.is_empty(), "{example}: {problems:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_help_of_settings_has_every_key_and_is_wrapped() {
+        let text = help("settings set");
+        for setting in SETTINGS {
+            assert!(text.contains(&format!("\n  {}", setting.names())), "{text}");
+        }
+        assert!(settings_keys().lines().all(|line| line.len() <= WIDTH));
+    }
+}
