@@ -15,6 +15,7 @@ const PLAIN: &str = "\
     Advisory Archive ArchiveAudit Backup Blocked Blocked.Missing Busy Candidate Confirming \
     Credential Drill Dsn Event Explanation.Line Forgotten HandoffLoss HandoffMember HandoffStatus \
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
+    Operation Operations \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
     ScheduledBackups SiteChange SiteDivergedCopy SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus \
@@ -77,7 +78,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("Snapshot", SKIP, "taker_peer taker_http"),
     ("Status", NULLABLE, "primary raft_leader initializer"),
     ("Status", NULLABLE, "system_identifier"),
-    ("Status", OPTIONAL, "site"),
+    ("Status", OPTIONAL, "site operations"),
     ("Status", SKIP, "members security_advice"),
     ("SurvivingMember", LSN, "lsn"),
     ("TlsStatus", SKIP, "bundle"),
@@ -120,7 +121,7 @@ fn with_json(mut builder: Builder) -> Builder {
         let attribute = format!("#[serde(rename = {key:?})]");
         builder = builder.field_attribute(format!("v1.{field}"), attribute);
     }
-    builder
+    builder.message_attribute("v1.Operations", "#[serde(transparent)]")
 }
 
 fn main() -> Result<(), Box<dyn Error>> {

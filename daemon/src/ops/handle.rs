@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply, limits};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply, conflicts, limits};
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::{MemberName, Request, RequestId, RequestOutcome};
 use tokio::sync::watch;
@@ -75,6 +75,7 @@ impl ClusterHandle {
     pub fn dry_run(&self, command: Command) -> Result<Applied, Rejected> {
         let local_status = self.local_status();
         limits::check(&local_status.state, &command)?;
+        conflicts::check(&local_status.state, &command)?;
         let mut state = (*local_status.state).clone();
         let stamp = StampedCommand {
             version: COMMAND_VERSION,

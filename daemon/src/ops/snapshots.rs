@@ -90,6 +90,18 @@ pub async fn begin(
     }
 }
 
+/// Ends an open snapshot as failed. Its member then discards the copy.
+pub(crate) async fn cancel(
+    cluster: &ClusterHandle,
+    id: SnapshotId,
+    by: &str,
+) -> Result<(), OpError> {
+    let why = format!("cancelled by {by}");
+    cluster
+        .change(Command::FailSnapshot { id, why }, false)
+        .await
+}
+
 fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<String>, Vec<String>> {
     if request.plain {
         return if request.recipients.is_empty() {

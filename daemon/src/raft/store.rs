@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::change::{Applied, Command, limits};
+use cluster_core::change::{Applied, Command, conflicts, limits};
 use cluster_core::model::cluster::lease::{Granter, LeaderVote, LeaseTimes};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName, NodeId};
 use openraft::ChangeMembers;
@@ -74,7 +74,8 @@ impl ClusterStore {
     }
 
     /// Proposes a command and returns once it is committed and applied locally. Long texts in it
-    /// are shortened, and a command that exceeds a limit is rejected without being written.
+    /// are shortened, and a command that exceeds a limit or conflicts with an open operation is
+    /// rejected without being written.
     ///
     /// # Errors
     ///
@@ -97,8 +98,14 @@ impl ClusterStore {
         }
         limits::shorten_texts(&mut command);
         // Only the leader's state is current. Another member returns `NotLeader` below.
-        if self.shared.raft.metrics().borrow().state.is_leader() {
-            limits::check(&self.state().state, &command)?;
+        let metrics = self.metrics();
+        if metrics.state.is_leader() {
+            let applied = self.state();
+            limits::check(&applied.state, &command)?;
+            // An entry that is not applied yet may end the conflicting operation, so `apply` decides.
+            if metrics.last_applied.map(|id| id.index) == metrics.last_log_index {
+                conflicts::check(&applied.state, &command)?;
+            }
         }
         size::check_command(&command)?;
         let limit = self.shared.times.election() * 4;

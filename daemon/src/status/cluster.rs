@@ -5,6 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use cluster_core::decide::explain::{self, Check, Outcome};
 use cluster_core::decide::{self, Reason, StandbySyncStatus, SyncStatus};
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::operations::open::Operation;
+use cluster_core::model::text::shortened;
 use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, RunKind};
 use cluster_proto::v1;
 
@@ -66,7 +68,7 @@ pub fn build(
         voters_total: count(voters.total),
         failure_tolerance: voters.tolerance(),
         pause: state.pause.as_ref().map(|pause| v1::PauseStatus {
-            by: cluster_core::model::text::shortened(&pause.by),
+            by: shortened(&pause.by),
             at_unix_ms: pause.at_unix_ms,
         }),
         requests: requests(local_status),
@@ -109,6 +111,9 @@ pub fn build(
         fence_in_ms: lease_left
             .map(|left| left.saturating_sub(wire::millis(local_status.times.stop_soft))),
         site: Some(site::build(local_status, now)),
+        operations: Some(v1::Operations {
+            open: state.operations().into_iter().map(operation).collect(),
+        }),
         security_advice: None,
         summary: None,
     };
@@ -151,6 +156,21 @@ fn candidates(
         }
     })
     .collect()
+}
+
+fn operation(open: Operation) -> v1::Operation {
+    v1::Operation {
+        kind: open.kind.as_str().to_owned(),
+        id: open.id,
+        description: shortened(&open.description),
+        members: open.members.into_iter().map(String::from).collect(),
+        by: open.by.as_deref().map(shortened),
+        since_unix_ms: open.since_unix_ms,
+        stage: open.stage.to_owned(),
+        next_step: open.next_step,
+        needs_operator: open.needs_operator,
+        can_cancel: open.can_cancel,
+    }
 }
 
 fn joiner(local_status: &LocalStatus, joiner: &Joiner) -> v1::Joiner {

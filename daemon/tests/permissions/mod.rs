@@ -58,7 +58,7 @@ const EXPECTED: &[(&str, &str)] = &[
     ("operator dr-operator", "Admin/CancelRequest"),
     (
         "backup-operator dr-operator",
-        "Admin/CreateBackup Snapshots/Create Snapshots/Download Restores/Plan \
+        "Admin/CreateBackup Snapshots/Create Snapshots/Cancel Snapshots/Download Restores/Plan \
          Restores/StartSandbox Repository/VerifyBackup POST:/snapshot GET:/snapshot/{uuid}.tar",
     ),
     (

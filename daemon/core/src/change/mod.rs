@@ -2,6 +2,7 @@
 
 pub mod apply;
 pub mod command;
+pub mod conflicts;
 mod context;
 pub mod feature;
 pub(crate) mod handlers;

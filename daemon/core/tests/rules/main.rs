@@ -17,6 +17,7 @@ mod liveness;
 mod lowering;
 mod maintenance;
 mod members;
+mod operations;
 mod quorum_recovery;
 mod quorum_setter;
 mod restores;

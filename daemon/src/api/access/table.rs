@@ -90,7 +90,7 @@ pub(super) fn rpc(path: &str) -> Rule {
 
         ("Admin", "CreateBackup")
         | ("Repository", "VerifyBackup")
-        | ("Snapshots", "Create")
+        | ("Snapshots", "Create" | "Cancel")
         | ("Restores", "StartSandbox") => BACK_UP,
         ("Snapshots", "Download") | ("Restores", "Plan") => DOWNLOAD,
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use cluster_core::model::backup::restore::{
     Restore, RestoreSpec, RestoreStage, RestoreTarget, RestoredCopy,
 };
+use cluster_core::model::operations::open::{OperationKind, RestorePhase};
 use cluster_core::model::{Lsn, MemberName};
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
@@ -63,40 +64,22 @@ fn stage(local_status: &LocalStatus, restore: &Restore) -> (&'static str, String
     } else {
         local_status.reports.get(member).map(|seen| &seen.report)
     };
-    let verdict = || {
-        report
-            .map(|report| report.verdict.clone())
-            .unwrap_or_default()
+    let Some(open) = local_status.state.open_restore() else {
+        let (stage, text) = match &restore.stage {
+            RestoreStage::Failed { why } => ("failed", why.as_str()),
+            RestoreStage::Undone => ("undone", "the cluster has reverted to the pre-restore data"),
+            _ => ("confirmed", "the pre-restore data is discarded"),
+        };
+        return (stage, text.to_owned());
     };
-    match &restore.stage {
-        RestoreStage::Copying => {
-            let progress = report.and_then(|report| report.health.restoring.clone());
-            let text =
-                progress.unwrap_or_else(|| format!("{member} is starting to restore the backup"));
-            ("copying", text)
+    let progress = report.and_then(|report| match open.kind {
+        OperationKind::Restore(RestorePhase::Copying) => report.health.restoring.clone(),
+        OperationKind::Restore(RestorePhase::Promoting) => {
+            Some(format!("{member}: {}", report.verdict))
         }
-        RestoreStage::Copied(_) => ("turning", "stopping the current primary".to_owned()),
-        RestoreStage::Turned { .. } if local_status.state.awaited_copy().is_some() => {
-            ("promoting", format!("{member}: {}", verdict()))
-        }
-        RestoreStage::Turned { .. } => {
-            let text = "the restored cluster accepts connections; run `clusterctl restore confirm` to \
-             keep it or `clusterctl restore undo` to revert to the pre-restore data";
-            ("open", text.to_owned())
-        }
-        RestoreStage::Undoing(_) => ("undoing", "stopping the current primary".to_owned()),
-        RestoreStage::Undone if local_status.state.is_undo_in_progress() => {
-            let text = "members are reverting to their pre-restore data directories; one of them will \
-             become the primary";
-            ("undoing", text.to_owned())
-        }
-        RestoreStage::Undone => (
-            "undone",
-            "the cluster has reverted to the pre-restore data".to_owned(),
-        ),
-        RestoreStage::Confirmed => ("confirmed", "the pre-restore data is discarded".to_owned()),
-        RestoreStage::Failed { why: reason } => ("failed", reason.clone()),
-    }
+        _ => None,
+    });
+    (open.stage, progress.unwrap_or(open.next_step))
 }
 
 fn message(local_status: &LocalStatus, restore: &Restore) -> v1::Restore {

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use crate::api::access::attributed;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::snapshots::{
-    CreateSnapshot, FileUnavailable, SnapshotStore, begin, local_file_size, read,
+    CreateSnapshot, FileUnavailable, SnapshotStore, begin, cancel, local_file_size, read,
 };
 use crate::status::model::{LeaseView, LocalStatus};
 
@@ -100,6 +100,15 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
             ))),
             Err(error) => Err(error.into()),
         }
+    }
+
+    async fn cancel(
+        &self,
+        request: Request<v1::CancelSnapshotRequest>,
+    ) -> Result<Response<v1::CancelSnapshotReply>, Status> {
+        let message = attributed(request, |message| &mut message.by);
+        cancel(&self.cluster, parse_id(&message.id)?, &message.by).await?;
+        Ok(Response::new(v1::CancelSnapshotReply {}))
     }
 
     async fn get(

@@ -6,7 +6,7 @@ pub(crate) mod runner;
 use std::time::Duration;
 
 use cluster_core::change::command::{COMMAND_VERSION, DrillCommand};
-use cluster_core::change::{Command, StampedCommand, apply, feature};
+use cluster_core::change::{Command, StampedCommand, apply, conflicts, feature};
 use cluster_core::decide::leader::drills::plan;
 use cluster_core::model::ClusterState;
 use cluster_core::model::backup::drill::{Drill, DrillFault, DrillKind, DrillRequest};
@@ -33,7 +33,9 @@ pub(crate) async fn start(
     let is_dry_run = message.dry_run;
     let request = parse(message, &status.state)?;
     let begin = status.with_view(lease.now(), |view| {
-        let begin = plan(view, &request).map_err(|cause| {
+        let conflict = conflicts::obstacle(view.state, request.kind.into(), None);
+        let planned = conflict.map_or_else(|| plan(view, &request), Err);
+        let begin = planned.map_err(|cause| {
             OpError::Refused(format!("the {} cannot start: {cause}", request.title()))
         })?;
         feature::check(feature::DRILLS, view.state, view.reports)

@@ -1,24 +1,17 @@
 //! Describes the steps of a handoff and what the operator does next.
 
 use cluster_core::decide::leader::site::is_source_primary;
-use cluster_core::model::ClusterState;
 use cluster_core::model::site::{Handoff, HandoffStep, StepState};
 use cluster_proto::v1;
 
 use super::report::HandoffContext;
 
-/// The handoff, unless the site has been demoted since its promotion.
-pub(super) fn current(state: &ClusterState) -> Option<&Handoff> {
-    let is_passive = state.settings.standby_cluster.is_some();
-    let handoff = state.site.handoff.as_ref();
-    handoff.filter(|handoff| !(is_passive && handoff.is_done(HandoffStep::Promotion)))
-}
 
 impl HandoffContext {
     /// The handoff as this member has applied it. Without one, every step is pending.
     pub(crate) fn status(&self) -> v1::HandoffStatus {
         let local = self.cluster.local_status();
-        let handoff = current(&local.state);
+        let handoff = local.state.current_handoff();
         let confirmation = handoff.and_then(|handoff| handoff.confirmation.as_ref());
         let mut verdicts = local.verdicts.iter();
         let waiting =
@@ -76,18 +69,10 @@ fn next_command(handoff: Option<&Handoff>, is_passive: bool) -> Option<String> {
     };
     let confirmation = handoff.and_then(|handoff| handoff.confirmation.as_ref());
     let is_resolving = handoff.is_some_and(|it| it.is_running(HandoffStep::Resolution));
-    let arguments = match (step, confirmation) {
-        (_, Some(confirmation)) if is_resolving => format!("reset-state {confirmation}"),
-        (HandoffStep::Confirmation | HandoffStep::Resolution, _) => {
-            "report-timestamp --all-members".to_owned()
-        }
-        (HandoffStep::Deprovisioning, _) => "deprovision".to_owned(),
-        (HandoffStep::Promotion, _) => "promote".to_owned(),
-        (HandoffStep::Reprovisioning, _) => "reprovision".to_owned(),
-        (HandoffStep::Migration, _) => "migrate".to_owned(),
-        (HandoffStep::Protection, _) => "protect".to_owned(),
-    };
-    Some(format!("clusterctl handoff {arguments}"))
+    Some(match confirmation.filter(|_| is_resolving) {
+        Some(confirmation) => format!("clusterctl handoff reset-state {confirmation}"),
+        None => step.command(),
+    })
 }
 
 #[cfg(test)]

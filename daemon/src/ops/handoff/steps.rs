@@ -10,7 +10,6 @@ use cluster_core::model::site::{Confirmation, HandoffStep, StepState};
 use jiff::Timestamp;
 
 use super::report::{HandoffContext, HandoffReport, ReportRequest};
-use super::status::current;
 use crate::ops::OpError;
 use crate::ops::handle::request_id;
 use crate::status::model::ProposeError;
@@ -33,7 +32,9 @@ fn step_state(state: &ClusterState, step: HandoffStep) -> Option<&StepState> {
 }
 
 fn is_promotion_requested(state: &ClusterState) -> bool {
-    current(state).is_some_and(|handoff| handoff.promote_by.is_some())
+    state
+        .current_handoff()
+        .is_some_and(|handoff| handoff.promote_by.is_some())
 }
 
 impl HandoffContext {
@@ -83,7 +84,11 @@ impl HandoffContext {
         let oldest = oldest_acceptable.map(time::parse).transpose();
         let oldest = oldest.map_err(|error| OpError::invalid(error.to_string()))?;
         let local = self.cluster.local_status();
-        if current(&local.state).is_some_and(|handoff| handoff.id.0 == change.id) {
+        if local
+            .state
+            .current_handoff()
+            .is_some_and(|handoff| handoff.id.0 == change.id)
+        {
             return Ok(None);
         }
         let report = self.report(request).await?;
@@ -144,7 +149,7 @@ impl HandoffContext {
 
 /// Why the handoff has restarted from the confirmation, if it has.
 fn restart_cause(state: &ClusterState) -> Option<String> {
-    let mut steps = current(state)?.steps.iter();
+    let mut steps = state.current_handoff()?.steps.iter();
     steps.find_map(|(step, state)| match state {
         StepState::Failed { cause, .. } if step.restarts_on_failure() => Some(cause.clone()),
         _ => None,

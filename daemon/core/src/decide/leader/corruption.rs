@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::change::conflicts::{self, Start};
 use crate::change::{Command, feature};
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::integrity::CorruptionPolicy;
@@ -200,21 +201,12 @@ fn next_request(view: &ClusterView, name: &MemberName) -> Result<Command, Blocke
 }
 
 fn require_idle(state: &ClusterState, name: &MemberName) -> Result<(), Blocked> {
-    let cause = match state.open_requests().first() {
-        Some(request) if request.is_repair() => return Err(Blocked::InProgress),
-        Some(_) => "another operation is in progress",
-        None if state.pause.is_some() => "the cluster is paused",
-        None if state.maintenance.contains_key(name) => "the member is in maintenance",
-        None if state
-            .restore
-            .as_ref()
-            .is_some_and(|restore| restore.is_open()) =>
-        {
-            "a restore is in progress"
-        }
-        None => return Ok(()),
-    };
-    Err(Blocked::Waiting(cause.to_owned()))
+    let open = state.open_requests();
+    if open.first().is_some_and(|request| request.is_repair()) {
+        return Err(Blocked::InProgress);
+    }
+    let obstacle = conflicts::obstacle(state, Start::Repair, Some(name));
+    obstacle.map_or(Ok(()), |cause| Err(Blocked::Waiting(cause)))
 }
 
 fn switchover(view: &ClusterView, index: u64) -> Result<RequestKind, String> {

@@ -56,6 +56,9 @@ pub(super) fn on_request(view: &MemberView, epoch_state: &EpochState) -> Option<
 }
 
 /// Fails the restart of a standby that cannot start, because it would block the `reinit` that repairs it.
+///
+/// This is not in the conflict table: the reinit is queued, not refused, and only this member can
+/// observe that the restart ahead of it will not succeed.
 pub(super) fn fail_restart(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
     let request = view.state.next_request_of(view.me)?;
     let is_waiting = matches!(request.kind, RequestKind::Restart { .. })

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::change::Rejected;
-use crate::change::handlers::quorum_recovery::{RecoverySpec, recover};
+pub use crate::change::handlers::quorum_recovery::{RecoverySpec, recover};
 use crate::model::operations::quorum_recovery::{QuorumRecovery, RaftGeneration};
 use crate::model::settings::Mode;
 use crate::model::site::WalEnd;

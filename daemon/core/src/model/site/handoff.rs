@@ -10,7 +10,7 @@ use crate::model::ids::{Incarnation, MemberName, RequestId};
 /// The steps of a handoff, in their usual order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[derive(strum::Display, strum::EnumString)]
+#[derive(strum::Display, strum::EnumString, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum HandoffStep {
     /// The state that would survive is reported.
@@ -40,6 +40,19 @@ impl HandoffStep {
         HandoffStep::Migration,
         HandoffStep::Protection,
     ];
+
+    /// The command with which an operator proceeds to this step.
+    pub fn command(self) -> String {
+        let arguments = match self {
+            HandoffStep::Confirmation | HandoffStep::Resolution => "report-timestamp --all-members",
+            HandoffStep::Deprovisioning => "deprovision",
+            HandoffStep::Promotion => "promote",
+            HandoffStep::Reprovisioning => "reprovision",
+            HandoffStep::Migration => "migrate",
+            HandoffStep::Protection => "protect",
+        };
+        format!("clusterctl handoff {arguments}")
+    }
 
     /// Whether a failure of this step restarts the handoff from the confirmation.
     pub fn restarts_on_failure(self) -> bool {

@@ -1,0 +1,219 @@
+//! Which open operations prevent another from starting.
+//!
+//! The table is checked before a proposal, so that a refusal names the operation and its next step.
+//! The handlers keep their own checks, because only `apply` is free of races.
+//! `tests/rules/operations` compares the two for every pair and writes the manual's table.
+
+use super::command::security::tls::TlsCommand;
+use super::command::{Command, DrillCommand, Rejected, SecurityCommand, SiteCommand};
+use crate::model::backup::drill::DrillKind;
+use crate::model::operations::open::{HandoffPhase, Operation, OperationKind, RestorePhase};
+use crate::model::{ClusterState, MemberName, RequestKind, RunKind};
+
+/// An operation that is about to start. Automatic failover is not one: nothing here can refuse it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::EnumIter)]
+#[strum(serialize_all = "kebab-case")]
+#[allow(missing_docs)]
+pub enum Start {
+    Switchover,
+    Failover,
+    Restart,
+    RollingRestart,
+    Reload,
+    Reinit,
+    /// The leader's repair of corruption. To `apply`, it is an ordinary switchover or reinit.
+    Repair,
+    Restore,
+    Snapshot,
+    Backup,
+    Verify,
+    Prune,
+    FailoverDrill,
+    RestoreDrill,
+    SiteDrill,
+    Demotion,
+    ForcedDemotion,
+    Promotion,
+    Handoff,
+    Pairing,
+    Unpairing,
+    /// It is never proposed, because there is no majority to commit it.
+    QuorumRecovery,
+    CaRotation,
+    MemberAddition,
+    MemberRemoval,
+    MemberReplacement,
+    Maintenance,
+    Schedule,
+}
+
+/// When an open operation prevents a start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// Whichever members they concern.
+    Always,
+    /// If both concern the same member.
+    SameMember,
+}
+
+/// The conflict table. `None` means that `starting` is accepted.
+pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
+    use OperationKind as Open;
+    use RestorePhase::*;
+    use Start::*;
+    // These reduce redundancy and can wait, so they give way to other work.
+    const DEFERRABLE: &[Start] = &[FailoverDrill, Repair, MemberRemoval];
+    // Only one operation at a time may choose the next primary.
+    const MOVES: &[Start] = &[Switchover, Failover];
+    // These would invalidate the data that an undo returns to.
+    const NEW_DATA: &[Start] = &[Restore, Demotion, ForcedDemotion];
+    // These depend on which site is active.
+    const SITE: &[Start] = &[Demotion, FailoverDrill, SiteDrill, Pairing];
+
+    let refused: &[&[Start]] = match running {
+        Open::Switchover | Open::Failover => &[DEFERRABLE, MOVES, &[Demotion]],
+        // Requests to one member are queued, not refused.
+        Open::Restart | Open::Reload | Open::Reinit => &[DEFERRABLE],
+        Open::RollingRestart => &[DEFERRABLE, &[RollingRestart]],
+        Open::Restore(Copying | Unconfirmed) => &[DEFERRABLE, NEW_DATA],
+        Open::Restore(Stopping) => &[DEFERRABLE, NEW_DATA, MOVES],
+        // The survivors of a lost majority could hold data of different generations.
+        Open::Restore(Promoting | Undoing) => &[DEFERRABLE, NEW_DATA, MOVES, &[QuorumRecovery]],
+        Open::Restore(Reverting) => &[&[Restore, QuorumRecovery]],
+        // A change of primary invalidates the copy, which is acceptable except for a drill.
+        Open::Snapshot => &[&[Snapshot, FailoverDrill]],
+        Open::Backup => &[&[Backup, FailoverDrill]],
+        Open::Verify => &[&[Verify]],
+        Open::Prune => &[&[Prune]],
+        Open::Drill => &[&[FailoverDrill, RestoreDrill, SiteDrill]],
+        Open::Demotion => &[SITE, MOVES, &[Restore, Unpairing]],
+        Open::Promotion => &[SITE],
+        Open::Handoff(HandoffPhase::Unconfirmed) => &[&[Promotion]],
+        Open::Handoff(HandoffPhase::Confirmed) => &[SITE, &[Promotion]],
+        Open::CaRotation => &[&[CaRotation]],
+        Open::Pause => &[&[FailoverDrill, Repair, Schedule]],
+        Open::Maintenance if starting == Repair => return Some(Conflict::SameMember),
+        Open::Maintenance | Open::MemberJoin => &[&[FailoverDrill]],
+        Open::Schedule if starting == MemberRemoval => return Some(Conflict::SameMember),
+        Open::Schedule | Open::QuorumRecovery | Open::Handoff(HandoffPhase::Promoted) => &[],
+    };
+    let is_refused = refused.iter().any(|group| group.contains(&starting));
+    is_refused.then_some(Conflict::Always)
+}
+
+/// Describes the first open operation that prevents `starting` on `member`, with the remedy.
+pub fn obstacle(
+    state: &ClusterState,
+    starting: Start,
+    member: Option<&MemberName>,
+) -> Option<String> {
+    let prevents = |open: &Operation| match conflict(starting, open.kind) {
+        Some(Conflict::Always) => true,
+        Some(Conflict::SameMember) => member.is_some_and(|name| open.members.contains(name)),
+        None => false,
+    };
+    let open = state.operations().into_iter().find(prevents)?;
+    let mut text = match open.kind {
+        OperationKind::Pause => "the cluster is paused".to_owned(),
+        OperationKind::Schedule => format!("the {} is scheduled", open.description),
+        _ => format!("the {} is in progress", open.description),
+    };
+    if open.kind.as_str() == <&str>::from(starting) {
+        text += ", and only one can run at a time";
+    }
+    text += &format!("; {}", open.next_step);
+    if open.can_cancel {
+        text += &format!(", or run `clusterctl cancel {}`", open.id);
+    }
+    Some(text)
+}
+
+/// Checks that `command` starts nothing that conflicts with an open operation.
+///
+/// # Errors
+///
+/// The operation that prevents it.
+pub fn check(state: &ClusterState, command: &Command) -> Result<(), Rejected> {
+    let member = match command {
+        Command::RemoveMember { member, .. } => Some(member),
+        _ => None,
+    };
+    let found = Start::of(state, command).and_then(|start| obstacle(state, start, member));
+    found.map_or(Ok(()), |text| Err(Rejected::Refused(text)))
+}
+
+impl Start {
+    /// What `command` starts. A client may repeat a command, and the repetition starts nothing.
+    pub fn of(state: &ClusterState, command: &Command) -> Option<Start> {
+        Some(match command {
+            Command::Ask { id, kind, .. } if !state.requests.contains_key(id) => match kind {
+                RequestKind::Switchover { .. } => Start::Switchover,
+                RequestKind::Failover { .. } => Start::Failover,
+                RequestKind::Restart { .. } => Start::Restart,
+                RequestKind::RestartPending => Start::RollingRestart,
+                RequestKind::Reload { .. } => Start::Reload,
+                RequestKind::Reinit { .. } => Start::Reinit,
+            },
+            Command::BeginRestore { id, .. } if state.restore.iter().all(|it| it.id != *id) => {
+                Start::Restore
+            }
+            Command::BeginSnapshot { id, .. } if !state.snapshots.contains_key(id) => {
+                Start::Snapshot
+            }
+            Command::BeginBackup { what, .. } => match what {
+                RunKind::Backup => Start::Backup,
+                RunKind::Verify => Start::Verify,
+                RunKind::Prune => Start::Prune,
+            },
+            Command::Drill(command) => match &**command {
+                DrillCommand::Begin { request, .. } => request.kind.into(),
+                _ => return None,
+            },
+            Command::Security(command) => match **command {
+                SecurityCommand::Tls(TlsCommand::TrustNext { .. }) => Start::CaRotation,
+                _ => return None,
+            },
+            Command::Site(command) => Start::of_site(state, command)?,
+            Command::AddMember { .. } => Start::MemberAddition,
+            Command::RemoveMember { .. } => Start::MemberRemoval,
+            Command::ReplaceMember { .. } => Start::MemberReplacement,
+            Command::BeginMaintenance(_) => Start::Maintenance,
+            Command::Schedule(spec)
+                if !state.requests.contains_key(&spec.id)
+                    && state.schedules.iter().all(|it| it.id != spec.id) =>
+            {
+                Start::Schedule
+            }
+            _ => return None,
+        })
+    }
+
+    fn of_site(state: &ClusterState, command: &SiteCommand) -> Option<Start> {
+        let (site, is_active) = (&state.site, state.settings.standby_cluster.is_none());
+        Some(match command {
+            SiteCommand::BeginDemotion { id, .. }
+                if site.demotion.iter().all(|it| it.id != *id) =>
+            {
+                Start::Demotion
+            }
+            SiteCommand::ForceDemotion { .. } if is_active => Start::ForcedDemotion,
+            SiteCommand::Promote { id, .. } if site.term.id != id.0 => Start::Promotion,
+            SiteCommand::Resolve { .. } | SiteCommand::BeginStep { .. } => Start::Handoff,
+            SiteCommand::Pair { pairing, .. } if site.pairing.as_ref() != Some(pairing) => {
+                Start::Pairing
+            }
+            SiteCommand::Unpair { .. } => Start::Unpairing,
+            _ => return None,
+        })
+    }
+}
+
+impl From<DrillKind> for Start {
+    fn from(kind: DrillKind) -> Start {
+        match kind {
+            DrillKind::Failover => Start::FailoverDrill,
+            DrillKind::Restore => Start::RestoreDrill,
+            DrillKind::Site => Start::SiteDrill,
+        }
+    }
+}
