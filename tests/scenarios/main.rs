@@ -47,6 +47,7 @@ mod major_upgrade;
 mod majors;
 mod membership;
 mod monitoring;
+mod operations;
 mod page;
 mod parameters;
 mod partition;

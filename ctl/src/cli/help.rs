@@ -60,6 +60,7 @@ pub const EXAMPLES: &[&str] = &[
     "resume",
     "cancel 5f3a9c0e12b4d678",
     "cancel switchover",
+    "cancel schedule",
     "local log-level debug",
     "failover --to db2 --dry-run",
     "reinit db3 --from-backup",

@@ -160,7 +160,7 @@ pub enum Command {
     Pause(ChangeArgs),
     /// Resume automatic actions after a pause
     Resume(ChangeArgs),
-    /// Cancel a request that is in progress
+    /// Cancel an operation that is in progress or scheduled
     Cancel(Cancel),
     /// Cancel a scheduled switchover or restart
     Flush(Flush),
@@ -600,12 +600,12 @@ pub struct Reinit {
 /// Arguments of `cancel`.
 #[derive(Clone, Debug, Args)]
 pub struct Cancel {
-    /// Cancel the request with this ID, as shown by `status`
+    /// Cancel the operation with this ID, as shown by `status`, or the only one of this kind
     #[arg(value_name = "REQUEST")]
     pub request: String,
-    /// Record this reason in the history
-    #[arg(long, value_name = "TEXT")]
-    pub reason: Option<String>,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
 }
 
 /// Arguments of `settings`.

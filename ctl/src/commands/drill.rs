@@ -7,13 +7,13 @@ use cluster_proto::v1::{self, drills_client::DrillsClient};
 use serde_json::json;
 
 use crate::cli::drill::{DrillArgs, DrillCommand};
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Paint, Report, confirm};
 use crate::units::{format_duration, format_timestamp};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after its time limit the result of a drill is still awaited.
 const RESULT_GRACE: Duration = Duration::from_secs(120);
 
@@ -31,7 +31,7 @@ pub async fn run(context: &Context, command: &DrillCommand) -> Result<(), CliErr
         DrillCommand::List => {
             return context.write(&list_report(&list(context).await?, context.paint));
         }
-        DrillCommand::Cancel => return context.write(&report(&cancel(context).await?)),
+        DrillCommand::Cancel => return cancel(context, None).await,
         DrillCommand::Failover(args) => {
             message.fault.clone_from(&args.fault);
             message.accept_data_loss = args.accept_data_loss;
@@ -96,14 +96,14 @@ async fn start(
     reply.drill.ok_or_else(no_drill)
 }
 
-async fn cancel(context: &Context) -> Result<v1::Drill, CliError> {
+pub(super) async fn cancel(context: &Context, reason: Option<&str>) -> Result<(), CliError> {
     let message = v1::CancelDrillRequest {
-        by: requester(None),
+        by: requester(reason),
     };
     let call =
         |channel, request| async move { DrillsClient::new(channel).cancel_drill(request).await };
     let reply = Box::pin(context.client.change_on(None, message, call)).await?;
-    reply.drill.ok_or_else(no_drill)
+    context.write(&report(&reply.drill.ok_or_else(no_drill)?))
 }
 
 fn no_drill() -> CliError {
@@ -125,28 +125,19 @@ async fn wait(
     let id = started.id;
     eprintln!("Drill {id} is running on {}", started.member());
     let own_limit = Duration::from_millis(started.timeout_ms).saturating_add(RESULT_GRACE);
-    let result = async {
-        loop {
-            match list(context).await {
-                Ok(drills) => {
-                    let mut ended = drills
-                        .into_iter()
-                        .filter(|drill| drill.outcome != "running");
-                    if let Some(drill) = ended.find(|drill| drill.id == id) {
-                        return Ok(drill);
-                    }
-                }
-                Err(error) if matches!(error.kind, ExitKind::Unreachable | ExitKind::TimedOut) => {}
-                Err(error) => return Err(error),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    let poll = async || {
+        let found = list(context).await?.into_iter().find(|it| it.id == id);
+        Ok(match found {
+            Some(drill) if drill.outcome == "running" => Progress::Waiting(drill.outcome),
+            Some(drill) => Progress::Done(drill),
+            None => Progress::Stale,
+        })
     };
-    let waited = tokio::time::timeout(args.timeout.unwrap_or(own_limit), result).await;
-    waited.map_err(|_| {
-        let text = format!("drill {id} has not ended; see `clusterctl dr drill list`");
-        CliError::new(ExitKind::TimedOut, text)
-    })?
+    let deadline = Deadline::after(args.timeout.unwrap_or(own_limit));
+    follow(deadline, poll, |last| {
+        format!("drill {id} has not ended ({last}); see `clusterctl dr drill list`")
+    })
+    .await
 }
 
 fn report(drill: &v1::Drill) -> Report {

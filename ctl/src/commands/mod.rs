@@ -3,6 +3,7 @@
 pub mod access;
 pub mod audit;
 pub mod backup;
+mod cancel;
 pub mod cluster;
 pub mod completions;
 pub mod demo;
@@ -186,7 +187,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Reinit(args) => cluster::operations::reinit(&context, &args).await,
         Command::Pause(change) => cluster::operations::pause(&context, &change).await,
         Command::Resume(change) => cluster::operations::resume(&context, &change).await,
-        Command::Cancel(args) => cluster::operations::cancel(&context, &args).await,
+        Command::Cancel(args) => Box::pin(cancel::run(context, &args)).await,
         Command::Flush(args) => cluster::schedule::flush(&context, &args).await,
         Command::Maintenance(args) => match args.command {
             MaintenanceCommand::On(args) => member::maintenance::on(&context, &args).await,

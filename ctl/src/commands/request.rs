@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use cluster_proto::v1::{AskProgress, AskRequest, RequestKind, RequestStep, request_kind};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tokio::time::Instant;
 
 use crate::cli::{ChangeArgs, WaitOptions};
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::{Client, is_broken_connection};
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
@@ -18,7 +18,8 @@ use crate::units::{format_bytes, format_duration};
 
 /// Time allowed for recording a request, in addition to the time spent waiting for it to finish.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// How many times a request is offered to the members before they count as unreachable.
+const UNSENT_ATTEMPTS: usize = 3;
 
 /// Returns `user@host`, followed by the reason if there is one, for the history.
 pub fn requester(reason: Option<&str>) -> String {
@@ -70,7 +71,7 @@ pub async fn submit(
     };
     let mut attempt = Submission {
         client,
-        deadline: Instant::now() + timeout + RECORD_TIMEOUT,
+        deadline: Deadline::after(timeout.saturating_add(RECORD_TIMEOUT)),
         display: ProgressDisplay::new(&operation.description),
         was_sent: false,
         last: None,
@@ -133,7 +134,7 @@ fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
 struct Submission<'a> {
     client: &'a Client,
     request: AskRequest,
-    deadline: Instant,
+    deadline: Deadline,
     display: ProgressDisplay,
     /// Whether the request may have been recorded.
     was_sent: bool,
@@ -144,31 +145,20 @@ impl Submission<'_> {
     async fn run_to_completion(&mut self) -> Result<AskProgress, CliError> {
         // Fail before contacting any member if the token is missing or invalid.
         self.client.authorised(())?;
-        let mut attempt = 0;
-        loop {
-            let response = tokio::time::timeout_at(self.deadline, self.try_once(attempt)).await;
+        let (deadline, mut attempt) = (self.deadline, 0);
+        let poll = async || {
+            let response = self.try_once(attempt).await;
             attempt += 1;
-            match response {
-                Ok(Ok(Some(last))) => return Ok(last),
-                // The stream ended early or no member could record the request. Retry with the same
-                // ID.
-                Ok(Ok(None)) => {}
-                Ok(Err(error)) if error.kind == ExitKind::Unreachable && !self.was_sent => {
-                    if self.deadline.saturating_duration_since(Instant::now()) < RETRY_INTERVAL
-                        || attempt >= 3
-                    {
-                        return Err(error);
-                    }
-                }
-                Ok(Err(error)) if error.kind == ExitKind::Unreachable => {}
-                Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(self.timeout_error()),
+            let may_retry = self.was_sent || attempt < UNSENT_ATTEMPTS;
+            match response.transpose() {
+                // The stream ended early. Retry with the same ID.
+                None => Ok(Progress::Stale),
+                Some(Err(error)) if error.kind == ExitKind::Unreachable && may_retry => Err(error),
+                Some(outcome) => Ok(Progress::Done(outcome)),
             }
-            if self.deadline.saturating_duration_since(Instant::now()) < RETRY_INTERVAL {
-                return Err(self.timeout_error());
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+        };
+        let outcome = follow(deadline, poll, str::to_owned).await;
+        outcome.map_err(|_| self.timeout_error())?
     }
 
     fn timeout_error(&self) -> CliError {

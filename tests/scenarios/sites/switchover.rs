@@ -181,6 +181,8 @@ fn a_site_stays_active_when_the_other_is_unreachable() -> Result<()> {
     let impatient = ["demote-cluster", "--to", &to, "--yes", "--timeout", "1s"];
     expect_failure(first, &impatient, TIMED_OUT, "site abort")?;
     first.ctl(&["site", "abort", "--yes"]).context("abort")?;
+    expect_failure(first, &impatient, TIMED_OUT, "site abort")?;
+    first.ctl(&["cancel", "demotion", "--yes"])?;
     expect_failure(first, &impatient[..4], FAILED, "accepts writes")?;
     refuses_put("PUT /config while the link is cut")?;
     first

@@ -8,12 +8,12 @@ use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
 use cluster_proto::v1::restores_client::RestoresClient;
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::dispatch::{call_first_capable_member, target};
 use super::sandbox;
 use crate::cli::{ChangeArgs, Restore, RestoreCommand};
 use crate::client::Channel;
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -25,7 +25,6 @@ use crate::units::{format_bytes, format_duration, format_timestamp, now_unix_ms}
 const PLAN_TIMEOUT: Duration = Duration::from_secs(660);
 /// Timeout for `confirm` and `undo`. Members revert by renaming directories, which is fast.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time allowed for a member to learn of a restore that the leader has accepted.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -49,12 +48,14 @@ pub async fn run(context: &Context, args: &Restore) -> Result<(), CliError> {
              deleted permanently.";
             confirm_or_undo(context, change, question, true).await
         }
-        Some(RestoreCommand::Undo(change)) => {
-            let question = "Revert to the state before the restore. Everything written since the restore is \
-             discarded, sessions are terminated and writes pause for a few seconds.";
-            confirm_or_undo(context, change, question, false).await
-        }
+        Some(RestoreCommand::Undo(change)) => undo(context, change).await,
     }
+}
+
+pub(crate) async fn undo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
+    let question = "Revert to the state before the restore. Everything written since the restore is \
+                    discarded, sessions are terminated and writes pause for a few seconds.";
+    confirm_or_undo(context, change, question, false).await
 }
 
 async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
@@ -94,7 +95,9 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
         })
         .await?;
     let is_over = |restore: &v1::Restore| {
-        restore.id == id && (args.no_wait || matches!(&*restore.stage, "open" | "failed"))
+        // Another operator can confirm it between two polls.
+        let has_ended = matches!(&*restore.stage, "open" | "confirmed" | "failed");
+        restore.id == id && (args.no_wait || has_ended)
     };
     // Even with --no-wait, the polled member may learn of the restore slightly later.
     let timeout = if args.no_wait {
@@ -102,7 +105,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
     } else {
         args.timeout
     };
-    follow(context, timeout, is_over).await
+    follow_restore(context, timeout, is_over).await
 }
 
 async fn plan(
@@ -169,42 +172,26 @@ async fn get(context: &Context) -> Result<Option<v1::Restore>, CliError> {
 }
 
 /// Prints each change of progress on stderr until `is_over` returns true.
-async fn follow(
+async fn follow_restore(
     context: &Context,
     timeout: Duration,
     is_over: impl Fn(&v1::Restore) -> bool,
 ) -> Result<(), CliError> {
-    let deadline = Instant::now() + timeout;
-    let mut last_line = String::new();
-    loop {
-        let restore = match get(context).await {
-            Ok(restore) => restore,
-            // Members may be briefly unreachable while the primary is being stopped.
-            Err(error) if error.kind == ExitKind::Unreachable && Instant::now() < deadline => None,
-            Err(error) => return Err(error),
-        };
-        if let Some(restore) = &restore {
-            if restore.stage == "failed" && is_over(restore) {
-                return Err(CliError::new(ExitKind::Failed, restore.text.clone()));
-            }
-            if is_over(restore) {
-                return context.write(&report(Some(restore)));
-            }
-            let line = format!("{}: {}", restore.stage, restore.text);
-            if line != last_line {
-                eprintln!("{line}");
-                last_line = line;
-            }
-        }
-        if Instant::now() + POLL_INTERVAL >= deadline {
-            let text = format!(
-                "the restore has not finished ({last_line}) and is still running; follow it with \
-                 `clusterctl restore status`"
-            );
-            return Err(CliError::new(ExitKind::TimedOut, text));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let poll = async || {
+        Ok(match get(context).await? {
+            Some(restore) if is_over(&restore) => Progress::Done(restore),
+            Some(restore) => Progress::Stage(format!("{}: {}", restore.stage, restore.text)),
+            None => Progress::Stale,
+        })
+    };
+    let unfinished = |last: &str| {
+        format!("the restore has not finished ({last}); follow it with `clusterctl restore status`")
+    };
+    let restore = follow(Deadline::after(timeout), poll, unfinished).await?;
+    if restore.stage == "failed" {
+        return Err(CliError::new(ExitKind::Failed, restore.text));
     }
+    context.write(&report(Some(&restore)))
 }
 
 async fn confirm_or_undo(
@@ -242,7 +229,7 @@ async fn confirm_or_undo(
     let is_over = |restore: &v1::Restore| {
         ended.contains(&restore.stage.as_str()) && restore.id == response.id
     };
-    match follow(context, FINISH_TIMEOUT, is_over).await {
+    match follow_restore(context, FINISH_TIMEOUT, is_over).await {
         // An undo before anything was changed ends in stage `failed`, which is the requested
         // outcome.
         Err(error) if error.kind == ExitKind::Failed && !should_keep => {

@@ -1,12 +1,9 @@
-//! The `switchover`, `failover`, `restart`, `reload`, `reinit`, `pause`, `resume` and `cancel`
-//! commands.
+//! The `switchover`, `failover`, `restart`, `reload`, `reinit`, `pause` and `resume` commands.
 
 use cluster_proto::v1::{self, request_kind::Kind as RequestKind};
 
 use super::schedule;
-use crate::cli::{
-    Cancel, ChangeArgs, Failover, Reinit, ReloadArgs, Restart, Switchover, WaitOptions,
-};
+use crate::cli::{ChangeArgs, Failover, Reinit, ReloadArgs, Restart, Switchover, WaitOptions};
 use crate::commands::Context;
 use crate::commands::request;
 use crate::commands::request::{OperatorRequest, requester};
@@ -358,24 +355,6 @@ pub async fn resume(context: &Context, change: &ChangeArgs) -> Result<(), CliErr
         .client
         .change(None, message, |mut admin, request| async move {
             admin.resume(request).await
-        })
-        .await?;
-    context.write(&Report::single("text", &response.text))
-}
-
-/// Runs `cancel`.
-///
-/// # Errors
-/// The request is refused, reaches no member or times out.
-pub async fn cancel(context: &Context, args: &Cancel) -> Result<(), CliError> {
-    let message = v1::CancelRequestRequest {
-        request_id: args.request.clone(),
-        by: requester(args.reason.as_deref()),
-    };
-    let response = context
-        .client
-        .change(None, message, |mut admin, request| async move {
-            admin.cancel_request(request).await
         })
         .await?;
     context.write(&Report::single("text", &response.text))

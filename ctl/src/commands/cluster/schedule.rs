@@ -7,7 +7,7 @@ use cluster_proto::v1::schedule_request::Work;
 use cluster_proto::v1::unschedule_request::What;
 use serde_json::json;
 
-use crate::cli::{Flush, Restart, Switchover};
+use crate::cli::{ChangeArgs, Flush, Restart, Switchover};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -113,21 +113,29 @@ fn report(schedule: &v1::Schedule, human: String, extra: serde_json::Value) -> R
 /// Nothing is scheduled, or the request is refused, reaches no member or times out.
 pub async fn flush(context: &Context, args: &Flush) -> Result<(), CliError> {
     for what in parse_flush_targets(&args.words)? {
-        let message = v1::UnscheduleRequest {
-            what: Some(what),
-            by: requester(args.change.reason.as_deref()),
-            dry_run: args.change.dry_run,
-        };
-        let reply = context
-            .client
-            .change_on(None, message, |channel, request| async move {
-                PlannedClient::new(channel).unschedule(request).await
-            })
-            .await?;
-        let cancelled = reply.schedule.unwrap_or_default();
-        context.write(&flushed_report(&cancelled, args.change.dry_run))?;
+        unschedule(context, what, &args.change).await?;
     }
     Ok(())
+}
+
+pub(crate) async fn unschedule(
+    context: &Context,
+    what: What,
+    change: &ChangeArgs,
+) -> Result<(), CliError> {
+    let message = v1::UnscheduleRequest {
+        what: Some(what),
+        by: requester(change.reason.as_deref()),
+        dry_run: change.dry_run,
+    };
+    let reply = context
+        .client
+        .change_on(None, message, |channel, request| async move {
+            PlannedClient::new(channel).unschedule(request).await
+        })
+        .await?;
+    let cancelled = reply.schedule.unwrap_or_default();
+    context.write(&flushed_report(&cancelled, change.dry_run))
 }
 
 fn flushed_report(cancelled: &v1::Schedule, dry_run: bool) -> Report {

@@ -1,18 +1,15 @@
 //! `scrub`: checks every member's data for corruption.
 
-use std::time::Duration;
-
 use cluster_proto::v1::{self, scrubs_client::ScrubsClient};
 use serde_json::json;
 
 use crate::cli::Scrub;
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Paint, Report};
 use crate::units::{format_bytes, format_timestamp};
-
-const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// Starts a scrub, or shows the latest results.
 ///
@@ -28,14 +25,7 @@ pub async fn run(context: &Context, args: &Scrub) -> Result<(), CliError> {
         let text = "Scrub requested; follow it with `clusterctl scrub --status`";
         return context.write(&Report::single("text", text));
     }
-    let members = tokio::time::timeout(args.timeout, results(context, since_index))
-        .await
-        .map_err(|_| {
-            CliError::new(
-                ExitKind::TimedOut,
-                "the scrub is still running; see `clusterctl scrub --status`",
-            )
-        })??;
+    let members = results(context, args, since_index).await?;
     context.write(&render(&members, context.paint))?;
     let clean = members
         .iter()
@@ -57,16 +47,31 @@ async fn start(context: &Context, args: &Scrub) -> Result<u64, CliError> {
     Ok(context.client.change_on(None, message, call).await?.index)
 }
 
-async fn results(context: &Context, since_index: u64) -> Result<Vec<v1::MemberScrub>, CliError> {
+async fn results(
+    context: &Context,
+    args: &Scrub,
+    since_index: u64,
+) -> Result<Vec<v1::MemberScrub>, CliError> {
     let request = v1::ListScrubsRequest { since_index };
     let call = |channel| async move { ScrubsClient::new(channel).list_scrubs(request).await };
-    loop {
+    let poll = async || -> Result<_, CliError> {
         let members = context.client.read_on(call).await?.members;
-        if !members.iter().any(|member| member.is_pending) {
-            return Ok(members);
-        }
-        tokio::time::sleep(POLL_EVERY).await;
+        Ok(match members.iter().find(|member| member.is_pending) {
+            Some(pending) => Progress::Waiting(format!("waiting for {}", pending.member)),
+            None => Progress::Done(members),
+        })
+    };
+    let deadline = Deadline::after(args.timeout);
+    // `--status` has started nothing, so it fails like any other read.
+    if args.status
+        && let Progress::Done(members) = Box::pin(poll()).await?
+    {
+        return Ok(members);
     }
+    follow(deadline, poll, |last| {
+        format!("the scrub is still running ({last}); see `clusterctl scrub --status`")
+    })
+    .await
 }
 
 fn render(members: &[v1::MemberScrub], paint: Paint) -> Report {

@@ -4,24 +4,23 @@
 //! The client chooses the id of a demotion and polls any member for its progress, so the loss of a
 //! member does not interrupt the command.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use cluster_proto::v1;
 use cluster_proto::v1::DemotionOutcome;
 use cluster_proto::v1::site_roles_client::SiteRolesClient;
-use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use super::wait;
 use crate::cli::site_role::SiteRoleCommand;
 use crate::cli::{ChangeArgs, Wait};
 use crate::client::Channel;
+use crate::client::follow::{Deadline, Progress, follow, resend};
 use crate::commands::request::requester;
 use crate::commands::{Context, settings};
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Report, confirm};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A call that changes the role of the site.
 #[derive(Clone)]
@@ -63,15 +62,15 @@ pub async fn run(context: &Context, command: &SiteRoleCommand) -> Result<(), Cli
             return Err(CliError::new(ExitKind::Refused, text));
         }
     };
-    let (id, deadline) = (&reply.request_id, Instant::now() + args.timeout);
+    let (id, deadline) = (&reply.request_id, Deadline::after(args.timeout));
     match command {
         SiteRoleCommand::Switchover(_) => {
-            let end = follow(context, id, deadline).await?;
+            let end = follow_demotion(context, id, deadline).await?;
             require_done("the site switchover", &end)?;
             context.write(&outcome_report(id, "done", &end))
         }
         SiteRoleCommand::Abort(_) => {
-            let end = follow(context, id, deadline).await?;
+            let end = follow_demotion(context, id, deadline).await?;
             if end.outcome() != DemotionOutcome::Aborted {
                 let text = format!("it was too late to abort: {}", end.text);
                 return Err(CliError::new(ExitKind::Failed, text));
@@ -118,23 +117,14 @@ pub(super) async fn submit(
     }
     message.dry_run = false;
     let is_repeatable = matches!(call, Call::Switchover | Call::Demote { force: false, .. });
-    let deadline = Instant::now() + timeout;
-    let mut unknown = None;
-    loop {
-        match send(context, call, &message).await {
-            Ok(Some(reply)) => return Ok(Submitted::Accepted(reply)),
-            Ok(None) => return Ok(Submitted::Unsupported),
-            Err(error) if is_repeatable && error.kind == ExitKind::TimedOut => {
-                unknown = Some(error)
-            }
-            Err(error) if unknown.is_some() && error.kind == ExitKind::Unreachable => {}
-            Err(error) => return Err(error),
-        }
-        if let Some(error) = unknown.take_if(|_| Instant::now() >= deadline) {
-            return Err(error);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let if_unknown = if is_repeatable {
+        timeout
+    } else {
+        Duration::ZERO
+    };
+    let attempt = async || send(context, call, &message).await;
+    let reply = resend(Duration::ZERO, if_unknown, attempt).await?;
+    Ok(reply.map_or(Submitted::Unsupported, Submitted::Accepted))
 }
 
 /// Sends the call once. Returns `None` if the member's version does not have it.
@@ -180,16 +170,13 @@ async fn invoke(
 }
 
 /// Shows the stages of a demotion on stderr until its outcome is known.
-pub(super) async fn follow(
+pub(super) async fn follow_demotion(
     context: &Context,
     id: &str,
-    deadline: Instant,
+    deadline: Deadline,
 ) -> Result<v1::DemotionProgress, CliError> {
-    let mut last = v1::DemotionProgress {
-        text: "no member has reported its progress".to_owned(),
-        ..v1::DemotionProgress::default()
-    };
-    loop {
+    let is_in_doubt = Cell::new(false);
+    let poll = async || {
         let read = context.client.read_on(|channel| async move {
             let request_id = id.to_owned();
             let mut client = SiteRolesClient::new(channel);
@@ -197,36 +184,26 @@ pub(super) async fn follow(
                 .get_demotion(v1::GetDemotionRequest { request_id })
                 .await
         });
-        match tokio::time::timeout_at(deadline, Box::pin(read)).await {
-            Ok(Ok(progress)) => match progress.outcome() {
-                DemotionOutcome::Done | DemotionOutcome::Aborted | DemotionOutcome::Superseded => {
-                    return Ok(progress);
-                }
-                DemotionOutcome::Running | DemotionOutcome::InDoubt => {
-                    if progress.text != last.text {
-                        eprintln!("{}", progress.text);
-                    }
-                    last = progress;
-                }
-                // This member lags behind the one that accepted the request.
-                DemotionOutcome::Unspecified => {}
-            },
-            Ok(Err(error)) if error.kind != ExitKind::Unreachable => {
-                let text = format!("could not follow request {id}: {}", error.message);
-                return Err(CliError::new(ExitKind::TimedOut, text));
+        let progress = read.await?;
+        Ok(match progress.outcome() {
+            DemotionOutcome::Done | DemotionOutcome::Aborted | DemotionOutcome::Superseded => {
+                Progress::Done(progress)
             }
-            Ok(Err(_)) | Err(_) => {}
-        }
-        if Instant::now() >= deadline {
-            return Err(unfinished(id, &last));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+            outcome @ (DemotionOutcome::Running | DemotionOutcome::InDoubt) => {
+                is_in_doubt.set(outcome == DemotionOutcome::InDoubt);
+                Progress::Stage(progress.text)
+            }
+            DemotionOutcome::Unspecified => Progress::Stale,
+        })
+    };
+    follow(deadline, poll, |last| {
+        unfinished(id, last, is_in_doubt.get())
+    })
+    .await
 }
 
-fn unfinished(id: &str, last: &v1::DemotionProgress) -> CliError {
-    let stage = &last.text;
-    let text = if last.outcome() == DemotionOutcome::InDoubt {
+fn unfinished(id: &str, stage: &str, is_in_doubt: bool) -> String {
+    if is_in_doubt {
         format!(
             "the site switchover is in doubt: {stage}. It completes or aborts when the sites reach \
              each other. Until then, run `clusterctl site status` on the other site; only if that \
@@ -237,8 +214,7 @@ fn unfinished(id: &str, last: &v1::DemotionProgress) -> CliError {
             "request {id} has not finished ({stage}) and is still running; follow it with \
              `clusterctl site status` or abort it with `clusterctl site abort`"
         )
-    };
-    CliError::new(ExitKind::TimedOut, text)
+    }
 }
 
 /// Fails unless the demotion has succeeded.
@@ -259,33 +235,31 @@ pub(super) async fn wait_for_primary(context: &Context, timeout: Duration) -> Re
         open: true,
         timeout,
     };
-    wait::run(context, &wanted).await
+    let status = wait::until(context, timeout, |status| wait::unmet(status, &wanted)).await?;
+    wait::write_primary(context, &status)
 }
 
 /// Waits until every member reports that it has no copy of diverged data.
-async fn wait_until_discarded(context: &Context, deadline: Instant) -> Result<(), CliError> {
-    let mut remaining = vec!["no member responded".to_owned()];
-    loop {
+async fn wait_until_discarded(context: &Context, deadline: Deadline) -> Result<(), CliError> {
+    let poll = async || {
         let read = context.client.read_on(|channel| async move {
             let mut client = SiteRolesClient::new(channel);
             client.list_diverged(v1::ListDivergedRequest {}).await
         });
-        if let Ok(Ok(listing)) = tokio::time::timeout_at(deadline, Box::pin(read)).await {
-            let kept = listing.directories.iter();
-            let kept = kept.map(|kept| format!("{} still has {}", kept.member, kept.path));
-            let unknown = listing.unreachable.iter();
-            let unknown = unknown.map(|member| format!("{member} is unreachable"));
-            remaining = kept.chain(unknown).collect();
-        }
-        if remaining.is_empty() {
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            let text = format!("the removal is recorded, but {}", remaining.join("; "));
-            return Err(CliError::new(ExitKind::TimedOut, text));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let listing = read.await?;
+        let kept = listing.directories.iter();
+        let kept = kept.map(|kept| format!("{} still has {}", kept.member, kept.path));
+        let unknown = listing.unreachable.iter();
+        let unknown = unknown.map(|member| format!("{member} is unreachable"));
+        Ok(match kept.chain(unknown).collect::<Vec<_>>().as_slice() {
+            [] => Progress::Done(()),
+            remaining => Progress::Waiting(remaining.join("; ")),
+        })
+    };
+    follow(deadline, poll, |last| {
+        format!("the removal is recorded, but {last}")
+    })
+    .await
 }
 
 /// Renders what was, or would be, changed, in the format of `settings set`.

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use cluster_proto::v1;
-use tokio::time::Instant;
 
 use super::site_role::{self, Call, Submitted};
 use super::wait;
 use crate::cli::{ChangeArgs, DemoteCluster, PromoteCluster};
+use crate::client::follow::Deadline;
 use crate::commands::request::requester;
 use crate::commands::{Context, settings};
 use crate::exit::{CliError, ExitKind};
@@ -58,13 +58,13 @@ pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), CliEr
     match site_role::submit(context, &call, change, verb, args.timeout).await? {
         Submitted::DryRun => return Ok(()),
         Submitted::Accepted(reply) => {
-            let deadline = Instant::now() + args.timeout;
+            let deadline = Deadline::after(args.timeout);
             if !reply.request_id.is_empty() {
-                let end = site_role::follow(context, &reply.request_id, deadline).await?;
+                let end = site_role::follow_demotion(context, &reply.request_id, deadline).await?;
                 site_role::require_done("the demotion", &end)?;
             }
             context.write(&site_role::changes_report(&reply, false))?;
-            remaining = deadline.saturating_duration_since(Instant::now());
+            remaining = deadline.remaining();
             remaining = remaining.max(args.timeout.min(STANDBY_LEADER_TIMEOUT));
         }
         Submitted::Unsupported if args.force => {

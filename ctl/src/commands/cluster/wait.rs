@@ -3,27 +3,41 @@
 use std::time::Duration;
 
 use cluster_proto::v1;
-use tokio::time::Instant;
 
 use crate::cli::Wait;
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::quorum::best_member;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Report, text};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
 /// Waits until all conditions hold, then prints the name of the primary.
 ///
 /// # Errors
-/// See [`until`].
+/// No member ever responds, a member refuses the read, or the time is up.
 pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
-    let status = until(context, wanted.timeout, |status| unmet(status, wanted)).await?;
+    // This command changes nothing, so an error of the read itself keeps its exit code.
+    let (mut was_answered, mut read_error) = (false, None);
+    let poll = async || {
+        let result = check(context, |status| unmet(status, wanted)).await;
+        was_answered |= result.is_ok();
+        read_error = result.as_ref().err().cloned();
+        result
+    };
+    let result = follow(Deadline::after(wanted.timeout), poll, still_waiting).await;
+    let read_error = read_error.filter(|it| !was_answered || it.kind != ExitKind::Unreachable);
+    write_primary(
+        context,
+        &result.map_err(|error| read_error.unwrap_or(error))?,
+    )
+}
+
+pub(super) fn write_primary(context: &Context, status: &v1::Status) -> Result<(), CliError> {
     let primary = status.primary().unwrap_or("");
     context.write(&Report::single("primary", primary))
 }
 
-/// Polls the status until `unmet` returns nothing. Keeps polling while the cluster is unreachable.
+/// Polls the status after a change, until `unmet` returns nothing.
 ///
 /// # Errors
 /// The conditions are not met before the timeout. The error lists the unmet ones.
@@ -32,35 +46,24 @@ pub async fn until(
     timeout: Duration,
     unmet: impl Fn(&v1::Status) -> Vec<String>,
 ) -> Result<v1::Status, CliError> {
-    let deadline = Instant::now() + timeout;
-    let mut missing = Vec::new();
-    let mut last_error = None;
-    loop {
-        // No warning about a stale view: that is normal while members start.
-        match tokio::time::timeout_at(deadline, best_member(&context.client)).await {
-            Ok(Ok((_, status))) => {
-                last_error = None;
-                missing = unmet(&status);
-                if missing.is_empty() {
-                    return Ok(status);
-                }
-            }
-            Ok(Err(error)) if error.kind == ExitKind::Unreachable => last_error = Some(error),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => {}
-        }
-        if Instant::now() + POLL_INTERVAL >= deadline {
-            return Err(match last_error {
-                Some(error) if missing.is_empty() => error,
-                Some(error) => CliError::new(ExitKind::TimedOut, error.message),
-                None => CliError::new(
-                    ExitKind::TimedOut,
-                    format!("still waiting for: {}", missing.join("; ")),
-                ),
-            });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let poll = async || check(context, &unmet).await;
+    follow(Deadline::after(timeout), poll, still_waiting).await
+}
+
+async fn check(
+    context: &Context,
+    unmet: impl Fn(&v1::Status) -> Vec<String>,
+) -> Result<Progress<v1::Status>, CliError> {
+    // No warning about a stale view: that is normal while members start.
+    let status = best_member(&context.client).await?.1;
+    Ok(match unmet(&status).as_slice() {
+        [] => Progress::Done(status),
+        missing => Progress::Waiting(missing.join("; ")),
+    })
+}
+
+fn still_waiting(missing: &str) -> String {
+    format!("still waiting for: {missing}")
 }
 
 /// Returns a description of each unmet condition.

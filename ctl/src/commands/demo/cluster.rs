@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use cluster_proto::v1;
 use clusterd_guard::processes::{DirectoryId, has_ended};
-use tokio::time::Instant;
 
 use super::layout::{Layout, MEMBERS};
 use super::processes;
@@ -17,12 +16,13 @@ use crate::cli::Wait;
 use crate::cli::demo::Demo;
 use crate::client::Client;
 use crate::client::config::ClientConfig;
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::quorum::best_member;
 use crate::commands::cluster::wait::unmet;
+use crate::exit::CliError;
 
 /// The limit of each wait. It allows for the `wan` preset on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The number of lines of each log in an error, because the logs are removed with the cluster.
 const LOG_LINES: usize = 8;
@@ -123,27 +123,26 @@ impl Cluster {
 
     /// Repeats `check` until it succeeds. Fails early if a daemon has exited.
     pub async fn wait<T>(&self, what: &str, check: impl AsyncFn() -> Result<T>) -> Result<T> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        let mut last = "no response".to_owned();
-        while Instant::now() < deadline {
+        let poll = async || {
             processes::reap();
             for (member, daemon) in self.daemons.iter().enumerate() {
                 if daemon.is_some_and(has_ended) {
                     let name = MEMBERS[member];
-                    bail!("clusterd of {name} has exited{}", self.log_tail(member));
+                    let text = format!("clusterd of {name} has exited{}", self.log_tail(member));
+                    return Err(CliError::unexpected(text));
                 }
             }
-            match tokio::time::timeout_at(deadline, Box::pin(check())).await {
-                Ok(Ok(value)) => return Ok(value),
-                Ok(Err(error)) => last = format!("{error:#}"),
-                Err(_) => {}
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        let logs: String = (0..MEMBERS.len())
-            .map(|member| self.log_tail(member))
-            .collect();
-        bail!("timed out waiting for {what}: {last}{logs}")
+            let waiting = |error| Progress::Waiting(format!("{error:#}"));
+            Ok(check().await.map_or_else(waiting, Progress::Done))
+        };
+        let unfinished = |last: &str| {
+            let logs: String = (0..MEMBERS.len())
+                .map(|member| self.log_tail(member))
+                .collect();
+            format!("timed out waiting for {what}: {last}{logs}")
+        };
+        let result = follow(Deadline::after(WAIT_TIMEOUT), poll, unfinished).await;
+        result.map_err(|error| anyhow::Error::msg(error.message))
     }
 
     fn log_tail(&self, member: usize) -> String {

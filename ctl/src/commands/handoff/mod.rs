@@ -292,7 +292,7 @@ async fn run_steps(
     Ok(render::status(&status, context.paint))
 }
 
-async fn cancel(context: &Context, args: &StepArgs) -> Result<(), CliError> {
+pub(super) async fn cancel(context: &Context, args: &StepArgs) -> Result<(), CliError> {
     let session = Session::new(&context.client, args);
     let call = |channel, request| async move {
         HandoffsClient::new(channel).cancel_handoff(request).await

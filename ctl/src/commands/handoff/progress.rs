@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use cluster_core::model::site::HandoffStep;
 use cluster_proto::v1::{self, handoffs_client::HandoffsClient};
-use tokio::time::Instant;
 
 use crate::cli::handoff::StepArgs;
 use crate::client::Channel;
 use crate::client::Client;
+use crate::client::follow::{Deadline, Progress, follow, resend};
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a change is sent again. It covers a Raft election.
 const RETRY_FOR: Duration = Duration::from_secs(15);
 
@@ -54,7 +53,7 @@ pub(super) struct Session<'a> {
     id: String,
     by: String,
     timeout: Duration,
-    started: Instant,
+    deadline: Deadline,
 }
 
 impl<'a> Session<'a> {
@@ -64,13 +63,13 @@ impl<'a> Session<'a> {
             id: format!("{:016x}", rand::random::<u64>()),
             by: requester(args.change.reason.as_deref()),
             timeout: args.timeout,
-            started: Instant::now(),
+            deadline: Deadline::after(args.timeout),
         }
     }
 
     /// The time spent at a prompt does not count.
     pub(super) fn restart_timer(&mut self) {
-        self.started = Instant::now();
+        self.deadline = Deadline::after(self.timeout);
     }
 
     pub(super) fn change(&self, dry_run: bool) -> v1::HandoffChange {
@@ -94,25 +93,14 @@ impl<'a> Session<'a> {
         F: Fn(Channel, tonic::Request<M>) -> Answer,
         Answer: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
-        let (mut is_unknown, mut retry_until) = (false, None);
-        loop {
-            let sent = Box::pin(self.client.change_on(limit, message.clone(), &call));
-            let error = match sent.await {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
-            };
-            is_unknown |= error.kind == ExitKind::TimedOut;
-            let until = *retry_until.get_or_insert(Instant::now() + RETRY_FOR.min(self.timeout));
-            let is_transient = matches!(error.kind, ExitKind::TimedOut | ExitKind::Unreachable);
-            if is_transient && Instant::now() < until {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            } else if is_unknown {
-                let text = format!("{}; see `clusterctl handoff status`", error.message);
-                return Err(CliError::new(ExitKind::TimedOut, text));
-            } else {
-                return Err(error);
+        let attempt = async || self.client.change_on(limit, message.clone(), &call).await;
+        let period = RETRY_FOR.min(self.timeout);
+        resend(period, period, attempt).await.map_err(|mut error| {
+            if error.kind == ExitKind::TimedOut {
+                error.message += "; see `clusterctl handoff status`";
             }
-        }
+            error
+        })
     }
 
     pub(super) async fn begin(
@@ -138,31 +126,28 @@ impl<'a> Session<'a> {
         step: HandoffStep,
         started: v1::HandoffStatus,
     ) -> Result<v1::HandoffStatus, CliError> {
-        let mut latest = started.clone();
-        let mut shown = String::new();
-        loop {
-            if is_done(step, &started, &latest)? {
-                return Ok(latest);
+        if is_done(step, &started, &started)? {
+            return Ok(started);
+        }
+        let mut revision = started.revision;
+        let poll = async || {
+            let latest = status(self.client).await?;
+            if latest.revision < revision {
+                return Ok(Progress::Stale);
             }
-            let text = match detail_of(&latest, step) {
+            revision = latest.revision;
+            if is_done(step, &started, &latest)? {
+                return Ok(Progress::Done(latest));
+            }
+            Ok(Progress::Stage(match detail_of(&latest, step) {
                 "" => format!("{step} is running"),
                 detail => detail.to_owned(),
-            };
-            if text != shown {
-                eprintln!("{text}");
-                shown = text;
-            }
-            if self.started.elapsed() >= self.timeout {
-                let text = format!("the {step} has not ended; see `clusterctl handoff status`");
-                return Err(CliError::new(ExitKind::TimedOut, text));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            match Box::pin(status(self.client)).await {
-                Ok(status) if status.revision >= latest.revision => latest = status,
-                Err(error) if error.kind != ExitKind::Unreachable => return Err(error),
-                Ok(_) | Err(_) => {}
-            }
-        }
+            }))
+        };
+        follow(self.deadline, poll, |last| {
+            format!("the {step} has not ended ({last}); see `clusterctl handoff status`")
+        })
+        .await
     }
 }
 

@@ -1,22 +1,18 @@
 //! `maintenance`: takes a member out of service so that it can be stopped without affecting
 //! clients.
 
-use std::time::Duration;
-
 use cluster_proto::json::extend;
 use cluster_proto::v1;
 use cluster_proto::v1::planned_client::PlannedClient;
 use serde_json::json;
-use tokio::time::Instant;
 
 use crate::cli::{MaintenanceOff, MaintenanceOn};
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::Context;
 use crate::commands::request::requester;
-use crate::exit::{CliError, ExitKind};
+use crate::exit::CliError;
 use crate::output::Report;
 use crate::units::format_timestamp;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs `maintenance on`.
 ///
@@ -59,26 +55,17 @@ pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), CliError>
 
 /// Waits until the member is in no sync quorum.
 async fn wait_until_safe_to_stop(context: &Context, args: &MaintenanceOn) -> Result<(), CliError> {
-    let deadline = Instant::now() + args.waiting.timeout;
-    loop {
-        let reason = match tokio::time::timeout_at(deadline, context.status()).await {
-            Ok(Ok(status)) => match still_needed_reason(&status, &args.member) {
-                None => return Ok(()),
-                Some(reason) => reason,
-            },
-            Ok(Err(error)) if error.kind == ExitKind::Unreachable => error.message,
-            Ok(Err(error)) => return Err(error),
-            Err(_) => "no member responded".to_owned(),
-        };
-        if Instant::now() + POLL_INTERVAL >= deadline {
-            let text = format!(
-                "maintenance has started, but the member is not safe to stop yet: {reason}; see \
-                 `clusterctl status`"
-            );
-            return Err(CliError::new(ExitKind::TimedOut, text));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let poll = async || {
+        let reason = still_needed_reason(&context.status().await?, &args.member);
+        Ok(reason.map_or(Progress::Done(()), Progress::Waiting))
+    };
+    follow(Deadline::after(args.waiting.timeout), poll, |reason| {
+        format!(
+            "maintenance has started, but the member is not safe to stop yet: {reason}; see \
+             `clusterctl status`"
+        )
+    })
+    .await
 }
 
 /// Returns why the member is not safe to stop yet, if there is a reason.

@@ -7,16 +7,15 @@ use std::time::Duration;
 use cluster_core::model::Lsn;
 use cluster_core::model::operations::quorum_recovery::{ARCHIVE_NOT_REPLAYED, QUORUM_RECOVERY};
 use cluster_proto::v1::{self, quorum_recovery_client::QuorumRecoveryClient};
-use tokio::time::Instant;
 
 use crate::cli::recover::Recover;
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::{self, Client};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Allows every survivor to read the WAL archive.
 const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -134,50 +133,48 @@ async fn wait_for_leader(
     plan: &v1::RecoverQuorumReply,
     timeout: Duration,
 ) -> Result<(String, v1::Status), CliError> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        let awaited = match client.status_of(address).await {
-            Err(error) => error.message,
-            Ok(status) if status.generation < plan.generation => {
-                format!("{} has not restarted yet", status.answered_by)
-            }
-            Ok(status) => {
-                if let Some(leader) = open_leader(&status) {
-                    return Ok((leader, status));
-                }
-                let promoted = status
-                    .reign
-                    .as_ref()
-                    .is_some_and(|epoch| epoch.fork_lsn.is_some());
-                if plan.blocks_writes && promoted && status.mode == "strict" {
-                    return Err(CliError::new(
-                        ExitKind::Failed,
-                        "the quorum is recovered, but writes block because mode strict requires \
-                         more standbys; add members, or run `clusterctl settings set mode=sync`",
-                    ));
-                }
-                let mut texts = status.verdicts.iter().map(|verdict| &verdict.text);
-                if let Some(cause) = texts.find(|text| text.contains(ARCHIVE_NOT_REPLAYED)) {
-                    let text = format!(
-                        "the quorum is recovered, but there is no primary ({cause}); see that \
-                         member's log and restart its clusterd to try again, or accept the loss \
-                         with `clusterctl failover --to NAME`"
-                    );
-                    return Err(CliError::new(ExitKind::Failed, text));
-                }
-                let verdict = status.verdicts.first();
-                verdict.map_or_else(String::new, |verdict| verdict.text.clone())
-            }
+    let poll = async || {
+        // The member restarts, and until it has loaded its state it may not know the caller's token.
+        let status = match client.status_of(address).await {
+            Ok(status) => status,
+            Err(error) => return Ok(Progress::Waiting(error.message)),
         };
-        if Instant::now() >= deadline {
-            let text = format!(
-                "the recovery continues, but there is no primary yet ({awaited}); see `clusterctl \
-                 status`"
-            );
-            return Err(CliError::new(ExitKind::TimedOut, text));
+        if status.generation < plan.generation {
+            let text = format!("{} has not restarted yet", status.answered_by);
+            return Ok(Progress::Waiting(text));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        if let Some(leader) = open_leader(&status) {
+            return Ok(Progress::Done((leader, status)));
+        }
+        let promoted = status
+            .reign
+            .as_ref()
+            .is_some_and(|epoch| epoch.fork_lsn.is_some());
+        if plan.blocks_writes && promoted && status.mode == "strict" {
+            return Err(CliError::new(
+                ExitKind::Failed,
+                "the quorum is recovered, but writes block because mode strict requires \
+                 more standbys; add members, or run `clusterctl settings set mode=sync`",
+            ));
+        }
+        let mut texts = status.verdicts.iter().map(|verdict| &verdict.text);
+        if let Some(cause) = texts.find(|text| text.contains(ARCHIVE_NOT_REPLAYED)) {
+            let text = format!(
+                "the quorum is recovered, but there is no primary ({cause}); see that \
+                 member's log and restart its clusterd to try again, or accept the loss \
+                 with `clusterctl failover --to NAME`"
+            );
+            return Err(CliError::new(ExitKind::Failed, text));
+        }
+        let verdict = status.verdicts.first();
+        Ok(verdict.map_or(Progress::Stale, |it| Progress::Waiting(it.text.clone())))
+    };
+    follow(Deadline::after(timeout), poll, |last| {
+        format!(
+            "the recovery continues, but there is no primary yet ({last}); see `clusterctl status`"
+        )
+    })
+    .await
 }
 
 fn open_leader(status: &v1::Status) -> Option<String> {

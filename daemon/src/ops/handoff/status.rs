@@ -6,7 +6,6 @@ use cluster_proto::v1;
 
 use super::report::HandoffContext;
 
-
 impl HandoffContext {
     /// The handoff as this member has applied it. Without one, every step is pending.
     pub(crate) fn status(&self) -> v1::HandoffStatus {

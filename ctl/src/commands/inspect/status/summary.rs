@@ -53,6 +53,6 @@ impl Screen {
         self.archive(status, now);
         self.planned_work(status);
         self.joiners(status);
-        self.open_requests(status);
+        self.operations(status);
     }
 }

@@ -22,12 +22,12 @@ use std::time::Duration;
 use cluster_proto::v1;
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
-use tokio::time::{Instant, sleep};
 use toml::{Table, Value};
 
 use crate::cli::install::HostArgs;
 use crate::client::Client;
 use crate::client::config::{ClientConfig, Published, Tls, read_token};
+use crate::client::follow::Deadline;
 use crate::client::quorum::best_member;
 use crate::exit::{CliError, ExitKind};
 
@@ -43,7 +43,6 @@ pub const GRPC_PORT: u16 = 8009;
 pub const CONFIG_DIR: &str = "/etc/clusterd";
 
 const LOCK: &str = "/run/clusterctl-install.lock";
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// After this many polls, the operator should see why the daemon is not ready.
 const SLOW_POLLS: u32 = 120;
 /// A daemon that systemd has restarted this often during a wait will not recover.
@@ -77,7 +76,7 @@ pub struct Host {
     dry_run: bool,
     timeout: Duration,
     /// Set by the first wait, so that a prompt does not use up the time.
-    deadline: OnceLock<Instant>,
+    deadline: OnceLock<Deadline>,
     changed: AtomicBool,
     _lock: File,
 }
@@ -326,8 +325,7 @@ impl Host {
 
     /// Begins a wait. All waits share `--timeout`.
     pub fn waiting(&self) -> Result<Waiting, CliError> {
-        let year = Duration::from_secs(365 * 24 * 3600);
-        let deadline = || Instant::now() + self.timeout.min(year);
+        let deadline = || Deadline::after(self.timeout);
         Ok(Waiting {
             deadline: *self.deadline.get_or_init(deadline),
             restarts: restarts()?,
@@ -371,7 +369,7 @@ impl Host {
 
 /// A bounded wait for the local daemon.
 pub struct Waiting {
-    deadline: Instant,
+    deadline: Deadline,
     restarts: u64,
     polls: u32,
 }
@@ -384,14 +382,13 @@ impl Waiting {
             let text = "clusterd keeps exiting; correct the cause and repeat this command";
             return Err(with_journal(CliError::new(ExitKind::Failed, text)));
         }
-        if Instant::now() >= self.deadline {
+        if !self.deadline.pause().await {
             let text = format!(
                 "still waiting for {awaited}; the services keep running, so repeat this command \
                  to continue"
             );
             return Err(with_journal(CliError::new(ExitKind::TimedOut, text)));
         }
-        sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::cli::install::{HostArgs, Init};
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::install::host::config::{Candidate, Effective};
 use crate::commands::install::host::postgres::{absolute, is_same};
 use crate::commands::install::host::server::{Postmaster, Server};
@@ -135,24 +136,18 @@ fn binaries(server: &Server, args: &HostArgs) -> Result<Postgres, CliError> {
 /// Debian's unit reports success even if the server fails or is still in recovery.
 async fn wait_until_ready(server: &Server, args: &HostArgs) -> Result<Postmaster, CliError> {
     let path = server.data_dir.display();
-    let ready = async {
-        loop {
-            match server.postmaster() {
-                Ok(Some(postmaster)) if postmaster.is_ready => return Ok(postmaster),
-                Ok(Some(_)) => tokio::time::sleep(std::time::Duration::from_millis(250)).await,
-                Ok(None) => {
-                    let text = format!("the server in {path} did not start; see its log");
-                    return Err(CliError::new(ExitKind::Failed, text));
-                }
-                Err(error) => return Err(error),
-            }
+    let poll = async || match server.postmaster()? {
+        Some(postmaster) if postmaster.is_ready => Ok(Progress::Done(postmaster)),
+        Some(_) => Ok(Progress::Waiting("it is starting".to_owned())),
+        None => {
+            let text = format!("the server in {path} did not start; see its log");
+            Err(CliError::new(ExitKind::Failed, text))
         }
     };
-    let timed_out = tokio::time::timeout(args.timeout, ready).await;
-    timed_out.unwrap_or_else(|_| {
-        let text = format!("the server in {path} does not accept connections yet");
-        Err(CliError::new(ExitKind::TimedOut, text))
+    follow(Deadline::after(args.timeout), poll, |last| {
+        format!("the server in {path} does not accept connections yet: {last}")
     })
+    .await
 }
 
 /// Shows the daemon's takeover report, and asks for confirmation unless this is a dry run.

@@ -5,10 +5,11 @@ use std::time::Duration;
 use cluster_proto::v1;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::member;
 use crate::client::Client;
+use crate::client::follow::resend;
 use crate::commands::install::host::{GRPC_PORT, Peer};
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -16,7 +17,6 @@ use crate::exit::{CliError, ExitKind};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Another join can move the Raft leadership, which interrupts proposals for an election.
 const ADD_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Rewords a refusal of the token, which the user knows only as part of the string.
 fn explain(error: CliError) -> CliError {
@@ -117,25 +117,22 @@ pub(super) async fn check_primary(status: &v1::Status) -> Result<(), CliError> {
 /// Adds this host to the member list, unless it is listed. An error means that the host is already
 /// set up, so it never has an exit code that stands for "nothing changed".
 pub(super) async fn add(client: &Client, own: &Peer) -> Result<(), CliError> {
-    let deadline = Instant::now() + ADD_TIMEOUT;
     let mut has_failed = false;
-    loop {
-        let Err(error) = Box::pin(add_once(client, own)).await else {
-            return Ok(());
-        };
-        let is_transient = matches!(error.kind, ExitKind::Unreachable | ExitKind::TimedOut)
+    let attempt = async || {
+        add_once(client, own).await.map_err(|mut error| {
             // An attempt with an unknown outcome may have succeeded since the status was read.
-            || (error.kind == ExitKind::Refused && has_failed);
-        if !is_transient || Instant::now() >= deadline {
-            let text = format!(
-                "this host is set up, but could not be added: {}",
-                explain(error).message
-            );
-            return Err(CliError::new(ExitKind::Failed, text));
-        }
-        has_failed = true;
-        sleep(RETRY_DELAY).await;
-    }
+            if error.kind == ExitKind::Refused && has_failed {
+                error.kind = ExitKind::TimedOut;
+            }
+            has_failed = true;
+            explain(error)
+        })
+    };
+    let result = resend(ADD_TIMEOUT, ADD_TIMEOUT, attempt).await;
+    result.map_err(|CliError { message, .. }| {
+        let text = format!("this host is set up, but could not be added: {message}");
+        CliError::new(ExitKind::Failed, text)
+    })
 }
 
 async fn add_once(client: &Client, own: &Peer) -> Result<(), CliError> {

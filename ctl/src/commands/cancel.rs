@@ -1,0 +1,216 @@
+//! `cancel`: ends an open operation of any kind.
+//!
+//! Each kind is cancelled through its own RPC, which determines the role that the caller needs.
+
+use std::time::Duration;
+
+use cluster_core::model::operations::open::OperationKind as Kind;
+use cluster_proto::v1::unschedule_request::What;
+use cluster_proto::v1::{self, schedule::Work, snapshots_client::SnapshotsClient};
+
+use super::cluster::{schedule, site_role};
+use super::request::requester;
+use super::{Context, backup, drill, handoff};
+use crate::cli::Cancel;
+use crate::cli::handoff::StepArgs;
+use crate::cli::site_role::{SiteRoleArgs, SiteRoleCommand};
+use crate::client::Admin;
+use crate::exit::{CliError, ExitKind};
+use crate::output::{Report, confirm};
+
+/// How long to wait for a site to return to its previous role.
+const SITE_TIMEOUT: Duration = Duration::from_secs(180);
+
+pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliError> {
+    // Fail before contacting any member if the token is missing.
+    context.client.authorised(())?;
+    let (wanted, change, timeout) = (&args.request, args.change.clone(), SITE_TIMEOUT);
+    let reason = args.change.reason.as_deref();
+    let status = context.client.status().await?;
+    let found = select(&status, wanted)?;
+    if change.dry_run {
+        return context.write(&preview(&status, found, wanted)?);
+    }
+    let Some(open) = found else {
+        // The leader may know a request that an older or lagging member does not list.
+        return cancel_request(&context, wanted, reason).await;
+    };
+    let kind = open.kind.parse().map_err(|_| not_cancellable(open))?;
+    if matches!(kind, Kind::Restore(_) | Kind::Demotion | Kind::Handoff(_)) && !context.global.yes {
+        confirm::require_terminal(false, "cancel")?;
+        confirm::prompt(&format!(
+            "Cancel the {} ({}).",
+            open.description, open.stage
+        ))?;
+        // It may have advanced or been replaced while the prompt was open.
+        select(&context.client.status().await?, &open.id)?.ok_or_else(|| not_open(&open.id))?;
+        context.global.yes = true;
+    }
+    let context = &context;
+    match kind {
+        Kind::Switchover
+        | Kind::Failover
+        | Kind::Restart
+        | Kind::RollingRestart
+        | Kind::Reload
+        | Kind::Reinit => cancel_request(context, &open.id, reason).await,
+        Kind::Restore(_) => backup::restore::undo(context, &change).await,
+        Kind::Snapshot => cancel_snapshot(context, &open.id, reason).await,
+        Kind::Drill => drill::cancel(context, reason).await,
+        Kind::Demotion => {
+            let abort = SiteRoleCommand::Abort(SiteRoleArgs { change, timeout });
+            site_role::run(context, &abort).await
+        }
+        Kind::Handoff(_) => handoff::cancel(context, &StepArgs { change, timeout }).await,
+        Kind::Schedule => {
+            let scheduled = status.schedules.iter().find(|it| it.id == open.id);
+            let slot = match scheduled.and_then(|it| it.work.clone()) {
+                Some(Work::Switchover(_)) => What::Switchover(true),
+                Some(Work::Restart(restart)) => What::RestartOf(restart.member),
+                None => return Err(not_open(&open.id)),
+            };
+            schedule::unschedule(context, slot, &change).await
+        }
+        Kind::Backup
+        | Kind::Verify
+        | Kind::Prune
+        | Kind::Promotion
+        | Kind::QuorumRecovery
+        | Kind::CaRotation
+        | Kind::MemberJoin
+        | Kind::Pause
+        | Kind::Maintenance => Err(not_cancellable(open)),
+    }
+}
+
+/// Finds the operation with this ID, or else the only one of this kind. Fails if it cannot be
+/// cancelled.
+fn select<'a>(status: &'a v1::Status, wanted: &str) -> Result<Option<&'a v1::Operation>, CliError> {
+    // Clients choose the IDs of requests, so one may equal a kind or another operation's ID.
+    if status.requests.iter().any(|request| request.id == wanted) {
+        return Ok(None);
+    }
+    let all = || status.operations.iter().flat_map(|all| &all.open);
+    let mut found: Vec<_> = all().filter(|open| open.id == wanted).collect();
+    if found.is_empty() {
+        found.extend(all().filter(|open| open.kind == wanted));
+    }
+    match found[..] {
+        [] => Ok(None),
+        [open] if open.can_cancel => Ok(Some(open)),
+        [open] => Err(not_cancellable(open)),
+        _ => {
+            let named = |it: &&v1::Operation| format!("{} ({})", it.id, it.description);
+            let names = found.iter().map(named).collect::<Vec<_>>().join(", ");
+            let text = format!("`{wanted}` matches several operations; name one of {names}");
+            Err(CliError::new(ExitKind::Refused, text))
+        }
+    }
+}
+
+fn preview(
+    status: &v1::Status,
+    found: Option<&v1::Operation>,
+    wanted: &str,
+) -> Result<Report, CliError> {
+    let is_wanted = |request: &v1::Request| request.id == wanted && request.is_open();
+    let name = match found {
+        Some(open) => format!("the {} ({})", open.description, open.id),
+        None if status.requests.iter().any(is_wanted) => format!("request {wanted}"),
+        None => return Err(not_open(wanted)),
+    };
+    let text = format!("Would cancel {name}. Nothing was changed.");
+    Ok(Report::single("text", &text))
+}
+
+fn not_open(wanted: &str) -> CliError {
+    let text = format!("`clusterctl status` lists no open operation `{wanted}`");
+    CliError::new(ExitKind::Refused, text)
+}
+
+fn not_cancellable(open: &v1::Operation) -> CliError {
+    let text = format!(
+        "the {} cannot be cancelled; {}",
+        open.description, open.next_step
+    );
+    CliError::new(ExitKind::Refused, text)
+}
+
+async fn cancel_request(context: &Context, id: &str, reason: Option<&str>) -> Result<(), CliError> {
+    let message = v1::CancelRequestRequest {
+        request_id: id.to_owned(),
+        by: requester(reason),
+    };
+    let call = |mut admin: Admin, request| async move { admin.cancel_request(request).await };
+    let result = context.client.change(None, message, call).await;
+    let reply = result.map_err(|mut error| {
+        if error.kind == ExitKind::Refused {
+            error.message += "; `clusterctl status` lists the open operations";
+        }
+        error
+    })?;
+    context.write(&Report::single("text", &reply.text))
+}
+
+async fn cancel_snapshot(
+    context: &Context,
+    id: &str,
+    reason: Option<&str>,
+) -> Result<(), CliError> {
+    let message = v1::CancelSnapshotRequest {
+        id: id.to_owned(),
+        by: requester(reason),
+    };
+    let call =
+        |channel, request| async move { SnapshotsClient::new(channel).cancel(request).await };
+    context.client.change_on(None, message, call).await?;
+    let text = format!("snapshot {id} is cancelled; a running copy is discarded when it ends");
+    context.write(&Report::single("text", &text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operation_is_selected_by_its_id_or_by_a_unique_kind() {
+        let open = [
+            ("reload", "1"),
+            ("reload", "2"),
+            ("drill", "3"),
+            ("restore", "4"),
+            ("snapshot", "5"),
+        ];
+        let open = open.map(|(kind, id)| v1::Operation {
+            kind: kind.to_owned(),
+            id: id.to_owned(),
+            can_cancel: kind != "restore",
+            ..Default::default()
+        });
+        let status = v1::Status {
+            operations: Some(v1::Operations {
+                open: open.to_vec(),
+            }),
+            requests: vec![v1::Request {
+                id: "snapshot".to_owned(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        for (wanted, expected) in [
+            ("2", Ok(Some("2"))),
+            ("drill", Ok(Some("3"))),
+            ("reload", Err(ExitKind::Refused)),
+            ("4", Err(ExitKind::Refused)),
+            ("snapshot", Ok(None)),
+            ("", Ok(None)),
+        ] {
+            let found = select(&status, wanted).map_err(|error| error.kind);
+            assert_eq!(
+                found.map(|it| it.map(|it| it.id.as_str())),
+                expected,
+                "{wanted}"
+            );
+        }
+    }
+}
