@@ -20,10 +20,7 @@ fn every_file_has_a_module_comment() {
 const LONGEST_FILE: usize = 500;
 
 /// Exceptions to that limit, with the reason.
-const LONGER: &[(&str, &str)] = &[
-    ("ctl/src/cli/mod.rs", "a table: every verb and flag"),
-    ("daemon/core/src/decide/reason.rs", "a table: every reason"),
-];
+const LONGER: &[(&str, &str)] = &[("ctl/src/cli/mod.rs", "a table: every verb and flag")];
 
 pub fn is_product(file: &Path) -> bool {
     let of_tests = |part: &str| part == "tests" || part == "sim" || part.ends_with("tests.rs");

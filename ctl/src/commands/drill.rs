@@ -4,16 +4,16 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use cluster_proto::v1::{self, drills_client::DrillsClient};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::drill::{DrillArgs, DrillCommand};
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Align, Paint, Report, confirm, table};
+use crate::output::{Paint, Report, confirm};
 use crate::units::{format_duration, format_timestamp};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after its time limit the result of a drill is still awaited.
 const RESULT_GRACE: Duration = Duration::from_secs(120);
 
@@ -31,7 +31,7 @@ pub async fn run(context: &Context, command: &DrillCommand) -> Result<(), CliErr
         DrillCommand::List => {
             return context.write(&list_report(&list(context).await?, context.paint));
         }
-        DrillCommand::Cancel => return context.write(&report(&cancel(context).await?)),
+        DrillCommand::Cancel => return cancel(context, None).await,
         DrillCommand::Failover(args) => {
             message.fault.clone_from(&args.fault);
             message.accept_data_loss = args.accept_data_loss;
@@ -96,14 +96,14 @@ async fn start(
     reply.drill.ok_or_else(no_drill)
 }
 
-async fn cancel(context: &Context) -> Result<v1::Drill, CliError> {
+pub(super) async fn cancel(context: &Context, reason: Option<&str>) -> Result<(), CliError> {
     let message = v1::CancelDrillRequest {
-        by: requester(None),
+        by: requester(reason),
     };
     let call =
         |channel, request| async move { DrillsClient::new(channel).cancel_drill(request).await };
     let reply = Box::pin(context.client.change_on(None, message, call)).await?;
-    reply.drill.ok_or_else(no_drill)
+    context.write(&report(&reply.drill.ok_or_else(no_drill)?))
 }
 
 fn no_drill() -> CliError {
@@ -125,28 +125,19 @@ async fn wait(
     let id = started.id;
     eprintln!("Drill {id} is running on {}", started.member());
     let own_limit = Duration::from_millis(started.timeout_ms).saturating_add(RESULT_GRACE);
-    let result = async {
-        loop {
-            match list(context).await {
-                Ok(drills) => {
-                    let mut ended = drills
-                        .into_iter()
-                        .filter(|drill| drill.outcome != "running");
-                    if let Some(drill) = ended.find(|drill| drill.id == id) {
-                        return Ok(drill);
-                    }
-                }
-                Err(error) if matches!(error.kind, ExitKind::Unreachable | ExitKind::TimedOut) => {}
-                Err(error) => return Err(error),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    let poll = async || {
+        let found = list(context).await?.into_iter().find(|it| it.id == id);
+        Ok(match found {
+            Some(drill) if drill.outcome == "running" => Progress::Waiting(drill.outcome),
+            Some(drill) => Progress::Done(drill),
+            None => Progress::Stale,
+        })
     };
-    let waited = tokio::time::timeout(args.timeout.unwrap_or(own_limit), result).await;
-    waited.map_err(|_| {
-        let text = format!("drill {id} has not ended; see `clusterctl dr drill list`");
-        CliError::new(ExitKind::TimedOut, text)
-    })?
+    let deadline = Deadline::after(args.timeout.unwrap_or(own_limit));
+    follow(deadline, poll, |last| {
+        format!("drill {id} has not ended ({last}); see `clusterctl dr drill list`")
+    })
+    .await
 }
 
 fn report(drill: &v1::Drill) -> Report {
@@ -172,27 +163,18 @@ fn report(drill: &v1::Drill) -> Report {
     }
     Report {
         human,
-        data: document(drill),
-        rows: vec![header(), cells(drill)],
+        data: json!(drill),
+        rows: vec![COLUMNS.map(str::to_lowercase).to_vec(), cells(drill)],
     }
 }
 
 fn list_report(drills: &[v1::Drill], paint: Paint) -> Report {
     let cells: Vec<_> = drills.iter().map(cells).collect();
-    let columns = COLUMNS.map(|name| (name, Align::Left));
-    Report {
-        human: table("Drills", &columns, &cells, paint),
-        data: drills.iter().map(document).collect(),
-        rows: [vec![header()], cells].concat(),
-    }
+    Report::listing("Drills", &COLUMNS, cells, json!(drills), paint)
 }
 
 fn measurement(ms: Option<u64>) -> String {
     ms.map_or_else(|| "unknown".to_owned(), format_duration)
-}
-
-fn header() -> Vec<String> {
-    COLUMNS.map(str::to_lowercase).to_vec()
 }
 
 fn cells(drill: &v1::Drill) -> Vec<String> {
@@ -209,25 +191,4 @@ fn cells(drill: &v1::Drill) -> Vec<String> {
         measurement(drill.rpo_ms),
         drill.detail.clone(),
     ]
-}
-
-fn document(drill: &v1::Drill) -> Value {
-    json!({
-        "id": drill.id,
-        "kind": drill.kind,
-        "fault": drill.fault,
-        "member": drill.member,
-        "by": drill.by,
-        "reason": drill.reason,
-        "is_scheduled": drill.is_scheduled,
-        "began_unix_ms": drill.began_unix_ms,
-        "ended_unix_ms": drill.ended_unix_ms,
-        "outcome": drill.outcome,
-        "detail": drill.detail,
-        "rto_ms": drill.rto_ms,
-        "rpo_ms": drill.rpo_ms,
-        "rto_objective_ms": drill.rto_objective_ms,
-        "rpo_objective_ms": drill.rpo_objective_ms,
-        "caused_epoch": drill.caused_epoch,
-    })
 }

@@ -2,79 +2,81 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use cluster_proto::v1;
 
 use crate::cli::Wait;
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::quorum::best_member;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::Report;
-use crate::output::view::{MemberView, StatusView};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+use crate::output::{Report, text};
 
 /// Waits until all conditions hold, then prints the name of the primary.
 ///
 /// # Errors
-/// See [`until`].
+/// No member ever responds, a member refuses the read, or the time is up.
 pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
-    let status = until(context, wanted.timeout, |status| unmet(status, wanted)).await?;
-    let primary = status.primary.as_deref().unwrap_or("");
+    // This command changes nothing, so an error of the read itself keeps its exit code.
+    let (mut was_answered, mut read_error) = (false, None);
+    let poll = async || {
+        let result = check(context, |status| unmet(status, wanted)).await;
+        was_answered |= result.is_ok();
+        read_error = result.as_ref().err().cloned();
+        result
+    };
+    let result = follow(Deadline::after(wanted.timeout), poll, still_waiting).await;
+    let read_error = read_error.filter(|it| !was_answered || it.kind != ExitKind::Unreachable);
+    write_primary(
+        context,
+        &result.map_err(|error| read_error.unwrap_or(error))?,
+    )
+}
+
+pub(super) fn write_primary(context: &Context, status: &v1::Status) -> Result<(), CliError> {
+    let primary = status.primary().unwrap_or("");
     context.write(&Report::single("primary", primary))
 }
 
-/// Polls the status until `unmet` returns nothing. Keeps polling while the cluster is unreachable.
+/// Polls the status after a change, until `unmet` returns nothing.
 ///
 /// # Errors
 /// The conditions are not met before the timeout. The error lists the unmet ones.
 pub async fn until(
     context: &Context,
     timeout: Duration,
-    unmet: impl Fn(&StatusView) -> Vec<String>,
-) -> Result<StatusView, CliError> {
-    let deadline = Instant::now() + timeout;
-    let mut missing = Vec::new();
-    let mut last_error = None;
-    loop {
-        // No warning about a stale view: that is normal while members start.
-        match tokio::time::timeout_at(deadline, best_member(&context.client)).await {
-            Ok(Ok((_, status))) => {
-                let status = StatusView::from(&status);
-                last_error = None;
-                missing = unmet(&status);
-                if missing.is_empty() {
-                    return Ok(status);
-                }
-            }
-            Ok(Err(error)) if error.kind == ExitKind::Unreachable => last_error = Some(error),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => {}
-        }
-        if Instant::now() + POLL_INTERVAL >= deadline {
-            return Err(match last_error {
-                Some(error) if missing.is_empty() => error,
-                Some(error) => CliError::new(ExitKind::TimedOut, error.message),
-                None => CliError::new(
-                    ExitKind::TimedOut,
-                    format!("still waiting for: {}", missing.join("; ")),
-                ),
-            });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    unmet: impl Fn(&v1::Status) -> Vec<String>,
+) -> Result<v1::Status, CliError> {
+    let poll = async || check(context, &unmet).await;
+    follow(Deadline::after(timeout), poll, still_waiting).await
+}
+
+async fn check(
+    context: &Context,
+    unmet: impl Fn(&v1::Status) -> Vec<String>,
+) -> Result<Progress<v1::Status>, CliError> {
+    // No warning about a stale view: that is normal while members start.
+    let status = best_member(&context.client).await?.1;
+    Ok(match unmet(&status).as_slice() {
+        [] => Progress::Done(status),
+        missing => Progress::Waiting(missing.join("; ")),
+    })
+}
+
+fn still_waiting(missing: &str) -> String {
+    format!("still waiting for: {missing}")
 }
 
 /// Returns a description of each unmet condition.
-pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
+pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
     let mut missing = Vec::new();
-    if status.is_stale {
+    if status.is_stale() {
         missing.push("a member that has a quorum".to_owned());
     }
     let is_open = status
         .reign
         .as_ref()
         .is_some_and(|epoch| epoch.is_activated);
-    let primary = status.primary.as_deref().filter(|_| is_open);
+    let primary = status.primary().filter(|_| is_open);
     if let Some(name) = &wanted.primary
         && primary != Some(name)
     {
@@ -105,7 +107,7 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
                 status.voters_total, status.voters_up
             ));
         }
-        if status.raft_leader.is_none() {
+        if status.raft_leader().is_none() {
             missing.push("a Raft leader".to_owned());
         }
         for member in status.members.iter().filter(|member| member.busy.is_some()) {
@@ -114,11 +116,15 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
                 member.name
             ));
         }
-        if status.confirming.is_settling {
+        if status.confirming().is_settling {
             missing.push("a stable set of synchronous standbys".to_owned());
         }
         for check in status.failed_checks() {
-            missing.push(format!("a fix for {} {}", check.subject(), check.summary()));
+            missing.push(format!(
+                "a fix for {} {}",
+                text::check_subject(check),
+                text::check_summary(check)
+            ));
         }
     }
     missing
@@ -126,8 +132,9 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
 
 /// Returns whether `member` streams in the current epoch. A standby cluster has no epoch to
 /// compare.
-fn streams(member: &MemberView, status: &StatusView) -> bool {
-    let is_current = status.standby_cluster.is_some() || member.epoch == Some(status.epoch);
+fn streams(member: &v1::MemberStatus, status: &v1::Status) -> bool {
+    let is_current =
+        status.standby_cluster.is_some() || status.epoch_of(member) == Some(status.epoch);
     // The standby leader of a warm site is not meant to stream.
     let lag = status.site.as_ref().and_then(|site| site.lag.as_ref());
     let is_warm = lag.is_some_and(|lag| lag.at_most_ms.is_some());

@@ -26,10 +26,7 @@ pub(crate) fn server_sent(
             Ok(Told::Event(event)) => sse::Event::default()
                 .id(event.index.to_string())
                 .data(events::json(&event).to_string()),
-            Ok(Told::Forgotten(gap)) => named(
-                "forgotten",
-                json!({ "after": gap.after, "oldest": gap.oldest }),
-            ),
+            Ok(Told::Forgotten(gap)) => named("forgotten", json!(gap)),
             Err(reason) => named("dropped", json!({ "why": reason.to_string() })),
         })
     });
@@ -37,4 +34,27 @@ pub(crate) fn server_sent(
         .interval(KEEP_ALIVE_INTERVAL)
         .text("alive");
     sse::Sse::new(lines).keep_alive(keep_alive)
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_proto::v1;
+
+    use super::*;
+    use crate::status::timestamp::timestamp_iso;
+
+    #[test]
+    fn events_and_gaps_keep_their_released_form() {
+        let expected = json!({
+            "index": 0, "time": timestamp_iso(0), "at_unix_ms": 0, "epoch": 0, "what": "",
+            "member": null, "timeline": null, "lsn": null, "reason": "", "message": "", "who": "",
+            "outcome": null,
+        });
+        assert_eq!(events::json(&v1::Event::default()), expected);
+        let gap = v1::Forgotten {
+            after: 1,
+            oldest: 2,
+        };
+        assert_eq!(json!(gap), json!({ "after": 1, "oldest": 2 }));
+    }
 }
