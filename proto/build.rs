@@ -15,7 +15,7 @@ const PLAIN: &str = "\
     Advisory Archive ArchiveAudit Backup Blocked Blocked.Missing Busy Candidate Confirming \
     Credential Drill Dsn Event Explanation.Line Forgotten HandoffLoss HandoffMember HandoffStatus \
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
-    Operation Operations \
+    Operation Operations PrimaryChange \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
     ScheduledBackups SiteChange SiteDivergedCopy SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus \
@@ -48,7 +48,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("HandoffReport", SKIP, "archive_error"),
     ("HistoryEntry", LSN, "lsn"),
     ("HistoryEntry", NULLABLE, "member"),
-    ("HistoryEntry", OPTIONAL, "drill"),
+    ("HistoryEntry", OPTIONAL, "drill change"),
     ("Maintenance", SKIP, "since_unix_ms"),
     (
         "MemberScrub",

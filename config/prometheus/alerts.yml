@@ -136,6 +136,18 @@ groups:
             {{ $labels.scope }} in the last ten minutes.
           runbook_url: primary-changed.md
 
+      # Unlike a switchover, this needs a look at the former primary.
+      - alert: MatriarchPrimaryLost
+        expr: time() - max by (scope) (clusterd_primary_lost_time) < 600
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Cluster {{ $labels.scope }} lost its primary'
+          description: >-
+            {{ $labels.scope }} had a failover or an unplanned restart of the primary in the last ten
+            minutes.
+          runbook_url: primary-changed.md
+
       # Three epochs in 15 minutes are unlikely to be planned. A rolling restart starts only one.
       - alert: MatriarchPrimaryFlaps
         expr: max by (scope) (clusterd_epoch) - max by (scope) (clusterd_epoch offset 15m) >= 3

@@ -1270,3 +1270,18 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="MatriarchWebhookDropped",alertstate="firing",severity="warning",scope="main",webhook="pager"}'
             value: 1
+
+  - name: the primary is lost
+    interval: 1m
+    input_series:
+      - series: 'clusterd_primary_lost_time{scope="main",name="m1"}'
+        values: '_ 60x15'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="MatriarchPrimaryLost"}'
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchPrimaryLost",alertstate="firing",severity="warning",scope="main"}'
+            value: 1
+      - expr: 'ALERTS{alertname="MatriarchPrimaryLost"}'
+        eval_time: 12m
+        exp_samples: []

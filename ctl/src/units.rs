@@ -3,6 +3,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use cluster_core::model::Estimate;
 use cluster_core::model::units;
 pub use cluster_proto::json::format_timestamp;
 
@@ -27,6 +28,16 @@ pub fn format_duration(ms: u64) -> String {
         60..3600 => pair(seconds / 60, "min", seconds % 60, "s"),
         3600..86_400 => pair(seconds / 3600, "h", seconds % 3600 / 60, "min"),
         _ => pair(seconds / 86_400, "d", seconds % 86_400 / 3600, "h"),
+    }
+}
+
+/// Formats a duration with its precision: `at least 2.5 s`.
+pub fn format_estimate(estimate: Estimate) -> String {
+    match estimate {
+        Estimate::Measured(ms) => format_duration(ms),
+        Estimate::AtLeast(ms) => format!("at least {}", format_duration(ms)),
+        Estimate::AtMost(ms) => format!("at most {}", format_duration(ms)),
+        Estimate::Unknown => "unknown".to_owned(),
     }
 }
 

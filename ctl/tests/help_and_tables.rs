@@ -1028,6 +1028,7 @@ fn parses_assignments_and_reports_all_malformed_ones() {
 #[test]
 fn history_in_every_format() {
     let line = |index, what: &str, reason: &str| v1::HistoryEntry {
+        change: None,
         drill: None,
         index,
         at_unix_ms: NOW + index * 1000,

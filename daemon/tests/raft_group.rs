@@ -16,8 +16,8 @@ use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::state::Identity as ClusterIdentity;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{
-    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId, Settings,
-    SyncQuorum, SyncQuorumId, TimelineId,
+    Cause, ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId,
+    Settings, SyncQuorum, SyncQuorumId, TimelineId,
 };
 use cluster_proto::v1::ProbeRequest;
 use cluster_proto::v1::raft_client::RaftClient;
@@ -402,7 +402,7 @@ fn first_grant() -> Grant {
         },
         sealed: vec![seal],
         live: Vec::new(),
-        reason: "first".to_owned(),
+        reason: Cause::FirstPrimary,
         loss: None,
     }
 }
@@ -473,7 +473,7 @@ async fn leader_renews_lease_only_for_the_epoch_holder() {
     }
     let revoke = Command::Revoke {
         epoch: Epoch(1),
-        reason: "test".to_owned(),
+        reason: Cause::PrimarySilent,
     };
     leader.propose(revoke).await.unwrap();
     let refused = leader.renew(&name("a"), Epoch(1), Incarnation(1)).await;

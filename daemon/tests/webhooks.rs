@@ -14,6 +14,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Command, StampedCommand, apply};
+use cluster_core::model::Cause;
 use clusterd::config::{WebhookConfig, WebhookFormat};
 use clusterd::notify::webhooks;
 use clusterd::notify::webhooks::payload::Severity;
@@ -228,7 +229,7 @@ async fn rejected_events_are_not_retried_and_low_severity_is_skipped() {
     assert_eq!(indexes(&endpoint.arrived(2).await), [first, second]);
     eventually("both rejections", || stats.borrow()[0].dropped == 2).await;
     let epoch = world.now().state.epoch();
-    let reason = "primary-silent".to_owned();
+    let reason = Cause::PrimarySilent;
     let lost = apply_command(&world, Command::Revoke { epoch, reason });
     assert_eq!(indexes(&severe.arrived(1).await), [lost]);
     assert_eq!(severe.arrived(1).await[0].1["severity"], "critical");

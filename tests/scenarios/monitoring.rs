@@ -21,8 +21,8 @@ const SPECIAL: &[(&str, &str)] = &[
         "counted by the daemon that led during a change of the primary: leadership may have moved since",
     ),
     (
-        "clusterd_last_failover_seconds",
-        "reported by the daemon that led during a change of the primary, likewise",
+        "clusterd_primary_lost_time",
+        "served after a failover: tested in security/alerts.rs",
     ),
     ("clusterd_site_lag_bytes", SITES),
     ("clusterd_site_lag_seconds", SITES),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_backup::Manifest;
 use cluster_core::model::BackupOutcome;
+use cluster_core::model::cluster::history::stored_text::NOT_VERIFIED;
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::site::{SurvivingWal, WalEnd};
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ pub enum ProtectionError {
     #[error("could not take a backup")]
     Backup(#[from] BackupError),
     /// The test restore failed.
-    #[error("could not verify backup {id}: {cause}")]
+    #[error("{NOT_VERIFIED} backup {id}: {cause}")]
     Verification {
         /// The backup.
         id: String,

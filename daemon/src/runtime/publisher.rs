@@ -49,7 +49,6 @@ pub(super) fn initial_status(
         merged_at: now(),
         verdicts: Vec::new(),
         not_granted: prepared.not_granted.clone(),
-        last_failover: None,
         failovers: BTreeMap::new(),
         callbacks: Vec::new(),
         copies: Vec::new(),
@@ -219,7 +218,6 @@ impl StatusPublisher {
             merged_at,
             verdicts,
             not_granted: self.not_granted.clone(),
-            last_failover: view.as_ref().and_then(|view| view.last_failover),
             failovers: view
                 .as_ref()
                 .map(|view| view.failovers.clone())

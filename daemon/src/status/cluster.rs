@@ -87,7 +87,7 @@ pub fn build(
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
-        last_failover_ms: local_status.last_failover.map(wire::millis),
+        last_failover_ms: local_status.state.last_outage_ms(),
         blocked: local_status
             .with_view(now, decide::blocked)
             .as_ref()

@@ -71,8 +71,6 @@ pub struct LocalStatus {
     pub verdicts: Vec<VerdictLine>,
     /// Resources that the host denied: real-time priority, locked memory, cgroup and so on.
     pub not_granted: Vec<String>,
-    /// Duration of the last failover from `Revoke` to `Activate`, as measured by the leader.
-    pub last_failover: Option<Duration>,
     /// Failovers seen by this process, by reason code.
     pub failovers: BTreeMap<String, u64>,
     /// Results of this member's callbacks.

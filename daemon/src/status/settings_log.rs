@@ -48,18 +48,21 @@ mod tests {
         let kept: Vec<u64> = fitting(all).iter().map(|kept| kept.revision).collect();
         assert_eq!(kept, [3, 4, 5]);
 
-        let entry = wire::history(&HistoryEntry {
-            index: 1,
-            at_unix_ms: 0,
-            epoch: state.epoch(),
-            what: "paused".to_owned(),
-            member: None,
-            timeline: None,
-            lsn: None,
-            reason: long,
-            by: None,
-            outage_ms: None,
-        });
+        let entry = wire::history(
+            &HistoryEntry {
+                index: 1,
+                at_unix_ms: 0,
+                epoch: state.epoch(),
+                what: "paused".to_owned(),
+                member: None,
+                timeline: None,
+                lsn: None,
+                reason: long,
+                by: None,
+                outage_ms: None,
+            },
+            &[],
+        );
         assert!(entry.encoded_len() * HISTORY_KEPT < MAX_REVISIONS_BYTES);
     }
 }

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use axum::http::HeaderMap;
 use cluster_core::change::command::{COMMAND_VERSION, Grant, InitialMember};
 use cluster_core::change::{Command, StampedCommand, apply};
+use cluster_core::model::Cause;
 use cluster_core::model::cluster::lease::{BootTime, Holder, Preset};
 use cluster_core::model::cluster::postgres::{Primary, Receiver, Sender, Standby, Stopped};
 use cluster_core::model::cluster::state::Identity;
@@ -150,7 +151,7 @@ pub fn formed_state(primary: &str) -> (ClusterState, u64) {
         },
         sealed: Vec::new(),
         live: Vec::new(),
-        reason: "first-primary".to_owned(),
+        reason: Cause::FirstPrimary,
         loss: None,
     };
     step(&mut state, &mut index, Command::Grant(Box::new(grant)));
@@ -367,7 +368,6 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> LocalStatus {
             since: NOW.before(Duration::from_secs(7)),
         }],
         not_granted: vec!["real-time priority".to_owned()],
-        last_failover: Some(Duration::from_millis(2500)),
         failovers: BTreeMap::from([("primary-silent".to_owned(), 1)]),
         callbacks: Vec::new(),
         copies: Vec::new(),
@@ -629,7 +629,7 @@ impl PeerBackend for World {
                 .iter()
                 .map(|line| AgedVerdict::of(line, now))
                 .collect(),
-            last_failover: board.last_failover,
+            last_failover: None,
             failovers: board.failovers.clone(),
             applied_index: board.applied_index,
             asked_to_lead: None,

@@ -1,5 +1,7 @@
-//! Webhook delivery across a leader change, a reload and an unreliable endpoint.
+//! Webhook delivery across a leader change, a reload and an unreliable endpoint, and the agreement
+//! of webhooks with the other reports of a change of primary.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
@@ -132,5 +134,107 @@ fn an_unreliable_endpoint_receives_every_event_in_order() -> Result<()> {
         let dropped = metric(&cluster, member, "clusterd_webhook_dropped_total");
         ensure!(dropped == Some(0.0), "{dropped:?} events were dropped");
     }
+    cluster.finish()
+}
+
+fn ctl_json(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
+    // `dr status` fails when an objective is breached.
+    let output = cluster
+        .ctl_command(&[arguments, &["-o", "json"]].concat())?
+        .output()?;
+    Ok(serde_json::from_slice(&output.stdout)?)
+}
+
+fn last(list: &Value) -> &Value {
+    list.as_array()
+        .and_then(|list| list.last())
+        .unwrap_or(&Value::Null)
+}
+
+/// Checks that every reader shows `count` unplanned changes, and the same outage for the last.
+fn compare_readers(cluster: &Cluster, accepted: &Accepted, count: usize) -> Result<()> {
+    let failovers = &ctl_json(cluster, &["dr", "report"])?["failovers"];
+    ensure!(
+        failovers.as_array().map(Vec::len) == Some(count),
+        "{failovers}"
+    );
+    let reported = last(failovers);
+    ensure!(reported["rto"]["precision"] == "measured", "{reported}");
+    let outage = &reported["rto"]["ms"];
+
+    let objective = &ctl_json(cluster, &["dr", "status"])?["objectives"][0];
+    ensure!(
+        objective["measured_ms"] == *outage && objective["verdict"] == "breached",
+        "{objective}, {reported}"
+    );
+    let status = &ctl_json(cluster, &["status"])?["last_failover_ms"];
+    ensure!(status == outage, "{status}, {reported}");
+    let (history, kind) = (ctl_json(cluster, &["history"])?, &reported["kind"]);
+    let mut entries = history.as_array().into_iter().flatten().rev();
+    let change = entries
+        .find_map(|entry| entry.get("change"))
+        .context("no change in the history")?;
+    ensure!(
+        change["outage_ms"] == *outage && change["kind"] == *kind,
+        "{change}, {reported}"
+    );
+    for member in 0..cluster.members.len() {
+        let page = cluster.get(member, "/ui/state")?.json();
+        let shown = last(&page["failovers"]);
+        ensure!(
+            shown["duration_ms"] == *outage && shown["kind"] == *kind,
+            "{shown}, {reported}"
+        );
+        for (name, expected) in [
+            ("clusterd_last_failover_seconds", outage),
+            ("clusterd_primary_lost_time", &reported["at_unix_ms"]),
+        ] {
+            let ms = metric(cluster, member, name).map(|seconds| (seconds * 1000.0).round());
+            ensure!(ms == expected.as_f64(), "{name} {ms:?}, {reported}");
+        }
+    }
+    let accepted = accepted.lock().unwrap_or_else(PoisonError::into_inner);
+    let pages = accepted
+        .iter()
+        .filter(|body| body["severity"] == "critical" && body["what"] != "members-missing");
+    let times: BTreeSet<_> = pages.map(|body| body["at_unix_ms"].as_u64()).collect();
+    ensure!(
+        times.len() == count && times.contains(&reported["at_unix_ms"].as_u64()),
+        "paged at {times:?}, {reported}"
+    );
+    Ok(())
+}
+
+#[test]
+fn every_reader_gives_the_same_account_of_a_lost_primary() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("account").config(WEBHOOK).make()?;
+    let address = format!("{}:{PORT}", cluster.clients.address);
+    for member in 0..cluster.members.len() {
+        cluster.edit_config(member, "ENDPOINT", &address)?;
+    }
+    let accepted = Accepted::default();
+    let listener = cluster.run(TcpListener::bind(address))?;
+    cluster.start_task(serve(listener, Arc::clone(&accepted)));
+    cluster.start_all()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.ctl(&["settings", "set", "--yes", "rto=10ms"])?;
+    let wait_agreement = |cluster: &Cluster, count| {
+        wait_until("the readers agree", WAIT_TIMEOUT, || {
+            compare_readers(cluster, &accepted, count).map_err(|error| format!("{error:#}"))
+        })
+    };
+
+    // This must not count.
+    cluster.ctl(&["switchover", "--yes"])?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.members[primary].kill_postmaster()?;
+    wait_agreement(&cluster, 1)?;
+
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.members[primary].kill_host()?;
+    cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
+    cluster.members[primary].start()?;
+    wait_agreement(&cluster, 2)?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -1,5 +1,6 @@
 //! `history`: shows the cluster history, oldest first.
 
+use cluster_core::model::Estimate;
 use cluster_core::model::cluster::history::message;
 use cluster_proto::json::format_lsn;
 use cluster_proto::v1;
@@ -8,7 +9,7 @@ use serde_json::json;
 use crate::commands::Context;
 use crate::exit::CliError;
 use crate::output::{Align, Paint, Report, table};
-use crate::units::format_timestamp;
+use crate::units::{format_estimate, format_timestamp};
 
 /// Fetches and renders the history.
 ///
@@ -52,6 +53,9 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
         .iter()
         .map(|entry| {
             let mut text = message(&entry.what, &entry.reason);
+            if let Some(change) = &entry.change {
+                text = format!("{}; {text}", describe(change));
+            }
             if let Some(drill) = entry.drill {
                 text = format!("[drill {drill}] {text}");
             }
@@ -66,4 +70,19 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
         data: json!(entries),
         rows,
     }
+}
+
+fn describe(change: &v1::PrimaryChange) -> String {
+    let outage = format_estimate(match change.outage_ms {
+        Some(ms) if !change.is_outage_measured => Estimate::AtLeast(ms),
+        ms => Estimate::measured(ms),
+    });
+    let loss = match change.max_loss_ms {
+        Some(0) => "none".to_owned(),
+        ms => format_estimate(ms.map_or(Estimate::Unknown, Estimate::AtMost)),
+    };
+    format!(
+        "{} completed (outage: {outage}, data loss: {loss})",
+        change.kind
+    )
 }

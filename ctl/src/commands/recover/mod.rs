@@ -4,8 +4,9 @@ mod report;
 
 use std::time::Duration;
 
+use cluster_core::model::Cause;
 use cluster_core::model::Lsn;
-use cluster_core::model::operations::quorum_recovery::{ARCHIVE_NOT_REPLAYED, QUORUM_RECOVERY};
+use cluster_core::model::operations::quorum_recovery::ARCHIVE_NOT_REPLAYED;
 use cluster_proto::v1::{self, quorum_recovery_client::QuorumRecoveryClient};
 
 use crate::cli::recover::Recover;
@@ -58,7 +59,7 @@ pub async fn run(context: &Context, args: &Recover) -> Result<(), CliError> {
     eprintln!("Every survivor has stored the plan; waiting for the old leases to expire");
     let (leader, status) = wait_for_leader(client, address, &plan, args.timeout).await?;
     if let (Some(epoch), Some(archived)) = (&status.reign, plan.archived_lsn)
-        && epoch.reason == QUORUM_RECOVERY
+        && Cause::from_text(&epoch.reason) == Cause::QuorumRecovery
         && epoch.start_lsn < archived
     {
         plan.warnings.push(format!(

@@ -4,7 +4,7 @@ use cluster_core::change::Command;
 use cluster_core::decide::member::pause::resumable_primary;
 use cluster_core::decide::{RuleVerdict, Verdict};
 use cluster_core::model::operations::request::Step;
-use cluster_core::model::{ClusterState, RequestKind};
+use cluster_core::model::{Cause, ClusterState};
 
 use crate::world::World;
 
@@ -25,8 +25,8 @@ impl World {
         // A request cancelled after the epoch ended still needs a new primary.
         let was_asked = state.granted().is_none()
             && state.reign.as_ref().is_some_and(|epoch_state| {
-                let cause = epoch_state.ended_because.as_deref().unwrap_or_default();
-                RequestKind::MOVING_VERBS.contains(&cause)
+                let cause = epoch_state.ended_because.as_ref();
+                cause.is_some_and(Cause::is_requested)
             });
         let is_restored = state
             .restore

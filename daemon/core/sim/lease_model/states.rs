@@ -8,8 +8,8 @@ use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{
-    Addresses, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind, NodeId,
-    Phase, Settings, SyncQuorum, SyncQuorumId, Tags, TimelineId,
+    Addresses, Cause, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
+    NodeId, Phase, Settings, SyncQuorum, SyncQuorumId, Tags, TimelineId,
 };
 
 use crate::lease_model::member_name;
@@ -163,7 +163,7 @@ impl StateCache {
             },
             Change::Revoke => Command::Revoke {
                 epoch,
-                reason: "search".to_owned(),
+                reason: Cause::PrimarySilent,
             },
             Change::Grant { member } => grant(&state, usize::from(member)),
             Change::Release { member, epoch } => {
@@ -171,7 +171,7 @@ impl StateCache {
                 Command::Release {
                     epoch,
                     member,
-                    why: String::new(),
+                    why: Cause::PostgresCrashed,
                 }
             }
             Change::OtherPreset => Command::SetPreset {
@@ -214,7 +214,7 @@ fn grant(state: &ClusterState, member: usize) -> Command {
         },
         sealed: Vec::new(),
         live: state.live_rules.iter().map(|rule| rule.id).collect(),
-        reason: String::new(),
+        reason: Cause::PrimarySilent,
         loss: None,
     }))
 }

@@ -6,7 +6,8 @@ use cluster_core::change::Command;
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{
-    ClusterState, Epoch, EpochState, Incarnation, MemberName, Phase, SyncQuorum, SyncQuorumId,
+    Cause, ClusterState, Epoch, EpochState, Incarnation, MemberName, Phase, SyncQuorum,
+    SyncQuorumId,
 };
 
 use super::world::{FIRST, World};
@@ -65,7 +66,7 @@ impl World {
             let release = Command::Release {
                 epoch: epoch.epoch,
                 member: name,
-                why: "postgres-crashed".to_owned(),
+                why: Cause::PostgresCrashed,
             };
             self.commit(group, release);
         }

@@ -1,4 +1,5 @@
 //! L5: when a healthy cluster permanently loses any one member, writes resume without an operator.
+//! The loss of a primary, by any fault, is reported as unplanned.
 
 use cluster_core::model::settings::Mode;
 
@@ -47,6 +48,7 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
         lasts: None,
     });
     let lost = world.now;
+    let before = world.log.newest().primary_changes().len();
     // A primary that is still open right after the failure does not count.
     world.run_until(lost + SECOND);
     while world.violations.is_empty() && !is_writable(&world, victim) {
@@ -65,10 +67,27 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
     if world.violations.is_empty() && !is_writable(&world, victim) {
         world.violated("L5: writes stopped again after a single loss");
     }
+    if primary == Some(victim) {
+        check_reported(&mut world, victim, before);
+    }
     for line in world.trace.iter().flatten() {
         println!("{line}");
     }
     world.violations
+}
+
+/// The change of primary that follows the first `before` must be the unplanned loss of `victim`.
+fn check_reported(world: &mut World, victim: usize, before: usize) {
+    let change = world.log.newest().primary_changes().into_iter().nth(before);
+    let is_reported = change.as_ref().is_some_and(|change| {
+        change.kind.is_unplanned()
+            && change.failure_index.is_some()
+            && change.from.as_ref() == Some(&world.names[victim])
+            && change.to.is_some()
+    });
+    if !is_reported {
+        world.violated(&format!("L5: a lost primary is reported as {change:?}"));
+    }
 }
 
 /// Whether a member other than `lost` accepts and acknowledges writes.
@@ -104,4 +123,35 @@ fn single_failure_needs_no_operator_in_sync_mode() {
 #[test]
 fn single_failure_needs_no_operator_in_strict_mode() {
     lose_many(Kind::STRICT);
+}
+
+#[test]
+fn every_injected_loss_of_a_primary_is_reported_as_unplanned() {
+    use FaultKind::*;
+    for fault in [
+        HostLost,
+        HostFrozen,
+        DaemonKilled,
+        DaemonFrozen,
+        PostgresKilled,
+        PostgresWedged,
+        StorageStuck,
+        CutOff,
+    ] {
+        for seed in 1..=10 {
+            let mut setup = setup_of(Kind::SYNC, seed, &mut Random::new(seed));
+            (setup.with_data, setup.changes) = (0, false);
+            setup.tags = vec![Default::default(); setup.databases];
+            let mut world = World::new(seed, &setup, Mutant::None);
+            world.must_become_healthy();
+            let victim = world.open_primary().expect("a primary");
+            let before = world.log.newest().primary_changes().len();
+            let (kind, lasts) = (fault(victim), None);
+            assert!(world.inject_fault(&Fault { kind, lasts }));
+            world.run_until(world.now + 3 * BOUND);
+            check_reported(&mut world, victim, before);
+            let (fault, violations) = (fault(victim), world.violations);
+            assert!(violations.is_empty(), "{fault:?} {seed}: {violations:?}");
+        }
+    }
 }

@@ -2,8 +2,8 @@
 
 use cluster_core::change::Command;
 use cluster_core::model::cluster::postgres::Follows;
-use cluster_core::model::replication::standby_cluster::{DEMOTED, RemotePrimary};
-use cluster_core::model::{Epoch, EpochState, Incarnation, MemberName, Phase};
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::{Cause, Epoch, EpochState, Incarnation, MemberName, Phase};
 
 use super::checks::REWOUND;
 use super::member::{Server, Wal};
@@ -101,11 +101,10 @@ impl World {
                     epoch: epoch.epoch,
                     member: name,
                     why: if must_stop {
-                        DEMOTED
+                        Cause::DemoteCluster
                     } else {
-                        "postgres-crashed"
-                    }
-                    .to_owned(),
+                        Cause::PostgresCrashed
+                    },
                 };
                 self.commit(own, release);
             }

@@ -3,7 +3,7 @@
 
 use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport};
 use cluster_core::model::cluster::view::{LoweringRun, ParameterLowering};
-use cluster_core::model::{Epoch, Lsn, RequestKind};
+use cluster_core::model::{Cause, Epoch, Lsn, RequestKind};
 
 use crate::world::World;
 use crate::world::network::{MS, Micros};
@@ -65,7 +65,7 @@ impl World {
                 if host.postgres.runs() {
                     return None;
                 }
-                host.daemon.gave_up = Some((epoch, RequestKind::RESTART.to_owned()));
+                host.daemon.gave_up = Some((epoch, Cause::Restart));
                 if let Some(data) = &mut host.postgres.data
                     && data.ended_clean
                 {

@@ -7,7 +7,7 @@ use super::command::{Command, DrillCommand, Rejected, SiteCommand};
 use crate::model::backup::restore::{GenerationLineage, LineageRoot};
 use crate::model::operations::request::Step;
 use crate::model::text::{MAX_TEXT_BYTES, shortened};
-use crate::model::{BackupOutcome, ClusterState, RequestOutcome, RestoreStage, Settings};
+use crate::model::{BackupOutcome, Cause, ClusterState, RequestOutcome, RestoreStage, Settings};
 
 /// The largest total size of the settings. The state holds a copy for each retained revision.
 pub const MAX_SETTINGS_BYTES: usize = 128 * 1024;
@@ -103,7 +103,10 @@ pub fn shorten_texts(command: &mut Command) {
 
 fn texts(command: &mut Command) -> Vec<&mut String> {
     match command {
-        Command::Release { why: text, .. }
+        Command::Release {
+            why: Cause::Other(text),
+            ..
+        }
         | Command::DropScheduled { why: text, .. }
         | Command::FailSnapshot { why: text, .. }
         | Command::LoseSnapshot { why: text, .. }
@@ -145,6 +148,7 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         | Command::Initialized { .. }
         | Command::FastForward(_)
         | Command::Revoke { .. }
+        | Command::Release { .. }
         | Command::Promoted { .. }
         | Command::Propose { .. }
         | Command::Activate { .. }

@@ -1,4 +1,4 @@
-//! Epoch and generation numbers, and causes of revocation that later decisions depend on.
+//! Epoch and generation numbers.
 
 use std::fmt;
 
@@ -43,9 +43,3 @@ impl fmt::Display for Generation {
         write!(f, "{}", self.0)
     }
 }
-
-/// The recorded cause for revoking an epoch whose primary stopped renewing its lease.
-pub const PRIMARY_SILENT: &str = "primary-silent";
-
-/// The recorded cause for revoking an epoch whose holder was not promoted in time.
-pub const PROMOTION_STALLED: &str = "promotion-stalled";

@@ -1,6 +1,7 @@
 //! Data types: the replicated [`ClusterState`], the members' reports and the inputs of decisions.
 
 pub mod backup;
+mod cause;
 pub mod cluster;
 pub mod epoch;
 pub mod ids;
@@ -20,7 +21,9 @@ pub use backup::catalog::CataloguedBackup;
 pub use backup::restore::{Restore, RestoreStage};
 pub use backup::run::{BackupOutcome, BackupRun, RunKind, Verification};
 pub use backup::snapshot::{Snapshot, SnapshotId};
+pub use cause::Cause;
 pub use cluster::history::EventKind;
+pub use cluster::history::primary_change::{ChangeKind, Estimate, PrimaryChange, Progress};
 pub use cluster::member::{Addresses, Member, MemberKind, MemberReport, Tags};
 pub use cluster::postgres::PostgresStatus;
 pub use cluster::state::{ClusterState, EpochState, Phase};

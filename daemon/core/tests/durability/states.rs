@@ -11,7 +11,7 @@ use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{
-    Addresses, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
+    Addresses, Cause, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
     MemberName, NodeId, Phase, Settings, SyncQuorum, SyncQuorumId, Tags, TimelineId,
 };
 
@@ -259,7 +259,7 @@ impl StateCache {
                 state,
                 Command::Revoke {
                     epoch,
-                    reason: String::new(),
+                    reason: Cause::PrimarySilent,
                 },
             ),
             Change::Grant {
@@ -480,7 +480,7 @@ fn grant(
             .filter_map(|other| Some(seal(other, sealed[other]?)))
             .collect(),
         live: state.live_rules.iter().map(|rule| rule.id).collect(),
-        reason: String::new(),
+        reason: Cause::PrimarySilent,
         loss: None,
     }))
 }

@@ -577,6 +577,10 @@ fn recovery_objectives_use_last_failover_restore_and_archive() {
     history.push(entry("revoked", NOW));
     history.push(entry("granted", NOW + 3_000));
     history.push(entry("activated", NOW + 4_000));
+    let bounded = cluster.objective("rto-failover", None);
+    assert_eq!(bounded.verdict, ObjectiveStatus::NotMeasured);
+    let activation = cluster.fixture.state.history.last_mut();
+    activation.expect("an entry").outage_ms = Some(4_000);
     let failover = cluster.objective("rto-failover", None);
     assert_eq!(
         (failover.verdict, failover.measured_ms),
@@ -585,7 +589,10 @@ fn recovery_objectives_use_last_failover_restore_and_archive() {
     assert_eq!(failover.at_unix_ms, Some(NOW + 4_000));
     // A switchover does not count as a failover.
     let history = &mut cluster.fixture.state.history;
-    history.push(entry("released", NOW + 10_000));
+    history.push(HistoryEntry {
+        reason: "switchover".to_owned(),
+        ..entry("released", NOW + 10_000)
+    });
     history.push(entry("activated", NOW + 60_000));
     assert_eq!(cluster.objective("rto-failover", None), failover);
 }

@@ -8,7 +8,7 @@ use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{
-    Addresses, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
+    Addresses, Cause, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
     MemberName, NodeId, Settings, SyncQuorum, SyncQuorumId, Tags, TimelineId,
 };
 
@@ -83,7 +83,7 @@ pub fn grant(
         first_rule,
         sealed,
         live: state.live_rules.iter().map(|rule| rule.id).collect(),
-        reason: String::new(),
+        reason: Cause::FirstPrimary,
         loss: None,
     }
 }
@@ -122,7 +122,7 @@ pub fn withdraw(state: &mut ClusterState, rule: u64) -> Result<Applied, Rejected
 
 pub fn revoke(state: &mut ClusterState) {
     let epoch = state.epoch();
-    let reason = "primary-silent".to_owned();
+    let reason = Cause::PrimarySilent;
     must_apply(state, Command::Revoke { epoch, reason });
 }
 

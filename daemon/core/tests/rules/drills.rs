@@ -13,7 +13,7 @@ use cluster_core::model::backup::drill::{
 use cluster_core::model::cluster::check::{CheckResult, STATE_VOLUME};
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{Assignment, Epoch, NodeId, SettingsChange};
+use cluster_core::model::{Assignment, Cause, Epoch, NodeId, SettingsChange};
 
 use crate::cluster::name;
 use crate::decisions::Fixture;
@@ -307,11 +307,11 @@ fn only_a_failure_during_a_drill_is_attributed_to_it() {
             assert!(cluster.drill(DrillCommand::Cancel { drill, by }).is_ok());
             assert_eq!(cluster.last().1.outcome, DrillOutcome::Failed);
         }
-        let (epoch, reason) = (Epoch(1), reason.to_owned());
+        let (epoch, reason) = (Epoch(1), Cause::from_text(reason));
         assert!(cluster.commit(Command::Revoke { epoch, reason }).is_ok());
         let state = &cluster.fixture.state;
         let event = state.history.last().expect("an event");
-        assert_eq!(event.is_part_of_drill(), is_attributed);
+        assert_eq!(event.drill().is_some(), is_attributed);
         assert_eq!(state.drills.that_caused(Epoch(2)).is_some(), is_attributed);
     }
 }

@@ -18,7 +18,8 @@ use cluster_core::model::cluster::view::{
 };
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, Lsn, PostgresStatus, RequestId, RequestKind, TimelineId,
+    Cause, ClusterState, Epoch, Incarnation, Lsn, PostgresStatus, RequestId, RequestKind,
+    TimelineId,
 };
 
 use crate::cluster::{commit_grant, grant, must_apply, name, revoke, rule, seal, serving};
@@ -229,7 +230,7 @@ fn stopped_primary_waits_a_bounded_time_for_its_grant() {
     let release = Command::Release {
         epoch,
         member: name("a"),
-        why: "restart".to_owned(),
+        why: Cause::Restart,
     };
     must_apply(&mut member.state, release);
     assert_eq!(member.acts(state), Action::Idle);

@@ -18,6 +18,7 @@ mod lowering;
 mod maintenance;
 mod members;
 mod operations;
+mod primary_changes;
 mod quorum_recovery;
 mod quorum_setter;
 mod restores;

@@ -13,13 +13,13 @@ use cluster_core::model::cluster::view::{
     ConflictKind, CopyState, Divergence, DurableState, InsufficientSpace, Marker, MemberView,
     ProcessSet, ReceivedReport, SourceConflict,
 };
-use cluster_core::model::replication::standby_cluster::{DEMOTED, REMOTE, RemotePrimary};
+use cluster_core::model::replication::standby_cluster::{REMOTE, RemotePrimary};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::site::{
     Confirmation, Demotion, DemotionStage, Handoff, Pairing, Side, WalEnd,
 };
 use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, Lsn, MemberName, Phase, PostgresStatus, RequestId,
+    Cause, ClusterState, Epoch, Incarnation, Lsn, MemberName, Phase, PostgresStatus, RequestId,
     RequestKind, TimelineId,
 };
 
@@ -239,7 +239,7 @@ fn release() -> Action {
     Action::Tell(Box::new(Command::Release {
         epoch: EPOCH,
         member: name("a"),
-        why: DEMOTED.to_owned(),
+        why: Cause::DemoteCluster,
     }))
 }
 

@@ -6,14 +6,14 @@ use cluster_core::change::Command;
 use cluster_core::change::command::{Grant, SiteCommand};
 use cluster_core::decide::{Verdict, decide_cluster};
 use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::replication::standby_cluster::{DEMOTED, RemotePrimary};
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::site::{
     Confirmation, Contact, DemotionStage, HandoffStep, Offer, Pairing, RemoteProbe, RemoteServer,
     Side, SiteReport, SiteTerm, SiteView, StepState, WalEnd,
 };
 use cluster_core::model::{
-    ClusterState, Epoch, Lsn, PostgresStatus, RequestId, RequestKind, TimelineId,
+    Cause, ClusterState, Epoch, Lsn, PostgresStatus, RequestId, RequestKind, TimelineId,
 };
 
 use crate::cluster::{commit, formed, must_apply, name, revoke, seal, serving, set};
@@ -150,7 +150,7 @@ impl Site {
 
     /// The primary, a, has stopped, and every member has sealed at 0/D2.
     fn release(&mut self) {
-        let (epoch, member, why) = (Epoch(1), name("a"), DEMOTED.to_owned());
+        let (epoch, member, why) = (Epoch(1), name("a"), Cause::DemoteCluster);
         must_apply(self.state(), Command::Release { epoch, member, why });
         self.seal_all(end(2, 210));
     }

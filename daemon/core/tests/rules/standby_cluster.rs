@@ -9,7 +9,7 @@ use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{
-    Assignment, ClusterState, Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange,
+    Assignment, Cause, ClusterState, Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange,
     TimelineId,
 };
 
@@ -231,7 +231,7 @@ fn demotion_stops_primary_and_clears_sync_quorums_once_streaming() {
         Command::Release {
             epoch: Epoch(1),
             member: name("a"),
-            why: "demote-cluster".to_owned(),
+            why: Cause::DemoteCluster,
         },
     );
     fixture.state = state.clone();

@@ -11,7 +11,7 @@ use cluster_core::decide::{Reason, Verdict};
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::request::{RequestOutcome, Step};
-use cluster_core::model::{Epoch, NodeId, PostgresStatus, RequestId, RequestKind};
+use cluster_core::model::{Cause, Epoch, NodeId, PostgresStatus, RequestId, RequestKind};
 
 use crate::cluster::{must_apply, name, revoke};
 use crate::decisions::Fixture;
@@ -193,7 +193,7 @@ fn switchover_waits_for_the_former_primary_to_send_its_last_record() {
     });
     let step = Step::Moving { to: name("c") };
     must_apply(&mut fixture.state, Command::Step { id: id(), step });
-    let (epoch, reason) = (fixture.state.epoch(), "switchover".to_owned());
+    let (epoch, reason) = (fixture.state.epoch(), Cause::Switchover);
     must_apply(&mut fixture.state, Command::Revoke { epoch, reason });
     for (member, end) in [("a", 200), ("b", 190), ("c", 190)] {
         fixture.sealed(member, end);

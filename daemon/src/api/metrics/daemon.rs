@@ -114,12 +114,18 @@ fn failovers(scrape: &mut Scrape, local_status: &LocalStatus) {
         &["reason"],
         &rows,
     );
-    if let Some(duration) = local_status.last_failover {
+    if let Some(outage_ms) = local_status.state.last_outage_ms() {
         scrape.gauge(
             "clusterd_last_failover_seconds",
-            "Duration of the last failover, from revoking the old epoch to activating the \
-             new one.",
-            duration.as_secs_f64(),
+            "Outage of the last change of primary, including the detection of a failure.",
+            seconds(outage_ms),
+        );
+    }
+    if let Some(change) = local_status.state.last_unplanned_change() {
+        scrape.gauge(
+            "clusterd_primary_lost_time",
+            "Unix time of the last unplanned loss of the primary.",
+            seconds(change.began_unix_ms),
         );
     }
 }

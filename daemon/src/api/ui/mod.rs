@@ -76,8 +76,7 @@ pub fn state(
         .filter(|candidate| candidate.is_eligible);
     let successor = eligible.next().filter(|_| can_fail_over);
     let events = events::newest(&local_status.state, EVENT_COUNT);
-    let mut failovers = failovers::group(events::events_after(&local_status.state, 0));
-    failovers.drain(..failovers.len().saturating_sub(FAILOVER_COUNT));
+    let failovers = failovers::newest(&local_status.state, FAILOVER_COUNT);
     json!({
         "summary": summary::json(&cluster_status),
         "failovers": failovers,

@@ -261,30 +261,27 @@ function renderRecovery({ archive, archive_audit: audit }) {
 
 // ---- Failover history and event log
 
-const CAUSES = new Map([
-  ['primary-silent', 'The primary stopped responding'],
-  ['replication-lost', 'The primary lost its synchronous standbys'],
-  ['promotion-stalled', 'The promotion did not finish in time'],
-  ['switchover', 'Switchover requested'],
-  ['failover', 'Manual failover requested'],
-  ['restart', 'Restart requested'],
-  ['restore', 'Restore requested'],
-]);
+function estimate({ precision, ms }) {
+  if (precision === 'unknown') return precision;
+  return precision === 'measured' ? duration(ms) : `${precision.replace('-', ' ')} ${duration(ms)}`;
+}
 
 function failoverRow(failover, nowMs) {
-  const { kind, cause, from, to, at_unix_ms: at, duration_ms: ms } = failover;
-  const took = to === null ? [`in progress for ${duration(nowMs - at)}`, 'bad'] : ms === null ? 'unknown' : duration(ms);
-  const text = CAUSES.get(cause) ?? capitalize(cause);
+  const { kind, outcome, from, to, at_unix_ms: at, outage, loss } = failover;
+  const took = outcome === 'in progress' ? [`in progress for ${duration(nowMs - at)}`, 'bad']
+    : outcome === 'completed' ? estimate(outage) : outcome;
+  const text = capitalize(failover.message);
   return {
     attributes: { 'data-kind': kind },
-    cells: [dateTime(at), capitalize(kind), to === from ? `${from} (unchanged)` : `${from} → ${to ?? 'none yet'}`, took,
-      failover.note ? [`${text} (${failover.note})`, 'warn'] : text],
+    cells: [dateTime(at), capitalize(kind.replace('-', ' ')) + (failover.drill === null ? '' : ' (drill)'),
+      to === from ? `${from} (unchanged)` : `${from || 'none'} → ${to ?? 'none'}`, took,
+      loss.ms === 0 ? 'none' : estimate(loss), failover.note ? [`${text} (${failover.note})`, 'warn'] : text],
   };
 }
 
 function renderHistory(state) {
   render('history', state.failovers.map((failover) => failoverRow(failover, state.at_unix_ms)).reverse(), (rows) =>
-    (rows.length ? table(['Time (UTC)', 'Type', 'Primary', 'Duration', 'Cause'], rows)
+    (rows.length ? table(['Time (UTC)', 'Type', 'Primary', 'Duration', 'Data loss', 'Cause'], rows)
       : note('No failover or switchover in the retained history.')));
 }
 

@@ -1,7 +1,7 @@
 //! The severity of an event, and the request body for each webhook format.
 
-use cluster_core::model::EventKind;
-use cluster_core::model::cluster::history::{Outcome, is_requested, message};
+use cluster_core::model::cluster::history::{Outcome, message};
+use cluster_core::model::{EventKind, PrimaryChange};
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
@@ -21,10 +21,12 @@ const OPSGENIE_DESCRIPTION: usize = 15_000;
 const DETAIL_REASON: usize = 7000;
 const DETAIL_ACTOR: usize = 512;
 
-/// Returns the severity of an event.
-pub fn severity(event: &v1::Event) -> Severity {
+/// Returns the severity of an event, given the changes of primary in its history.
+pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
+    let mut changes = changes.iter();
+    let is_failure = changes.any(|change| change.failure_index == Some(event.index));
     match event.what.parse::<EventKind>() {
-        Ok(EventKind::Revoked) if !is_requested(&event.reason) => Severity::Critical,
+        Ok(EventKind::Revoked | EventKind::Released) if is_failure => Severity::Critical,
         Ok(EventKind::MembersMissing) => Severity::Critical,
         Ok(
             EventKind::CommitsOverridden
@@ -45,7 +47,7 @@ pub fn resolves_outage(event: &v1::Event) -> bool {
     event.what.parse::<EventKind>() == Ok(EventKind::Activated)
 }
 
-/// Where an event comes from.
+/// Where an event comes from, and what its place in the history adds to it.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     /// The cluster name.
@@ -54,6 +56,8 @@ pub struct Source<'a> {
     pub id: &'a str,
     /// The number of earlier events with the same log index.
     pub ordinal: usize,
+    /// The event's severity.
+    pub severity: Severity,
 }
 
 /// Returns an id that differs between events and is the same for a resent one.
@@ -78,7 +82,7 @@ fn summary(source: Source<'_>, event: &v1::Event) -> String {
 /// Returns the deduplication key, which is the same for a resent event and for the start and end of
 /// an outage.
 fn dedup_key(source: Source<'_>, event: &v1::Event) -> String {
-    if severity(event) == Severity::Critical || resolves_outage(event) {
+    if source.severity == Severity::Critical || resolves_outage(event) {
         return format!("{}-no-primary", source.id);
     }
     event_id(source, event)
@@ -92,7 +96,7 @@ pub fn body(
     event: &v1::Event,
 ) -> (String, Value) {
     let summary = summary(source, event);
-    let severity = severity(event).as_str();
+    let severity = source.severity.as_str();
     let details = v1::Event {
         reason: truncate(&event.reason, DETAIL_REASON).to_owned(),
         who: truncate(&event.who, DETAIL_ACTOR).to_owned(),
@@ -174,7 +178,7 @@ fn truncate(text: &str, max_bytes: usize) -> &str {
 #[cfg(test)]
 mod tests {
     use cluster_core::model::Epoch;
-    use cluster_core::model::cluster::history::HistoryEntry;
+    use cluster_core::model::cluster::history::{HistoryEntry, primary_changes};
 
     use super::*;
 
@@ -182,10 +186,16 @@ mod tests {
         cluster: "main",
         id: "c1",
         ordinal: 0,
+        severity: Severity::Warning,
     };
 
-    fn event(what: &str, reason: &str) -> v1::Event {
-        let entry = HistoryEntry {
+    const OUTAGE: Source<'static> = Source {
+        severity: Severity::Critical,
+        ..SOURCE
+    };
+
+    fn entry(what: &str, reason: &str) -> HistoryEntry {
+        HistoryEntry {
             index: 17,
             at_unix_ms: 0,
             epoch: Epoch(4),
@@ -196,7 +206,11 @@ mod tests {
             reason: reason.to_owned(),
             by: None,
             outage_ms: None,
-        };
+        }
+    }
+
+    fn event(what: &str, reason: &str) -> v1::Event {
+        let entry = entry(what, reason);
         v1::Event {
             outcome: entry.outcome().map_or("", <&str>::from).to_owned(),
             index: 17,
@@ -215,6 +229,10 @@ mod tests {
         for (what, reason, expected) in [
             ("revoked", "primary-silent", Severity::Critical),
             ("revoked", "switchover", Severity::Info),
+            ("released", "postgres-crashed", Severity::Critical),
+            ("released", "a volume is missing", Severity::Critical),
+            ("released", "restart", Severity::Info),
+            ("released", "demote-cluster", Severity::Info),
             ("activated", "", Severity::Info),
             (
                 "request-ended",
@@ -231,21 +249,27 @@ mod tests {
             ("backup-failed", "no space", Severity::Warning),
             ("members-missing", "of n1", Severity::Critical),
         ] {
-            assert_eq!(severity(&event(what, reason)), expected, "{what} {reason}");
+            let changes = primary_changes(&[entry(what, reason)], false, false);
+            assert_eq!(
+                severity(&event(what, reason), &changes),
+                expected,
+                "{what} {reason}"
+            );
         }
     }
 
     #[test]
     fn pagerduty_trigger_and_resolve_share_one_key() {
         let payload = |sent: &v1::Event| body(WebhookFormat::Pagerduty, "R1", SOURCE, sent).1;
-        let begin = payload(&event("revoked", "primary-silent"));
+        let lost = event("revoked", "primary-silent");
+        let (_, begin) = body(WebhookFormat::Pagerduty, "R1", OUTAGE, &lost);
         let end = payload(&event("activated", ""));
         assert_eq!(begin["event_action"], "trigger");
         assert_eq!(begin["routing_key"], "R1");
         assert_eq!(begin["payload"]["severity"], "critical");
         assert_eq!(
             begin["payload"]["summary"],
-            "main: revoked m1 (automatic failover started: primary-silent)"
+            "main: revoked m1 (automatic failover started: the primary stopped responding)"
         );
         assert_eq!(end["event_action"], "resolve");
         assert_eq!(begin["dedup_key"], end["dedup_key"]);
@@ -255,7 +279,7 @@ mod tests {
 
     #[test]
     fn opsgenie_gets_an_alert_it_can_close() {
-        let payload = |sent: &v1::Event| body(WebhookFormat::Opsgenie, "", SOURCE, sent);
+        let payload = |sent: &v1::Event| body(WebhookFormat::Opsgenie, "", OUTAGE, sent);
         let (path, begin) = payload(&event("revoked", &"x".repeat(200)));
         assert_eq!(
             (path.as_str(), begin["priority"].as_str()),
@@ -306,7 +330,7 @@ mod tests {
             &event("paused", "root@db1"),
         );
         assert_eq!(body["id"], "c1-17");
-        assert_eq!(body["severity"], "info");
+        assert_eq!(body["severity"], "warning");
         assert_eq!(body["what"], "paused");
         assert_eq!(body["time"], "2026-11-18T11:06:40.000000+00:00");
     }

@@ -1,5 +1,6 @@
 //! The events that the leader has yet to deliver to one webhook.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 
 use cluster_core::model::ClusterState;
@@ -18,6 +19,7 @@ pub(super) struct Notification {
     pub event: v1::Event,
     /// The number of earlier events with the same log index.
     pub ordinal: usize,
+    pub severity: Severity,
 }
 
 /// What [`Queue::refill`] could not keep.
@@ -55,6 +57,7 @@ impl Queue {
             has_gap: state.history.len() >= HISTORY_KEPT && self.read.saturating_add(1) < oldest,
         };
         let mut ordinal = 0;
+        let changes = LazyCell::new(|| state.primary_changes());
         for event in events_after(state, self.read) {
             ordinal = if event.index == self.read {
                 ordinal + 1
@@ -62,14 +65,19 @@ impl Queue {
                 0
             };
             self.read = event.index;
-            if severity(&event) < self.min_severity && !resolves_outage(&event) {
+            let severity = severity(&event, &changes);
+            if severity < self.min_severity && !resolves_outage(&event) {
                 continue;
             }
             if self.waiting.len() >= CAPACITY {
                 self.waiting.pop_front();
                 loss.overflowed += 1;
             }
-            self.waiting.push_back(Notification { event, ordinal });
+            self.waiting.push_back(Notification {
+                event,
+                ordinal,
+                severity,
+            });
         }
         loss
     }

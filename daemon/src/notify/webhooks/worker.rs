@@ -127,6 +127,7 @@ impl Worker {
                 cluster: &cluster,
                 id: &id,
                 ordinal: next.ordinal,
+                severity: next.severity,
             };
             let outcome = endpoint.deliver(source, &next.event).await;
             (next, outcome)

@@ -2,11 +2,12 @@
 
 use cluster_core::decide::explain::{Check, Outcome};
 use cluster_core::decide::{BlockedFailover, SyncStatus};
-use cluster_core::model::cluster::history::DRILL_ACTOR;
 use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
 use cluster_core::model::cluster::state::HistoryEntry;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{Addresses, EpochState, Phase, SyncQuorum, Tags};
+use cluster_core::model::{
+    Addresses, ChangeKind, EpochState, Estimate, EventKind, Phase, PrimaryChange, SyncQuorum, Tags,
+};
 use cluster_proto::v1;
 
 use super::{millis, name_or_empty};
@@ -30,8 +31,8 @@ pub fn reign(epoch_state: &EpochState) -> v1::Reign {
         start_lsn: epoch_state.start.0,
         fork_lsn: epoch_state.fork.map(|lsn| lsn.0),
         is_activated: epoch_state.is_activated,
-        reason: epoch_state.reason.clone(),
-        ended_because: epoch_state.ended_because.clone(),
+        reason: epoch_state.reason.to_string(),
+        ended_because: epoch_state.ended_because.clone().map(String::from),
     }
 }
 
@@ -45,11 +46,29 @@ pub fn rule(rule: &SyncQuorum) -> v1::Rule {
     }
 }
 
-/// Encodes a history entry.
-pub fn history(entry: &HistoryEntry) -> v1::HistoryEntry {
-    let drill_actor = entry.by.as_deref().filter(|_| entry.is_part_of_drill());
+fn primary_change(change: &PrimaryChange) -> v1::PrimaryChange {
+    v1::PrimaryChange {
+        kind: change.kind.to_string(),
+        is_unplanned: change.kind.is_unplanned(),
+        from: change.from.as_ref().map(ToString::to_string),
+        outage_ms: change.outage.ms(),
+        is_outage_measured: matches!(change.outage, Estimate::Measured(_)),
+        max_loss_ms: change.loss.ms(),
+    }
+}
+
+/// Encodes a history entry, with the one of `changes` that it completes.
+pub fn history(entry: &HistoryEntry, changes: &[PrimaryChange]) -> v1::HistoryEntry {
+    let is_completed = |change: &&PrimaryChange| {
+        change
+            .activation
+            .is_some_and(|end| end.index == entry.index)
+            && entry.kind() == Some(EventKind::Activated)
+            && change.kind != ChangeKind::Bootstrap
+    };
     v1::HistoryEntry {
-        drill: drill_actor.and_then(|by| by.strip_prefix(DRILL_ACTOR)?.parse().ok()),
+        change: changes.iter().find(is_completed).map(primary_change),
+        drill: entry.drill(),
         index: entry.index,
         at_unix_ms: entry.at_unix_ms,
         epoch: entry.epoch.0,

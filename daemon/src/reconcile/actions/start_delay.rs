@@ -75,7 +75,7 @@ mod tests {
                 phase: Phase::Granted,
                 fork: None,
                 is_activated: false,
-                reason: String::new(),
+                reason: cluster_core::model::Cause::FirstPrimary,
                 ended_because: None,
             }),
             live_rules: vec![SyncQuorum {

@@ -47,7 +47,7 @@ pub struct LeaderStatus {
     pub verdicts: Vec<VerdictLine>,
     /// The member that should take over Raft leadership.
     pub asked_to_lead: Option<MemberName>,
-    /// Duration of the last failover.
+    /// The latest outage, for members of earlier releases, which do not read it from the history.
     pub last_failover: Option<Duration>,
     /// Failovers by reason.
     pub failovers: BTreeMap<String, u64>,

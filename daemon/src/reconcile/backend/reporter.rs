@@ -114,7 +114,12 @@ impl Reporter {
             && seen.age < lease_left
             && matches!(&seen.report.postgres, PostgresStatus::Primary(primary) if primary.is_open)
         {
-            let at = asked_at.before(seen.age);
+            // A primary whose storage has failed still answers queries until it steps down.
+            let commit = seen.report.health.commit;
+            let failing = commit.filter(|probe| probe.is_stuck || probe.has_failed);
+            let failing_for =
+                Duration::from_millis(failing.map_or(0, |probe| probe.last_ok_age_ms));
+            let at = asked_at.before(seen.age.saturating_add(failing_for));
             self.backend.primary_seen_at.send_replace(Some(at));
         }
     }

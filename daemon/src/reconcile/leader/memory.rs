@@ -30,7 +30,6 @@ pub(super) struct LeaderMemory {
     pub(super) verdict: Option<VerdictLine>,
     /// The text of the verdict that was logged when it was published and is not yet acted on.
     pub(super) logged_verdict: Option<String>,
-    pub(super) failover_began: Option<BootTime>,
     pub(super) outage: OutageTimer,
     /// The revision of the site's state, and when this leader first saw it.
     pub(super) site_changed: (u64, BootTime),
@@ -50,7 +49,6 @@ impl LeaderMemory {
             replacing: None,
             verdict: None,
             logged_verdict: None,
-            failover_began: None,
             outage: OutageTimer::default(),
             site_changed: (0, now()),
         }

@@ -1,14 +1,13 @@
-//! Measures the outage of a failover, including its detection, and adds it to the history.
+//! Logs and counts each change of primary. Measures the outage of an unplanned one, including its
+//! detection, and adds it to the history.
 //!
 //! The measurement uses one member's monotonic clock. No decision depends on it.
 
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::model::cluster::history::is_requested;
 use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::replication::standby_cluster::DEMOTED;
-use cluster_core::model::{ClusterState, Epoch};
+use cluster_core::model::{ClusterState, Epoch, PrimaryChange, Progress};
 
 use crate::reconcile::backend::Backend;
 use crate::sys::timers::millis;
@@ -16,6 +15,10 @@ use crate::sys::timers::millis;
 /// The outage in progress, and the latest one until it is recorded.
 #[derive(Debug, Default)]
 pub(super) struct OutageTimer {
+    /// The log index of the latest event that was read.
+    read: Option<u64>,
+    /// Whether a change of primary was in progress at that event.
+    is_changing: bool,
     /// When the lost primary was last known to accept writes.
     began: Option<BootTime>,
     /// The epoch that was revoked for lack of synchronous standbys, and since when it lacked them.
@@ -29,28 +32,57 @@ impl OutageTimer {
         self.blocked = Some((epoch, since));
     }
 
-    /// `primary_seen_at` is when this daemon last saw a primary accept writes.
-    pub(super) fn update(
-        &mut self,
-        state: &ClusterState,
-        primary_seen_at: Option<BootTime>,
-        now: BootTime,
-    ) {
-        let Some(latest) = &state.reign else {
+    /// Follows the latest change of primary.
+    pub(super) fn update(&mut self, state: &ClusterState, backend: &Backend, now: BootTime) {
+        let newest = state.history.last().map(|entry| entry.index);
+        if std::mem::replace(&mut self.read, newest) == newest {
+            return;
+        }
+        let Some(change) = state.primary_changes().pop() else {
             return;
         };
-        let cause = latest.ended_because.as_deref().unwrap_or(&latest.reason);
-        let is_planned = (is_requested(cause) && cause != "failover")
-            || matches!(cause, DEMOTED | "promote-cluster");
-        if is_planned || state.is_site_promotion() {
-            self.began = None;
-        } else if state.activated_quorum().is_none() {
-            let blocked = self.blocked.filter(|(epoch, _)| *epoch == latest.epoch);
-            let times = [self.began, primary_seen_at, blocked.map(|(_, since)| since)];
+        let was_changing = std::mem::replace(
+            &mut self.is_changing,
+            change.progress == Progress::InProgress,
+        );
+        if self.is_changing {
+            if !was_changing {
+                tracing::info!(reason = %change.cause, "{} started", change.kind);
+            }
+            let blocked = self.blocked.filter(|(epoch, _)| *epoch == state.epoch());
+            let seen_at = *backend.primary_seen_at.borrow();
+            let times = [self.began, seen_at, blocked.map(|(_, since)| since)];
             self.began = times.into_iter().flatten().min();
-        } else if let Some(began) = self.began.take() {
-            self.unrecorded = Some((latest.epoch, now.since(began)));
+        } else if was_changing {
+            self.finish(&change, backend, now);
         }
+    }
+
+    fn finish(&mut self, change: &PrimaryChange, backend: &Backend, now: BootTime) {
+        let began = self.began.take().filter(|_| change.kind.is_unplanned());
+        let Some(activation) = change.activation else {
+            return;
+        };
+        // The next outage cannot begin earlier, even if this primary fails before it reports.
+        backend.primary_seen_at.send_replace(Some(now));
+        let measured = began.map(|began| now.since(began));
+        if let Some(outage) = measured {
+            self.unrecorded = Some((activation.epoch, outage));
+        }
+        let outage = measured.or(change.outage.ms().map(Duration::from_millis));
+        tracing::info!(
+            primary = change.to.as_ref().map(|to| to.as_str()),
+            took_ms = outage.map(millis),
+            reason = %change.cause,
+            "{} completed",
+            change.kind
+        );
+        let mut status = backend.lock_leader_status();
+        status.last_failover = outage;
+        *status
+            .failovers
+            .entry(change.cause.to_string())
+            .or_default() += 1;
     }
 
     /// Proposes the latest measurement. That is refused until every member supports it, so the

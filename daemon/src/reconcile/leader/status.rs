@@ -1,14 +1,11 @@
-//! Publishes the leader's verdict and its failover statistics.
+//! Publishes the leader's verdict.
 
 use std::time::Duration;
 
 use cluster_core::decide::RuleVerdict;
-use cluster_core::model::backup::restore::Restore;
-use cluster_core::model::{ClusterState, Epoch, RequestKind};
 
 use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
-use crate::sys::timers::millis;
 
 use super::LeaderLoop;
 use super::memory::LeaderMemory;
@@ -48,67 +45,5 @@ impl LeaderLoop {
         {
             status.asked_to_lead = None;
         }
-    }
-
-    /// Logs and times each change of primary, from `Revoke` or `Release` to `Activate`, as seen by
-    /// this leader.
-    pub(super) fn track_failover(&self, memory: &mut LeaderMemory, state: &ClusterState) {
-        let is_open = state
-            .granted()
-            .is_some_and(|epoch_state| epoch_state.is_activated);
-        let is_first = state
-            .reign
-            .as_ref()
-            .is_none_or(|epoch_state| epoch_state.epoch <= Epoch(1));
-        match (memory.failover_began, is_open) {
-            (None, false) if !is_first || state.reign.is_some() => {
-                memory.failover_began = Some(now());
-                let cause = change_cause(state);
-                tracing::info!(reason = cause, "{} started", change_name(cause));
-            }
-            (Some(began), true) => {
-                memory.failover_began = None;
-                let took = now().since(began);
-                let reason = state
-                    .reign
-                    .as_ref()
-                    .map(|epoch_state| epoch_state.reason.clone());
-                let cause = change_cause(state);
-                tracing::info!(
-                    primary = state.granted().map(|granted| granted.holder.as_str()),
-                    took_ms = millis(took),
-                    reason = cause,
-                    "{} completed",
-                    change_name(cause)
-                );
-                let mut status = self.backend.lock_leader_status();
-                status.last_failover = Some(took);
-                *status
-                    .failovers
-                    .entry(reason.unwrap_or_default())
-                    .or_default() += 1;
-            }
-            (None, _) | (Some(_), false) => {}
-        }
-    }
-}
-
-/// The reason code for the current change of primary: why the latest epoch ended, or else why it
-/// was granted.
-fn change_cause(state: &ClusterState) -> &str {
-    state.reign.as_ref().map_or("", |latest| {
-        latest.ended_because.as_deref().unwrap_or(&latest.reason)
-    })
-}
-
-/// What to call a change of primary in the log. Every unplanned change is a failover.
-fn change_name(cause: &str) -> &'static str {
-    match cause {
-        "first-primary" => "promotion of the first primary",
-        "promote-cluster" => "promotion of the standby cluster",
-        "switchover" => "switchover",
-        Restore::VERB => "change of primary for a restore",
-        _ if cause.starts_with(RequestKind::RESTART) => "primary restart",
-        _ => "failover",
     }
 }

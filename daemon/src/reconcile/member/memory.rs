@@ -16,10 +16,10 @@ use cluster_core::model::cluster::view::{
     ConflictKind, Divergence, DurableState, InsufficientSpace, LoweringRun, ParameterLowering,
     SourceConflict,
 };
-use cluster_core::model::replication::standby_cluster::{DEMOTED, RemotePrimary};
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::replication::sync_standbys::SyncReport;
 use cluster_core::model::{
-    ClusterState, Epoch, Lsn, MemberName, PostgresStatus, RequestId, RequestKind, TimelineId,
+    Cause, ClusterState, Epoch, Lsn, MemberName, PostgresStatus, RequestId, TimelineId,
 };
 use tokio::time::Instant;
 
@@ -89,7 +89,7 @@ pub(crate) struct MemberMemory {
     /// The epoch whose `Release` is being proposed.
     pub(crate) releasing: Option<Epoch>,
     /// The epoch that this member relinquished, and the reason.
-    pub(crate) relinquished: Option<(Epoch, String)>,
+    pub(crate) relinquished: Option<(Epoch, Cause)>,
     /// When `pre_promote` last refused a promotion.
     pub(crate) refused_at: Option<BootTime>,
     /// The primary was stopped so that lower values can be recorded.
@@ -302,7 +302,7 @@ impl MemberMemory {
             }
             ActionOutcome::Prepared(epoch) => self.prepared = Some(epoch),
             ActionOutcome::Refused(epoch) => {
-                self.relinquished = Some((epoch, PRE_PROMOTE_REFUSED.to_owned()));
+                self.relinquished = Some((epoch, Cause::from_text(PRE_PROMOTE_REFUSED)));
                 self.refused_at = Some(now());
             }
             ActionOutcome::Drained(request, at) => self.drained = Some((request, at)),
@@ -324,13 +324,12 @@ impl MemberMemory {
 
     /// Records that the primary stopped for a requested restart and did not crash.
     pub(crate) fn stopped_for_restart(&mut self, epoch: Epoch) {
-        let restart = RequestKind::RESTART;
-        self.relinquished = Some((epoch, restart.to_owned()));
+        self.relinquished = Some((epoch, Cause::Restart));
     }
 
     /// Records that the primary stopped for a demotion, even if that is aborted meanwhile.
     pub(crate) fn stopped_for_demotion(&mut self, epoch: Epoch) {
-        self.relinquished = Some((epoch, DEMOTED.to_owned()));
+        self.relinquished = Some((epoch, Cause::DemoteCluster));
     }
 
     /// Records the result of the run that writes the lowered parameters.

@@ -1,13 +1,16 @@
 //! Builds the report from a member's records. It does no I/O and reads no clock.
 
+use cluster_core::model::Estimate;
 use cluster_core::model::EventKind;
 use cluster_core::model::backup::drill::{DRILLS_KEPT, DrillKind};
 use cluster_core::model::backup::restore_time;
+use cluster_core::model::cluster::history::stored_text;
 use cluster_core::model::cluster::state::HISTORY_KEPT;
+use cluster_core::model::site::HandoffStep;
 use cluster_proto::v1;
 
 use super::changes;
-use super::model::{Entry, FAILED, Objectives, Occurrence, PASSED, RecoveryReport, Value};
+use super::model::{Entry, FAILED, Objectives, Occurrence, PASSED, RecoveryReport};
 use crate::commands::backup::dr_records::Records;
 use crate::units::format_timestamp;
 
@@ -34,7 +37,7 @@ pub(super) fn build(records: &Records, period: Period, now_unix_ms: u64) -> Reco
         entries.sort_by_key(|entry| entry.what.at_unix_ms);
         entries
     };
-    let changes = changes::find(records, objectives);
+    let changes = changes::find(records, objectives, now_unix_ms);
     let drills = records.drills.as_ref();
     let mut report = RecoveryReport {
         cluster: status.cluster.clone(),
@@ -142,7 +145,10 @@ fn drill(drill: &v1::Drill) -> Entry {
         rto_ms: drill.rto_objective_ms,
         rpo_ms: drill.rpo_objective_ms,
     };
-    let (rto, rpo) = (Value::measured(drill.rto_ms), Value::measured(drill.rpo_ms));
+    let (rto, rpo) = (
+        Estimate::measured(drill.rto_ms),
+        Estimate::measured(drill.rpo_ms),
+    );
     what.judge(rto, rpo, objectives)
 }
 
@@ -155,7 +161,7 @@ fn restore_tests(records: &Records, objectives: Objectives) -> Vec<Entry> {
     let from_runs = runs.filter_map(|run| from_run(run, objectives));
     let events = records.events.iter();
     for entry in from_runs.chain(events.filter_map(|event| from_event(event, objectives))) {
-        let is_test = entry.rto.value != Value::Unknown
+        let is_test = entry.rto.value != Estimate::Unknown
             || entry.what.outcome == FAILED
             || entry.what.by == "handoff";
         let at = entry.what.at_unix_ms;
@@ -187,13 +193,13 @@ fn from_run(run: &v1::BackupRun, objectives: Objectives) -> Option<Entry> {
         format!("on {member}: {}", run.failure)
     };
     let rpo = match result.rpo_ms {
-        Some(ms) if result.level == "replay" => Value::Measured(ms),
+        Some(ms) if result.level == "replay" => Estimate::Measured(ms),
         // The archive may have later commits than the test replayed.
-        Some(ms) => Value::AtMost(ms),
-        None => Value::Unknown,
+        Some(ms) => Estimate::AtMost(ms),
+        None => Estimate::Unknown,
     };
     let what = restore_test(run.ended_unix_ms?, has_passed, "schedule", detail);
-    Some(what.judge(Value::measured(result.rto_ms), rpo, objectives))
+    Some(what.judge(Estimate::measured(result.rto_ms), rpo, objectives))
 }
 
 fn from_event(event: &v1::Event, objectives: Objectives) -> Option<Entry> {
@@ -201,13 +207,15 @@ fn from_event(event: &v1::Event, objectives: Objectives) -> Option<Entry> {
     let (has_passed, by) = match event.what.parse::<EventKind>().ok()? {
         EventKind::VerifyCompleted => (true, "schedule"),
         EventKind::VerifyFailed => (false, "schedule"),
-        EventKind::HandoffStepCompleted if text.starts_with("protection: ") => (true, "handoff"),
-        EventKind::HandoffFailed if text.starts_with("protection: could not verify") => {
-            (false, "handoff")
+        EventKind::HandoffStepCompleted
+            if stored_text::handoff_step(text) == Some(HandoffStep::Protection) =>
+        {
+            (true, "handoff")
         }
+        EventKind::HandoffFailed if stored_text::is_failed_test_restore(text) => (false, "handoff"),
         _ => return None,
     };
-    let rto = Value::measured(restore_time::parse(text).filter(|_| has_passed));
+    let rto = Estimate::measured(restore_time::parse(text).filter(|_| has_passed));
     let what = restore_test(event.at_unix_ms, has_passed, by, text.clone());
-    Some(what.judge(rto, Value::Unknown, objectives))
+    Some(what.judge(rto, Estimate::Unknown, objectives))
 }

@@ -5,9 +5,11 @@
 
 use std::fmt::Write as _;
 
+use cluster_core::model::Estimate;
+
 use super::escape::escape;
-use super::model::{Entry, Measurement, RecoveryReport, Value, Verdict};
-use crate::units::{format_duration, format_timestamp};
+use super::model::{Entry, Measurement, RecoveryReport, Verdict};
+use crate::units::{format_duration, format_estimate, format_timestamp};
 
 const LEFT: f64 = 76.0;
 const RIGHT: f64 = 860.0;
@@ -135,7 +137,7 @@ impl Chart {
                 classes(measurement),
                 escape(&entry.what.kind),
                 format_timestamp(entry.what.at_unix_ms),
-                measurement.value.text(),
+                format_estimate(measurement.value),
                 measurement.verdict.as_str()
             );
         }
@@ -164,8 +166,8 @@ fn classes(measurement: Measurement) -> String {
         Verdict::Met | Verdict::Unknown | Verdict::NoObjective => "",
     };
     let hollow = match measurement.value {
-        Value::Measured(_) => "",
-        Value::AtLeast(_) | Value::AtMost(_) | Value::Unknown => " hollow",
+        Estimate::Measured(_) => "",
+        Estimate::AtLeast(_) | Estimate::AtMost(_) | Estimate::Unknown => " hollow",
     };
     format!("{missed}{hollow}")
 }

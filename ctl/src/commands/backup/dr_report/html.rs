@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::chart::Chart;
 use super::escape::escape;
 use super::model::{Entry, Measurement, RecoveryReport, TOTALS, Verdict};
-use crate::units::{format_duration, format_timestamp};
+use crate::units::{format_duration, format_estimate, format_timestamp};
 
 const STYLE: &str = include_str!("report.css");
 
@@ -187,7 +187,7 @@ fn entry_cells(entry: &Entry) -> Vec<String> {
 }
 
 fn measurement(measurement: Measurement) -> String {
-    let value = measurement.value.text();
+    let value = format_estimate(measurement.value);
     match measurement.objective_ms.map(format_duration) {
         Some(limit) => format!(
             "{value}<small>{limit}: {}</small>",

@@ -22,7 +22,7 @@ use crate::cli::dr_report::DrReport;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Align, Paint, Report, table};
-use crate::units::{format_timestamp, now_unix_ms};
+use crate::units::{format_estimate, format_timestamp, now_unix_ms};
 use build::Period;
 use model::{RecoveryReport, TOTALS};
 
@@ -122,9 +122,9 @@ fn summary(report: &RecoveryReport, paint: Paint) -> Result<Report, CliError> {
                 format_timestamp(entry.what.at_unix_ms),
                 entry.what.kind.clone(),
                 entry.what.outcome.clone(),
-                entry.rto.value.text(),
+                format_estimate(entry.rto.value),
                 entry.rto.verdict.as_str().to_owned(),
-                entry.rpo.value.text(),
+                format_estimate(entry.rpo.value),
                 entry.rpo.verdict.as_str().to_owned(),
                 entry.verdict.as_str().to_owned(),
                 entry.what.by.clone(),

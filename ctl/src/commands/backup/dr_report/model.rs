@@ -1,9 +1,10 @@
 //! The disaster recovery report. Its serialized form is the JSON report.
 
+use cluster_core::model::Estimate;
 use cluster_proto::v1;
 use serde::{Serialize, Serializer};
 
-use crate::units::{format_duration, format_timestamp};
+use crate::units::format_timestamp;
 
 /// Recovery objectives against everything that put them to the test in a period.
 #[derive(Clone, Debug, Serialize)]
@@ -91,50 +92,6 @@ pub(super) struct Objectives {
     pub rpo_ms: Option<u64>,
 }
 
-/// What is known about a duration, in milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(tag = "precision", content = "ms", rename_all = "kebab-case")]
-pub(super) enum Value {
-    Measured(u64),
-    AtLeast(u64),
-    AtMost(u64),
-    Unknown,
-}
-
-impl Value {
-    pub(super) fn measured(ms: Option<u64>) -> Value {
-        ms.map_or(Value::Unknown, Value::Measured)
-    }
-
-    pub(super) fn ms(self) -> Option<u64> {
-        match self {
-            Value::Measured(ms) | Value::AtLeast(ms) | Value::AtMost(ms) => Some(ms),
-            Value::Unknown => None,
-        }
-    }
-
-    pub(super) fn text(self) -> String {
-        match self {
-            Value::Measured(ms) => format_duration(ms),
-            Value::AtLeast(ms) => format!("at least {}", format_duration(ms)),
-            Value::AtMost(ms) => format!("at most {}", format_duration(ms)),
-            Value::Unknown => "unknown".to_owned(),
-        }
-    }
-
-    /// A bound decides only in one direction.
-    pub(super) fn judge(self, objective_ms: Option<u64>) -> Verdict {
-        let Some(limit) = objective_ms else {
-            return Verdict::NoObjective;
-        };
-        match self {
-            Value::Measured(ms) | Value::AtMost(ms) if ms <= limit => Verdict::Met,
-            Value::Measured(ms) | Value::AtLeast(ms) if ms > limit => Verdict::Missed,
-            _ => Verdict::Unknown,
-        }
-    }
-}
-
 /// Ordered so that the greater of two verdicts is that of both together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
@@ -152,6 +109,15 @@ impl Verdict {
         Verdict::Unknown,
         Verdict::NoObjective,
     ];
+
+    pub(super) fn of(value: Estimate, objective_ms: Option<u64>) -> Verdict {
+        match objective_ms.map(|limit| value.is_within(limit)) {
+            None => Verdict::NoObjective,
+            Some(Some(true)) => Verdict::Met,
+            Some(Some(false)) => Verdict::Missed,
+            Some(None) => Verdict::Unknown,
+        }
+    }
 
     pub(super) fn as_str(self) -> &'static str {
         match self {
@@ -173,7 +139,7 @@ impl Serialize for Verdict {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Measurement {
     #[serde(flatten)]
-    pub value: Value,
+    pub value: Estimate,
     pub objective_ms: Option<u64>,
     pub verdict: Verdict,
 }
@@ -207,11 +173,11 @@ pub(super) struct Entry {
 }
 
 impl Occurrence {
-    pub(super) fn judge(self, rto: Value, rpo: Value, objectives: Objectives) -> Entry {
-        let measurement = |value: Value, objective_ms| Measurement {
+    pub(super) fn judge(self, rto: Estimate, rpo: Estimate, objectives: Objectives) -> Entry {
+        let measurement = |value: Estimate, objective_ms| Measurement {
             value,
             objective_ms,
-            verdict: value.judge(objective_ms),
+            verdict: Verdict::of(value, objective_ms),
         };
         let rto = measurement(rto, objectives.rto_ms);
         let rpo = measurement(rpo, objectives.rpo_ms);

@@ -1,11 +1,12 @@
 //! Tests of the report's model, its HTML and its files.
 
+use cluster_core::model::Estimate;
 use cluster_core::model::cluster::state::HISTORY_KEPT;
 use cluster_proto::v1;
 use serde_json::json;
 
 use super::build::{Period, build};
-use super::model::{Entry, RecoveryReport, Value, Verdict};
+use super::model::{Entry, RecoveryReport, Verdict};
 use super::{html, write_atomically};
 use crate::commands::backup::dr_records::Records;
 
@@ -73,7 +74,7 @@ fn report(records: &Records) -> RecoveryReport {
     build(records, Period::default(), START + 90 * DAY)
 }
 
-fn values(entries: &[Entry]) -> Vec<(&str, Value, Value)> {
+fn values(entries: &[Entry]) -> Vec<(&str, Estimate, Estimate)> {
     let all = entries.iter();
     all.map(|entry| (entry.what.kind.as_str(), entry.rto.value, entry.rpo.value))
         .collect()
@@ -83,7 +84,7 @@ fn values(entries: &[Entry]) -> Vec<(&str, Value, Value)> {
 fn an_outage_without_its_detection_is_only_a_lower_bound() {
     let mut records = records(&failover(0, "primary-silent"));
     let bounded = report(&records).failovers.remove(0);
-    assert_eq!(bounded.rto.value, Value::AtLeast(2000));
+    assert_eq!(bounded.rto.value, Estimate::AtLeast(2000));
     assert_eq!(bounded.verdict, Verdict::Unknown);
     records.events[2].outage_ms = Some(3500);
     let expected = json!([{
@@ -91,7 +92,7 @@ fn an_outage_without_its_detection_is_only_a_lower_bound() {
         "at_unix_ms": START,
         "outcome": "completed",
         "by": "cluster",
-        "detail": "primary-silent; b replaced a",
+        "detail": "the primary stopped responding; b replaced a",
         "rto": { "precision": "measured", "ms": 3500, "objective_ms": 30_000, "verdict": "met" },
         "rpo": { "precision": "measured", "ms": 0, "objective_ms": 5000, "verdict": "met" },
         "verdict": "met",
@@ -102,16 +103,16 @@ fn an_outage_without_its_detection_is_only_a_lower_bound() {
 #[test]
 fn a_bound_decides_only_in_one_direction() {
     for (value, verdict) in [
-        (Value::Measured(10), Verdict::Met),
-        (Value::Measured(11), Verdict::Missed),
-        (Value::AtMost(10), Verdict::Met),
-        (Value::AtMost(11), Verdict::Unknown),
-        (Value::AtLeast(10), Verdict::Unknown),
-        (Value::AtLeast(11), Verdict::Missed),
-        (Value::Unknown, Verdict::Unknown),
+        (Estimate::Measured(10), Verdict::Met),
+        (Estimate::Measured(11), Verdict::Missed),
+        (Estimate::AtMost(10), Verdict::Met),
+        (Estimate::AtMost(11), Verdict::Unknown),
+        (Estimate::AtLeast(10), Verdict::Unknown),
+        (Estimate::AtLeast(11), Verdict::Missed),
+        (Estimate::Unknown, Verdict::Unknown),
     ] {
-        assert_eq!(value.judge(Some(10)), verdict, "{value:?}");
-        assert_eq!(value.judge(None), Verdict::NoObjective);
+        assert_eq!(Verdict::of(value, Some(10)), verdict, "{value:?}");
+        assert_eq!(Verdict::of(value, None), Verdict::NoObjective);
     }
 }
 
@@ -119,12 +120,12 @@ fn a_bound_decides_only_in_one_direction() {
 fn data_loss_is_zero_only_if_that_is_proven() {
     let recent = "commits that a acknowledged in the last 3.4 s";
     for (loss, expected) in [
-        (recent.to_owned(), Value::AtMost(3400)),
+        (recent.to_owned(), Estimate::AtMost(3400)),
         (
             format!("at least 9 bytes of reported WAL, and {recent}"),
-            Value::Unknown,
+            Estimate::Unknown,
         ),
-        (format!("forced by ann: {recent}"), Value::Unknown),
+        (format!("forced by ann: {recent}"), Estimate::Unknown),
     ] {
         let grant = format!("primary-silent; may be lost: {loss}");
         let report = report(&records(&failover(0, &grant)));
@@ -137,10 +138,10 @@ fn data_loss_is_zero_only_if_that_is_proven() {
         ]
         .concat();
         let report = report(&records(&lines));
-        assert_eq!(report.failovers[0].rpo.value, Value::Unknown, "{bypass}");
+        assert_eq!(report.failovers[0].rpo.value, Estimate::Unknown, "{bypass}");
     }
     let unfinished = report(&records(&failover(0, "primary-silent")[..2]));
-    let expected = [("failover", Value::Unknown, Value::Unknown)];
+    let expected = [("failover", Estimate::AtLeast(90 * DAY), Estimate::Unknown)];
     assert_eq!(values(&unfinished.failovers), expected);
 }
 
@@ -161,7 +162,7 @@ fn planned_changes_and_drills_are_not_real_failovers() {
         (35, "activated", "a", ""),
     ]);
     records.events[7].who = "drill 17".to_owned();
-    let expected = [("restart", Value::AtLeast(5), Value::Measured(0))];
+    let expected = [("restart", Estimate::AtLeast(5), Estimate::Measured(0))];
     assert_eq!(values(&report(&records).failovers), expected);
 }
 
@@ -232,14 +233,22 @@ fn site_operations_and_quorum_recoveries_are_listed_apart() {
     let report = report(&records);
     assert!(report.failovers.is_empty(), "{:?}", report.failovers);
     let expected = [
-        ("site-switchover", Value::Unknown, Value::Measured(0)),
-        ("site-switchover", Value::AtLeast(700), Value::Measured(0)),
-        ("demotion", Value::Unknown, Value::Unknown),
-        ("handoff", Value::AtMost(20_000), Value::Unknown),
-        ("quorum-recovery", Value::AtLeast(40_000), Value::Unknown),
+        ("site-switchover", Estimate::Unknown, Estimate::Measured(0)),
+        (
+            "site-switchover",
+            Estimate::AtLeast(700),
+            Estimate::Measured(0),
+        ),
+        ("demotion", Estimate::Unknown, Estimate::Unknown),
+        ("handoff", Estimate::AtMost(20_000), Estimate::Unknown),
+        (
+            "quorum-recovery",
+            Estimate::AtLeast(40_000),
+            Estimate::Unknown,
+        ),
     ];
     assert_eq!(values(&report.site_operations), expected);
-    let expected = [("restore-test", Value::Measured(4000), Value::Unknown)];
+    let expected = [("restore-test", Estimate::Measured(4000), Estimate::Unknown)];
     assert_eq!(values(&report.restore_tests), expected);
 }
 

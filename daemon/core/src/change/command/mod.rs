@@ -23,8 +23,8 @@ use crate::model::operations::schedule::ScheduleSlot;
 use crate::model::replication::sync_bypass::SyncBypass;
 use crate::model::settings::Durability;
 use crate::model::{
-    Epoch, Incarnation, Lsn, MemberKind, MemberName, NodeId, RequestId, Settings, SettingsChange,
-    SnapshotId, SyncQuorum, SyncQuorumId, TimelineId,
+    Cause, Epoch, Incarnation, Lsn, MemberKind, MemberName, NodeId, RequestId, Settings,
+    SettingsChange, SnapshotId, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
 pub use drill::DrillCommand;
@@ -117,8 +117,8 @@ pub enum Command {
     Revoke {
         /// The epoch to revoke.
         epoch: Epoch,
-        /// The reason code.
-        reason: String,
+        /// Why it is revoked.
+        reason: Cause,
     },
     /// Records that the holder's PostgreSQL processes are gone and its grant is consumed.
     Release {
@@ -126,8 +126,8 @@ pub enum Command {
         epoch: Epoch,
         /// The holder.
         member: MemberName,
-        /// A description of the reason.
-        why: String,
+        /// Why it is released.
+        why: Cause,
     },
     /// Records that the holder has left recovery.
     Promoted {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::cluster::member::SealReport;
 use crate::model::operations::schedule::{DueTime, ScheduledAction};
 use crate::model::{
-    Epoch, Incarnation, Lsn, MemberName, RequestId, SyncQuorum, SyncQuorumId, TimelineId,
+    Cause, Epoch, Incarnation, Lsn, MemberName, RequestId, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
 /// The parameters of a scheduled action.
@@ -76,7 +76,7 @@ pub struct Grant {
     /// The ids of the sync quorums that were live at the time of the decision.
     pub live: Vec<SyncQuorumId>,
     /// The reason code.
-    pub reason: String,
+    pub reason: Cause,
     /// A description of the possible data loss, if any.
     pub loss: Option<String>,
 }

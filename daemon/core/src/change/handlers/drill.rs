@@ -5,9 +5,9 @@ use crate::change::context::{Applied, EntryContext, record_action, require_datab
 use crate::model::backup::drill::{
     DRILLS_KEPT, Drill, DrillKind, DrillOutcome, DrillRequest, DrillResult, DrillRunner,
 };
-use crate::model::cluster::history::{DRILL_ACTOR, is_requested};
+use crate::model::cluster::history::DRILL_ACTOR;
 use crate::model::settings::Mode;
-use crate::model::{ClusterState, Epoch, EventKind, Restore, RunKind};
+use crate::model::{Cause, ClusterState, Epoch, EventKind, Restore, RunKind};
 
 /// The time that a failover drill has to restore service and redundancy.
 const FAILOVER_TIMEOUT_MS: u64 = 30 * 60_000;
@@ -244,7 +244,7 @@ pub(in crate::change) fn attribute(state: &mut ClusterState, at: EntryContext) {
                 if let Some(drill) = &mut drills.running
                     && drill.request.kind == DrillKind::Failover
                     && drill.epoch == entry.epoch
-                    && !is_requested(&entry.reason)
+                    && !Cause::from_text(&entry.reason).is_requested()
                 {
                     drill.caused_epoch = Some(entry.epoch.next());
                 }

@@ -1,8 +1,9 @@
 //! The life cycle of an epoch: grant, promotion, revocation and release.
 
 use crate::model::EventKind;
+use crate::model::cluster::history::stored_text;
 use crate::model::wal::ledger::LedgerEntry;
-use crate::model::{ClusterState, Epoch, EpochState, Lsn, MemberKind, MemberName, Phase};
+use crate::model::{Cause, ClusterState, Epoch, EpochState, Lsn, MemberKind, MemberName, Phase};
 
 use super::{standby_cluster, sync_quorum};
 use crate::change::command::{Grant, Rejected};
@@ -85,17 +86,13 @@ pub(in crate::change) fn grant(
         reason: grant.reason.clone(),
         ended_because: None,
     });
-    let loss = grant
-        .loss
-        .as_ref()
-        .map(|loss| format!("; may be lost: {loss}"))
-        .unwrap_or_default();
+
     record_history(
         state,
         at,
         EventKind::Granted,
         Some(&grant.member),
-        format!("{}{loss}", grant.reason),
+        stored_text::encode_grant(&grant.reason, grant.loss.as_deref()),
     );
     Ok(Applied::Changed)
 }
@@ -104,21 +101,21 @@ pub(in crate::change) fn revoke(
     state: &mut ClusterState,
     at: EntryContext,
     epoch: Epoch,
-    reason: &str,
+    reason: &Cause,
 ) -> Result<Applied, Rejected> {
     let epoch_state = epoch_state_mut(state, epoch)?;
     if epoch_state.phase != Phase::Granted {
         return Ok(Applied::Unchanged);
     }
     epoch_state.phase = Phase::Revoked;
-    epoch_state.ended_because = Some(reason.to_owned());
+    epoch_state.ended_because = Some(reason.clone());
     let holder = epoch_state.holder.clone();
     record_history(
         state,
         at,
         EventKind::Revoked,
         Some(&holder),
-        reason.to_owned(),
+        reason.to_string(),
     );
     Ok(Applied::Changed)
 }
@@ -128,7 +125,7 @@ pub(in crate::change) fn release(
     at: EntryContext,
     epoch: Epoch,
     member: &MemberName,
-    reason: &str,
+    reason: &Cause,
 ) -> Result<Applied, Rejected> {
     // A late `Release` for an earlier epoch is harmless and must succeed, so the sender stops
     // retrying.
@@ -147,13 +144,13 @@ pub(in crate::change) fn release(
     epoch_state.phase = Phase::Released;
     epoch_state
         .ended_because
-        .get_or_insert_with(|| reason.to_owned());
+        .get_or_insert_with(|| reason.clone());
     record_history(
         state,
         at,
         EventKind::Released,
         Some(member),
-        reason.to_owned(),
+        reason.to_string(),
     );
     Ok(Applied::Changed)
 }

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use super::{requests, restore, schedule, settings};
 use crate::change::command::Rejected;
 use crate::change::context::{EntryContext, record_action};
+use crate::model::cluster::history::stored_text;
 use crate::model::cluster::lease::Preset;
-use crate::model::operations::quorum_recovery::{QUORUM_RECOVERY, QuorumRecovery};
+use crate::model::operations::quorum_recovery::QuorumRecovery;
 use crate::model::replication::cascade;
 use crate::model::site::WalEnd;
 use crate::model::{
-    ClusterState, EpochState, EventKind, Generation, Incarnation, LedgerEntry, Lsn, MemberName,
-    NodeId, Phase, RequestId, RequestOutcome, RestoreStage, SyncQuorum, SyncQuorumId, TimelineId,
+    Cause, ClusterState, EpochState, EventKind, Generation, Incarnation, LedgerEntry, Lsn,
+    MemberName, NodeId, Phase, RequestId, RequestOutcome, RestoreStage, SyncQuorum, SyncQuorumId,
+    TimelineId,
 };
 
 const CAUSE: &str = "the Raft majority was lost";
@@ -69,12 +71,12 @@ pub fn recover(old: &ClusterState, spec: &RecoverySpec) -> Result<ClusterState, 
     }
     let lost: Vec<&str> = spec.record.lost.iter().map(MemberName::as_str).collect();
     let loss = if spec.record.is_lossless {
-        "none"
+        stored_text::LOSSLESS
     } else {
-        "unknown"
+        "; data loss: unknown"
     };
     let text = format!(
-        "Raft generation {} continues without {}; data loss: {loss}",
+        "Raft generation {} continues without {}{loss}",
         spec.record.generation,
         lost.join(", ")
     );
@@ -198,8 +200,8 @@ fn end_epoch(state: &mut ClusterState, spec: &RecoverySpec) {
         phase: Phase::Released,
         fork: None,
         is_activated: false,
-        reason: QUORUM_RECOVERY.to_owned(),
-        ended_because: Some(QUORUM_RECOVERY.to_owned()),
+        reason: Cause::QuorumRecovery,
+        ended_because: Some(Cause::QuorumRecovery),
     });
     // Any survivor may be the only one with an acknowledged commit. Only the seals of all of them
     // block this quorum.

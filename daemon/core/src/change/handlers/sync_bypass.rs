@@ -2,6 +2,7 @@
 
 use crate::model::ClusterState;
 use crate::model::EventKind;
+use crate::model::cluster::history::stored_text::OVERRIDES_ENDED;
 use crate::model::replication::sync_bypass::SyncBypass;
 
 use crate::change::command::Rejected;
@@ -35,7 +36,7 @@ pub(in crate::change) fn record(
     let mut lines = Vec::new();
     if overrides != report.overrides {
         let text = if report.overrides.is_empty() {
-            "no synchronous_commit override is detected any longer".to_owned()
+            format!("{OVERRIDES_ENDED} is detected any longer")
         } else {
             format!(
                 "commits bypass synchronous replication: {}",

@@ -14,7 +14,7 @@ use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::{ClusterView, ReceivedReport};
 use crate::model::replication::sync_quorum::with_joint_quorums;
 use crate::model::settings::Mode;
-use crate::model::{ClusterState, Epoch, MemberName, MemberReport, Phase, PostgresStatus};
+use crate::model::{Cause, ClusterState, Epoch, MemberName, MemberReport, Phase, PostgresStatus};
 
 use super::explain::fault_tolerance::{is_named, reachable_standbys, spare_seals};
 use super::leader::failover::candidate::{Assessment, assess};
@@ -148,7 +148,7 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
         .map(|epoch_state| epoch_state.holder.clone());
     if let Some(epoch_state) = &mut state.reign {
         epoch_state.phase = Phase::Revoked;
-        epoch_state.ended_because = Some("primary-silent".to_owned());
+        epoch_state.ended_because = Some(Cause::PrimarySilent);
     }
     let target = state.epoch().next();
     let reports = view

@@ -6,7 +6,7 @@ use crate::change::Command;
 use crate::model::cluster::check::INBOUND_CALLS;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
-use crate::model::{EpochState, MemberName, PostgresStatus, Request};
+use crate::model::{Cause, EpochState, MemberName, PostgresStatus, Request};
 
 use super::{Verdict, propose};
 use crate::decide::member::lower_parameters;
@@ -273,7 +273,7 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         return propose(
             Command::Revoke {
                 epoch: epoch_state.epoch,
-                reason: request.kind.verb().to_owned(),
+                reason: Cause::Switchover,
             },
             Reason::Switchover(format!("to {to}: primary drained, revoking its epoch")),
         );
@@ -295,7 +295,7 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         return propose(
             Command::Revoke {
                 epoch: epoch_state.epoch,
-                reason: request.kind.verb().to_owned(),
+                reason: Cause::from_text(request.kind.verb()),
             },
             Reason::Switchover(format!("to {to}: revoking the primary's epoch")),
         );

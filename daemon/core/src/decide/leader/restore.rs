@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::change::Command;
 use crate::model::backup::restore::{Restore, RestoreStage};
 use crate::model::cluster::view::ClusterView;
-use crate::model::{ClusterState, MemberName, MemberReport, PostgresStatus};
+use crate::model::{Cause, ClusterState, MemberName, MemberReport, PostgresStatus};
 
 use super::{Verdict, propose};
 use crate::decide::reason::Reason;
@@ -39,7 +39,7 @@ pub fn switch_generation(view: &ClusterView) -> Verdict {
     let command = match view.state.granted() {
         Some(epoch_state) => Command::Revoke {
             epoch: epoch_state.epoch,
-            reason: Restore::VERB.to_owned(),
+            reason: Cause::Restore,
         },
         None => Command::TurnGeneration {
             restore: restore.id.clone(),

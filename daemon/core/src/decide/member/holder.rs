@@ -6,10 +6,9 @@ use crate::change::Command;
 use crate::model::cluster::postgres::{Primary, Standby};
 use crate::model::cluster::view::MemberView;
 use crate::model::operations::request::Step;
-use crate::model::replication::standby_cluster::{DEMOTED, RemotePrimary};
-use crate::model::{Epoch, EpochState, PostgresStatus, RequestId, RequestKind};
+use crate::model::replication::standby_cluster::RemotePrimary;
+use crate::model::{Cause, Epoch, EpochState, PostgresStatus, RequestId, RequestKind};
 
-use super::pause::LEASE_EXPIRED;
 use super::storage::{cannot_write, excuses_silence};
 use super::{Action, MemberVerdict, UNRESPONSIVE_LIMIT, act, idle, kill_leftovers};
 use super::{lower_parameters, seal};
@@ -22,7 +21,7 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
         return release_grant(
             view,
             epoch,
-            "the data directory was replaced after the grant",
+            Cause::from_text("the data directory was replaced after the grant"),
         );
     }
     let is_used = view.durable.used >= epoch;
@@ -30,11 +29,11 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
     // it stopped.
     let has_stopped = is_used && matches!(view.postgres, PostgresStatus::Stopped(_));
     if view.durable.min_epoch > epoch && !has_stopped {
-        return release_grant(view, epoch, "a newer epoch was promised");
+        return release_grant(view, epoch, Cause::from_text("a newer epoch was promised"));
     }
     let is_demoted = demoted_to(view).is_some();
     if is_demoted && !is_used {
-        return release_grant(view, epoch, DEMOTED);
+        return release_grant(view, epoch, Cause::DemoteCluster);
     }
     match view.postgres {
         // `must_stop` has checked the grant, the timeline and the lease.
@@ -52,16 +51,18 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
             let age = Duration::from_millis(*for_ms);
             match cannot_write(view) {
                 // Release immediately, so that the leader need not wait for missed renewals.
-                Some(failure) => release_grant(view, epoch, &failure.cause()),
+                Some(failure) => release_grant(view, epoch, Cause::from_text(&failure.cause())),
                 None if age < UNRESPONSIVE_LIMIT || excuses_silence(view) => {
                     idle(Reason::Unresponsive(age))
                 }
-                None => release_grant(view, epoch, "postgres-wedged"),
+                None => release_grant(view, epoch, Cause::PostgresWedged),
             }
         }
-        PostgresStatus::Starting { .. } | PostgresStatus::Standby(_) => {
-            release_grant(view, epoch, "the promotion was interrupted")
-        }
+        PostgresStatus::Starting { .. } | PostgresStatus::Standby(_) => release_grant(
+            view,
+            epoch,
+            Cause::from_text("the promotion was interrupted"),
+        ),
         // Releasing kills the server, so a requested shutdown may finish while the lease lasts.
         PostgresStatus::Stopping
             if view.health.is_leaving && view.holder.may_serve(epoch, view.now, &view.times) =>
@@ -76,17 +77,19 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
             let is_clean =
                 matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
             let why = match gave_up {
-                _ if is_demoted && (is_clean || gave_up.is_some()) => DEMOTED,
-                Some((_, why)) => why,
-                None if is_clean => "postgres-stopped",
-                None if !view.holder.may_serve(epoch, view.now, &view.times) => LEASE_EXPIRED,
-                None => "postgres-crashed",
+                _ if is_demoted && (is_clean || gave_up.is_some()) => Cause::DemoteCluster,
+                Some((_, why)) => why.clone(),
+                None if is_clean => Cause::PostgresStopped,
+                None if !view.holder.may_serve(epoch, view.now, &view.times) => Cause::LeaseExpired,
+                None => Cause::PostgresCrashed,
             };
             release_grant(view, epoch, why)
         }
-        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
-            release_grant(view, epoch, "the data directory cannot be used")
-        }
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => release_grant(
+            view,
+            epoch,
+            Cause::from_text("the data directory cannot be used"),
+        ),
     }
 }
 
@@ -101,15 +104,15 @@ fn demoted_to<'a>(view: &MemberView<'a>) -> Option<&'a RemotePrimary> {
 
 /// Releases a grant that cannot be used: marks it used durably, kills all processes, then sends
 /// `Release`.
-pub(super) fn release_grant(view: &MemberView, epoch: Epoch, why: &str) -> MemberVerdict {
-    let reason = Reason::GiveBack(epoch, why.to_owned());
+pub(super) fn release_grant(view: &MemberView, epoch: Epoch, why: Cause) -> MemberVerdict {
+    let reason = Reason::GiveBack(epoch, why.describe().to_owned());
     if view.durable.used < epoch {
         return act(Action::MarkUsed { epoch }, reason);
     }
     if !view.set.is_empty {
         return act(
             Action::Fence {
-                why: why.to_owned(),
+                why: why.to_string(),
             },
             reason,
         );
@@ -120,7 +123,7 @@ pub(super) fn release_grant(view: &MemberView, epoch: Epoch, why: &str) -> Membe
     let release = Command::Release {
         epoch,
         member: view.me.clone(),
-        why: why.to_owned(),
+        why,
     };
     act(Action::Tell(Box::new(release)), Reason::Released(epoch))
 }
@@ -137,11 +140,9 @@ fn seal_meanwhile(view: &MemberView, epoch: Epoch) -> MemberVerdict {
 /// Kills PostgreSQL and releases a revoked epoch immediately, so that the leader need not wait for
 /// the lease to expire.
 pub(super) fn release_revoked(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
-    release_grant(
-        view,
-        epoch_state.epoch,
-        epoch_state.ended_because.as_deref().unwrap_or("revoked"),
-    )
+    let cause = epoch_state.ended_because.clone();
+    let cause = cause.unwrap_or_else(|| Cause::from_text("revoked"));
+    release_grant(view, epoch_state.epoch, cause)
 }
 
 fn promote(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> MemberVerdict {
@@ -166,7 +167,7 @@ fn promote(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
     let start = lower_parameters::start(view, epoch_state);
     if standby.verified_end() != start {
         let why = format!("WAL ends at {}, expected {start}", standby.verified_end());
-        return release_grant(view, epoch_state.epoch, &why);
+        return release_grant(view, epoch_state.epoch, Cause::from_text(&why));
     }
     if !view
         .holder

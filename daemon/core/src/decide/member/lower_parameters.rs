@@ -52,7 +52,7 @@ pub fn stop(
         .collect();
     let epoch = epoch_state.epoch;
     if held.is_empty() || view.state.never_promoted(view.me).is_some() {
-        let reason = Reason::OnRequest(RequestKind::RESTART.to_owned());
+        let reason = Reason::OnRequest("restart".to_owned());
         return Some(act(Action::StopForRestart { epoch }, reason));
     }
     let reason = Reason::StopToLower(format_pending(&held));

@@ -4,21 +4,16 @@
 //! server that stopped for any other reason is left to the operator.
 
 use crate::model::cluster::view::MemberView;
-use crate::model::epoch::PRIMARY_SILENT;
-use crate::model::replication::standby_cluster::DEMOTED;
-use crate::model::{ClusterState, EpochState, MemberName, PostgresStatus, RequestKind};
+use crate::model::{Cause, ClusterState, EpochState, MemberName, PostgresStatus, RequestKind};
 
 use super::{Action, MemberVerdict, idle};
 use crate::decide::reason::Reason;
 
-/// The recorded cause for ending an epoch whose primary was stopped only because its lease expired.
-pub const LEASE_EXPIRED: &str = "lease-expired";
-
 /// The former primary that may be granted again during a pause.
 pub fn resumable_primary(state: &ClusterState) -> Option<&MemberName> {
     let epoch_state = state.reign.as_ref()?;
-    let cause = epoch_state.ended_because.as_deref()?;
-    matches!(cause, LEASE_EXPIRED | PRIMARY_SILENT).then_some(&epoch_state.holder)
+    let cause = epoch_state.ended_because.as_ref()?;
+    matches!(cause, Cause::LeaseExpired | Cause::PrimarySilent).then_some(&epoch_state.holder)
 }
 
 /// Keeps a stopped server and its data directory untouched during a pause.
@@ -60,10 +55,9 @@ impl PauseGuard {
 fn is_wanted(view: &MemberView) -> bool {
     let state = view.state;
     let holds_or_handed_over = |epoch_state: &EpochState| {
-        let cause = epoch_state.ended_because.as_deref();
+        let cause = epoch_state.ended_because.as_ref();
         epoch_state.holder == *view.me
-            && (state.site.is_changing_role()
-                || cause.is_none_or(|cause| RequestKind::MOVING_VERBS.contains(&cause)))
+            && (state.site.is_changing_role() || cause.is_none_or(Cause::is_requested))
     };
     let is_requested = state.open_requests().iter().any(|request| {
         request.kind.named_member() == Some(view.me)
@@ -78,7 +72,7 @@ fn may_leave_stopped(action: &Action) -> bool {
     if let Action::Tell(command) = action
         && let crate::change::Command::Release { why, .. } = &**command
     {
-        return why == DEMOTED || RequestKind::MOVING_VERBS.contains(&why.as_str());
+        return why.is_deliberate();
     }
     matches!(
         action,

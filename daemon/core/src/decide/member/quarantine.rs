@@ -166,7 +166,7 @@ mod tests {
                 phase: Phase::Granted,
                 fork: entry.fork,
                 is_activated: true,
-                reason: String::new(),
+                reason: crate::model::Cause::FirstPrimary,
                 ended_because: None,
             });
             state.ledger.entries.push(entry);

@@ -6,7 +6,7 @@ use crate::change::Command;
 use crate::model::cluster::view::{Marker, MemberView};
 use crate::model::replication::standby_cluster::{REMOTE, RemotePrimary};
 use crate::model::{
-    Epoch, EpochState, Incarnation, Lsn, MemberName, Phase, PostgresStatus, RequestOutcome,
+    Cause, Epoch, EpochState, Incarnation, Lsn, MemberName, Phase, PostgresStatus, RequestOutcome,
     TimelineId,
 };
 
@@ -147,7 +147,7 @@ fn synthetic_epoch(epoch: Epoch, holder: MemberName, timeline: TimelineId) -> Ep
         phase: Phase::Granted,
         fork: Some(Lsn::ZERO),
         is_activated: true,
-        reason: String::new(),
+        reason: Cause::FirstPrimary,
         ended_because: None,
     }
 }

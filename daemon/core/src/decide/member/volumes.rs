@@ -8,7 +8,7 @@ use crate::change::Command;
 use crate::model::cluster::view::MemberView;
 use crate::model::cluster::volumes::MissingVolume;
 use crate::model::settings::Mode;
-use crate::model::{EpochState, MemberName, RequestKind, RequestOutcome};
+use crate::model::{Cause, EpochState, MemberName, RequestKind, RequestOutcome};
 
 use super::cloning::follows;
 use super::fencing::held_epoch;
@@ -46,7 +46,7 @@ pub(super) fn review(view: &MemberView, mut verdict: MemberVerdict) -> MemberVer
         if can_serve && (missing.is_recent || !has_successor(view, epoch_state)) {
             return verdict;
         }
-        verdict = release_grant(view, epoch_state.epoch, VOLUME_MISSING);
+        verdict = release_grant(view, epoch_state.epoch, Cause::from_text(VOLUME_MISSING));
         if !view.set.is_empty {
             return verdict;
         }

@@ -21,7 +21,8 @@ use crate::model::cluster::view::{ClusterView, FLAPPING_THRESHOLD};
 use crate::model::replication::sync_standbys::{SyncReport, confirmed_by};
 use crate::model::settings::Mode;
 use crate::model::{
-    EpochState, MemberName, MemberReport, PostgresStatus, RequestKind, SyncQuorum, SyncQuorumId,
+    Cause, EpochState, MemberName, MemberReport, PostgresStatus, RequestKind, SyncQuorum,
+    SyncQuorumId,
 };
 
 use super::selection::{
@@ -33,9 +34,6 @@ use crate::decide::verdict::{Verdict, propose};
 
 /// How long standbys get to connect after a grant before the sync quorum is reduced.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The recorded cause for revoking an epoch whose primary lost replication to reachable standbys.
-pub const REPLICATION_LOST: &str = "replication-lost";
 
 /// A standby without a report for this long is unreachable, as (renewal intervals, minimum). It is
 /// well above the report interval and no longer than a stalled standby may stay synchronous.
@@ -264,7 +262,7 @@ fn misses_activation(view: &ClusterView, standby: &StandbyFacts) -> bool {
     };
     let is_pointless = standby.progress_age.is_some()
         || standby.connecting_for == Some(Duration::ZERO)
-        || epoch_state.reason == REPLICATION_LOST;
+        || epoch_state.reason == Cause::ReplicationLost;
     let deadline = view.times.lease * if is_pointless { 1 } else { 3 };
     view.state.settings.mode == Mode::Sync
         && !epoch_state.is_activated
@@ -471,7 +469,7 @@ fn replication_lost(seen: &PrimaryView, lasted: Duration) -> Verdict {
     propose(
         Command::Revoke {
             epoch: seen.reign.epoch,
-            reason: REPLICATION_LOST.to_owned(),
+            reason: Cause::ReplicationLost,
         },
         Reason::ReplicationLost(lasted),
     )

@@ -4,9 +4,9 @@
 
 use super::restore_time;
 use super::run::{BackupOutcome, RunKind};
-use crate::model::EventKind;
-use crate::model::cluster::state::ClusterState;
+use crate::model::cluster::state::{ClusterState, HISTORY_KEPT};
 use crate::model::site::{HandoffStep, StepState};
+use crate::model::{Estimate, Progress};
 
 /// One recovery objective and its measurement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,8 @@ pub enum ObjectiveStatus {
     Ok,
     /// The measured value exceeds the limit.
     Breached,
-    /// There is no measurement yet. Age objectives report `Breached` instead.
+    /// There is no measurement yet, or only a bound that decides nothing. Age objectives report
+    /// `Breached` instead.
     NotMeasured,
     /// No limit is configured.
     NotSet,
@@ -68,7 +69,7 @@ pub fn objectives(
     now_unix_ms: u64,
 ) -> Vec<Objective> {
     let limits = &state.settings.recovery;
-    let failover = last_failover(state);
+
     let protection = handoff_test_restore(state);
     let restore = last_restore(state, protection);
     let backup = state.stored_backup();
@@ -76,14 +77,7 @@ pub fn objectives(
     let scheduled_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
     let verified_at = scheduled_at.max(protection.map(|(at, _)| at));
     vec![
-        evaluate(
-            "rto-failover",
-            limits.rto_ms,
-            failover.as_ref().map(|result| result.0),
-            failover.map_or_else(|| "no failover has occurred".to_owned(), |result| result.1),
-            ObjectiveStatus::NotMeasured,
-            now_unix_ms,
-        ),
+        failover_objective(state, now_unix_ms),
         evaluate(
             "rto-restore",
             limits.rto_ms,
@@ -175,39 +169,47 @@ fn evaluate(
     }
 }
 
-/// The duration and description of the latest failover: its recorded outage, or else the time from
-/// the revocation of the old epoch to the activation of the next, on the Raft leaders' clocks.
-fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
-    let mut activation: Option<&crate::model::cluster::state::HistoryEntry> = None;
-    for entry in state.history.iter().rev() {
-        match entry.kind() {
-            Some(EventKind::Activated) => activation = Some(entry),
-            // A release means that the old primary took part, so this was planned.
-            Some(EventKind::Released) => activation = None,
-            Some(EventKind::Revoked) => {
-                if let Some(activation) = activation {
-                    let since_revocation = activation.at_unix_ms.saturating_sub(entry.at_unix_ms);
-                    let (took, from) = match activation.outage_ms {
-                        Some(outage_ms) => (outage_ms, "the last known write"),
-                        None => (since_revocation, "lease revocation"),
-                    };
-                    let to = activation.member.as_ref().map(ToString::to_string);
-                    let to = to.unwrap_or_default();
-                    let description = format!(
-                        "failover to {to}, epoch {}, from {from} to accepting clients",
-                        activation.epoch
-                    );
-                    let measured = Measured::Took {
-                        ms: took,
-                        at_unix_ms: activation.at_unix_ms,
-                    };
-                    return Some((measured, description));
-                }
-            }
-            _ => {}
-        }
+/// Compares the RTO with the outage of the latest unplanned change of primary.
+fn failover_objective(state: &ClusterState, now_unix_ms: u64) -> Objective {
+    let limit_ms = state.settings.recovery.rto_ms;
+    let missing = ObjectiveStatus::NotMeasured;
+    let objective = |measured, text| {
+        evaluate(
+            "rto-failover",
+            limit_ms,
+            measured,
+            text,
+            missing,
+            now_unix_ms,
+        )
+    };
+    let Some(change) = state.last_unplanned_change() else {
+        let text = if state.history.len() < HISTORY_KEPT {
+            "no failover has occurred"
+        } else {
+            "no failover in the retained history"
+        };
+        return objective(None, text.to_owned());
+    };
+    let outage = change.outage_at(now_unix_ms);
+    let extent = match (change.progress, outage) {
+        (Progress::Completed, Estimate::Measured(_)) => "including detection".to_owned(),
+        (Progress::Completed, _) => "excluding detection".to_owned(),
+        (progress, _) => progress.to_string(),
+    };
+    let drill = change.drill.map_or("", |_| " in a drill");
+    let text = format!("{}{drill}, {extent}: {}", change.kind, change.describe());
+    let at_unix_ms = change
+        .activation
+        .map_or(change.began_unix_ms, |end| end.at_unix_ms);
+    let mut objective = objective(
+        outage.ms().map(|ms| Measured::Took { ms, at_unix_ms }),
+        text,
+    );
+    if limit_ms.is_some_and(|limit| outage.is_within(limit).is_none()) {
+        objective.verdict = missing;
     }
-    None
+    objective
 }
 
 /// The end time and result of the test restore that completed the latest handoff.

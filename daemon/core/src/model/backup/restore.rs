@@ -136,9 +136,6 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// The reason recorded when an epoch is revoked for a restore or its undo.
-    pub const VERB: &'static str = "restore";
-
     /// Whether the restore has not yet been confirmed, undone or aborted.
     pub fn is_open(&self) -> bool {
         match &self.stage {

@@ -9,6 +9,7 @@ use super::history::EventKind;
 pub use super::history::HistoryEntry;
 use super::member::{Member, MemberKind, Tags};
 use super::missing_members::MissingMembers;
+use crate::model::Cause;
 use crate::model::backup::catalog::CataloguedBackup;
 use crate::model::backup::drill::Drills;
 use crate::model::backup::restore::{GenerationLineage, Restore};
@@ -87,10 +88,10 @@ pub struct EpochState {
     pub fork: Option<Lsn>,
     /// Whether the primary may accept clients.
     pub is_activated: bool,
-    /// The reason code of the grant.
-    pub reason: String,
-    /// The reason code of the revocation or release.
-    pub ended_because: Option<String>,
+    /// The cause of the grant.
+    pub reason: Cause,
+    /// The cause of the revocation or release.
+    pub ended_because: Option<Cause>,
 }
 
 /// Directs a lagging failover candidate to fetch missing WAL from the most advanced sealed member

@@ -7,6 +7,7 @@ use super::lease::{BootTime, Holder, LeaseTimes};
 use super::member::{Health, LongOperation, MemberReport};
 use super::postgres::PostgresStatus;
 use super::state::ClusterState;
+use crate::model::Cause;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId};
 use crate::model::replication::standby_cluster::RemotePrimary;
@@ -347,7 +348,7 @@ pub struct MemberView<'a> {
     /// The epoch whose `Release` is being sent to the leader.
     pub releasing: Option<Epoch>,
     /// The epoch that this member abandoned by killing PostgreSQL, and the reason.
-    pub abandoned_epoch: Option<&'a (Epoch, String)>,
+    pub abandoned_epoch: Option<&'a (Epoch, Cause)>,
     /// Set if PostgreSQL was stopped in order to record lower parameter values.
     pub lowering: Option<&'a ParameterLowering>,
     /// Whether the stopped server's end of WAL could not be read from disk, so recovery must

@@ -11,9 +11,6 @@ use crate::model::ids::{MemberName, NodeId};
 use crate::model::replication::sync_quorum::SyncQuorum;
 use crate::model::site::WalEnd;
 
-/// The recorded cause of the first grant after a recovery.
-pub const QUORUM_RECOVERY: &str = "quorum-recovery";
-
 /// Part of the leader's explanation when no survivor could replay the archive.
 pub const ARCHIVE_NOT_REPLAYED: &str = "could not replay the archived WAL";
 

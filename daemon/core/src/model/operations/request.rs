@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::backup::restore::Restore;
 use crate::model::ids::{MemberName, RequestId};
 
 /// The requested operation.
@@ -49,19 +48,12 @@ pub enum RequestKind {
 }
 
 impl RequestKind {
-    /// The command name of a restart.
-    pub const RESTART: &'static str = "restart";
-
-    /// The command names of the requests that end the primary's epoch.
-    pub const MOVING_VERBS: [&'static str; 4] =
-        ["switchover", "failover", Self::RESTART, Restore::VERB];
-
     /// The command name, for display.
     pub fn verb(&self) -> &'static str {
         match self {
             RequestKind::Switchover { .. } => "switchover",
             RequestKind::Failover { .. } => "failover",
-            RequestKind::Restart { .. } => Self::RESTART,
+            RequestKind::Restart { .. } => "restart",
             RequestKind::RestartPending => "restart --pending",
             RequestKind::Reload { .. } => "reload",
             RequestKind::Reinit { .. } => "reinit",

@@ -16,9 +16,6 @@ use crate::model::wal::timeline::TimelineId;
 /// The placeholder member name for the remote primary. No member of a standby cluster may use it.
 pub const REMOTE: &str = "remote-primary";
 
-/// The reason code of an epoch that ended because its site was being demoted.
-pub const DEMOTED: &str = "demote-cluster";
-
 /// The address of the remote primary, written as `HOST[,HOST…]:PORT [slot=NAME]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

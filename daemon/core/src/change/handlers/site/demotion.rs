@@ -3,6 +3,7 @@
 use super::role::{become_active, become_passive, refused, require_pairing, stale};
 use crate::change::command::Rejected;
 use crate::change::context::{Applied, EntryContext, record_action};
+use crate::model::cluster::history::stored_text::{ALL_WAL_SENT, SITE_SWITCHOVER};
 use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::site::{Demotion, DemotionStage, Promotion, WalEnd};
 use crate::model::{ClusterState, EventKind, RequestId, Restore};
@@ -43,7 +44,7 @@ pub(super) fn begin(
         stage: DemotionStage::Preparing,
     });
     let text = if is_switchover {
-        format!("site switchover to {to}")
+        format!("{SITE_SWITCHOVER} to {to}")
     } else {
         format!("demotion to a standby cluster of {to}")
     };
@@ -134,7 +135,7 @@ pub(super) fn force(
 pub(super) fn complete(state: &mut ClusterState, at: EntryContext, end: Option<WalEnd>) {
     set_stage(state, DemotionStage::Completed { end });
     let text = match end {
-        Some(end) => format!("the other site has all WAL up to the final position, {end}"),
+        Some(end) => format!("{ALL_WAL_SENT} up to the final position, {end}"),
         None => "the other site is already active; diverged data is kept".to_owned(),
     };
     record_action(state, at, EventKind::SiteDemoted, None, text);

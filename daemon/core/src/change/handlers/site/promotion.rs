@@ -7,6 +7,7 @@ use super::role::{
 };
 use crate::change::command::Rejected;
 use crate::change::context::{Applied, EntryContext, changed, record_action};
+use crate::model::cluster::history::stored_text::SITE_SWITCHOVER;
 use crate::model::site::{DemotionStage, Offer, Promotion, SiteTerm, WalEnd};
 use crate::model::{ClusterState, EventKind, RequestId};
 
@@ -42,7 +43,7 @@ pub(super) fn accept(
     };
     become_active(state, at, promotion, true, &offer.by);
     let text = format!(
-        "site switchover from {}, which stopped at {}",
+        "{SITE_SWITCHOVER} from {}, which stopped at {}",
         pairing.other_name, offer.end
     );
     record_action(state, at, EventKind::SitePromotion, Some(&offer.by), text);

@@ -6,17 +6,14 @@
 use crate::change::feature::WAL_COPY;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
-use crate::model::epoch::PROMOTION_STALLED;
-use crate::model::replication::standby_cluster::DEMOTED;
 use crate::model::replication::sync_quorum::missing_seals;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Position, Relation};
 use crate::model::wal::tail::WalTail;
-use crate::model::{Epoch, MemberName, PostgresStatus, RequestKind, TimelineId};
+use crate::model::{Cause, Epoch, MemberName, PostgresStatus, TimelineId};
 
 pub use super::lag::known_lag;
 use super::rollback;
-use crate::decide::sync::quorum_change::REPLICATION_LOST;
 
 /// Why a member is excluded after a cluster restore.
 const WRONG_GENERATION: &str =
@@ -267,11 +264,11 @@ pub(super) const NOT_IN_TIME: &str = "was not promoted in time";
 /// Why the holder of the ended epoch is granted again only as a last resort.
 pub(crate) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
     let epoch = view.state.own_epoch_state()?;
-    match epoch.ended_because.as_deref()? {
+    match epoch.ended_because.as_ref()? {
         // A WAL record written after the drain must not make it the best candidate again.
-        "switchover" if view.is_corrupt(&epoch.holder) => Some("has corrupt data"),
-        REPLICATION_LOST => Some("lost replication to its standbys"),
-        PROMOTION_STALLED => Some(NOT_IN_TIME),
+        Cause::Switchover if view.is_corrupt(&epoch.holder) => Some("has corrupt data"),
+        Cause::ReplicationLost => Some("lost replication to its standbys"),
+        Cause::PromotionStalled => Some(NOT_IN_TIME),
         _ => None,
     }
 }
@@ -281,12 +278,11 @@ pub(crate) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
 /// standby.
 pub(crate) fn prefers_running(view: &ClusterView) -> bool {
     let cause = view.state.own_epoch_state();
-    let cause = cause.and_then(|epoch_state| epoch_state.ended_because.as_deref());
+    let cause = cause.and_then(|epoch_state| epoch_state.ended_because.as_ref());
     view.state.settings.mode != Mode::Async
         && view.state.pause.is_none()
         && view.state.moving_request().is_none()
-        && cause
-            .is_some_and(|cause| cause != DEMOTED && !RequestKind::MOVING_VERBS.contains(&cause))
+        && cause.is_some_and(|cause| !cause.is_deliberate())
 }
 
 /// The assessment without the members that should be skipped, if it still has a safe candidate.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::model::MemberName;
+use crate::model::cluster::history::stored_text;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, Step};
 use crate::model::replication::sync_quorum;
@@ -107,14 +108,9 @@ pub(super) fn expected_loss(
     if has(assessment.former_end) && has(assessment.best) {
         return None;
     }
-    let period = match view.reports.get(&epoch_state.holder) {
-        Some(seen) => {
-            let tenths = (seen.age + MAX_REPORT_DELAY).as_millis().div_ceil(100);
-            format!("in the last {}.{} s", tenths / 10, tenths % 10)
-        }
-        None => "since its last report".to_owned(),
-    };
-    let unreported = format!("commits that {} acknowledged {period}", epoch_state.holder);
+    let seen = view.reports.get(&epoch_state.holder);
+    let period = seen.map(|seen| seen.age + MAX_REPORT_DELAY);
+    let unreported = stored_text::encode_loss_period(&epoch_state.holder, period);
     Some(match known_lag(view, &chosen.seal, assessment.best?) {
         0 => unreported,
         behind => format!("at least {behind} bytes of reported WAL, and {unreported}"),

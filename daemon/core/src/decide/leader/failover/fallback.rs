@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::cluster::view::ClusterView;
-use crate::model::epoch::PROMOTION_STALLED;
 use crate::model::settings::Mode;
-use crate::model::{EpochState, MemberReport, PostgresStatus, RequestKind};
+use crate::model::{Cause, EpochState, MemberReport, PostgresStatus};
 
 use super::candidate::{NOT_IN_TIME, collect_seals, without};
 use crate::decide::leader::{Verdict, propose};
@@ -46,7 +45,7 @@ pub fn promotion_stalled(view: &ClusterView) -> Verdict {
     propose(
         Command::Revoke {
             epoch: epoch_state.epoch,
-            reason: PROMOTION_STALLED.to_owned(),
+            reason: Cause::PromotionStalled,
         },
         Reason::PromotionStalled(epoch_state.holder.clone()),
     )
@@ -59,8 +58,7 @@ fn deadline(view: &ClusterView, epoch_state: &EpochState, report: &MemberReport)
     }
     let is_recovered =
         matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.at_end_of_wal);
-    let is_requested = RequestKind::MOVING_VERBS.contains(&epoch_state.reason.as_str())
-        || view.state.moving_request().is_some();
+    let is_requested = epoch_state.reason.is_requested() || view.state.moving_request().is_some();
     if is_unused && !is_recovered && !is_requested && view.state.settings.mode != Mode::Async {
         view.times.lease / 2
     } else {

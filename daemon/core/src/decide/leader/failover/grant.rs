@@ -6,7 +6,7 @@ use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_quorum;
 use crate::model::{
-    Epoch, MemberReport, Phase, PostgresStatus, SyncQuorum, SyncQuorumId, TimelineId,
+    Cause, Epoch, MemberReport, Phase, PostgresStatus, SyncQuorum, SyncQuorumId, TimelineId,
 };
 
 use super::candidate::{Assessment, Candidate};
@@ -72,8 +72,8 @@ fn make_grant(
         .and_then(|epoch_state| epoch_state.ended_because.clone());
     let reason = match (ended, &state.standby_leader) {
         (Some(cause), _) => cause,
-        (None, Some(_)) => "promote-cluster".to_owned(),
-        (None, None) => "first-primary".to_owned(),
+        (None, Some(_)) => Cause::PromoteCluster,
+        (None, None) => Cause::FirstPrimary,
     };
     Grant {
         epoch,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::model::cluster::view::ClusterView;
 use crate::model::settings::Mode;
-use crate::model::{MemberName, PostgresStatus};
+use crate::model::{Cause, MemberName, PostgresStatus};
 
 use super::candidate::{Assessment, holder_is_unfit, prefers_running};
 use super::fast_forward::source_at;
@@ -107,7 +107,7 @@ fn pending_fast_forward(view: &ClusterView, assessment: &Assessment) -> Option<R
 /// former primary again for those would fail the switchover.
 fn starting_source(view: &ClusterView, assessment: &Assessment) -> Option<Reason> {
     let epoch = view.state.own_epoch_state()?;
-    let is_switchover = epoch.ended_because.as_deref() == Some("switchover");
+    let is_switchover = epoch.ended_because == Some(Cause::Switchover);
     // There is no fast-forward in `async` mode.
     if !is_switchover || view.state.settings.mode == Mode::Async {
         return None;

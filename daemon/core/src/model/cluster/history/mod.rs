@@ -1,15 +1,19 @@
 //! History entries, and their kind, actor, outcome and message.
 //!
 //! Release 0.1.0 rejects a snapshot with unknown fields, so its events store only a kind and a text.
-//! Everything else is derived here, and no other module interprets the text.
+//! Everything else is derived here, and only [`stored_text`] interprets the text.
+
+pub mod primary_change;
+mod reader;
+pub mod stored_text;
 
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
 use crate::model::settings::secrets;
-use crate::model::{
-    ClusterState, Epoch, Lsn, Maintenance, MemberName, RequestKind, Restore, TimelineId,
-};
+use crate::model::{Cause, ClusterState, Epoch, Lsn, Maintenance, MemberName, TimelineId};
+
+pub use reader::primary_changes;
 
 /// The actor of a change of primary that a drill caused is this prefix and the drill's id.
 pub const DRILL_ACTOR: &str = "drill ";
@@ -188,15 +192,20 @@ impl HistoryEntry {
         entry
     }
 
-    /// Whether the event belongs to a change of primary that a failover drill caused.
-    pub fn is_part_of_drill(&self) -> bool {
+    /// The id of the failover drill that caused this step of a change of primary.
+    pub fn drill(&self) -> Option<u64> {
         use EventKind::{Activated, Granted, Promoted, Released, Revoked};
-        let by = self.by.as_deref();
-        by.is_some_and(|by| by.starts_with(DRILL_ACTOR))
-            && matches!(
-                self.kind(),
-                Some(Revoked | Released | Granted | Promoted | Activated)
-            )
+        let id = self
+            .by
+            .as_deref()?
+            .strip_prefix(DRILL_ACTOR)?
+            .parse()
+            .ok()?;
+        matches!(
+            self.kind()?,
+            Revoked | Released | Granted | Promoted | Activated
+        )
+        .then_some(id)
     }
 
     /// The outcome, or `None` for an event that reports a finding instead of an operation.
@@ -260,85 +269,39 @@ impl HistoryEntry {
     }
 }
 
-/// Whether the reason of a `revoked` event is an operator's request instead of a failure.
-pub fn is_requested(reason: &str) -> bool {
-    RequestKind::MOVING_VERBS.contains(&reason)
-}
-
 /// The text to show for an event. It explains the reasons that are codes or have a fixed stored
 /// form. Takes strings so that clients can use it on the replies of any version.
 pub fn message(what: &str, reason: &str) -> String {
     match what.parse::<EventKind>() {
-        Ok(EventKind::Revoked) => match reason {
-            "failover" => "manual failover started".to_owned(),
-            _ if is_requested(reason) => format!("{reason} started"),
-            _ => format!("automatic failover started: {reason}"),
+        Ok(EventKind::Revoked) => match Cause::from_text(reason) {
+            Cause::ManualFailover => "manual failover started".to_owned(),
+            cause if cause.is_requested() => format!("{cause} started"),
+            cause => format!("automatic failover started: {}", cause.describe()),
         },
+        Ok(EventKind::Released) => Cause::from_text(reason).describe().to_owned(),
         Ok(EventKind::Granted) => {
             let (cause, loss) = stored_text::grant(reason);
-            let purpose = match cause {
-                "quorum-recovery" => "primary after a quorum recovery".to_owned(),
-                "first-primary" => "the first primary".to_owned(),
-                "promote-cluster" => "primary of the promoted standby cluster".to_owned(),
-                "demote-cluster" => "primary again after an aborted demotion".to_owned(),
-                "failover" => "primary in a manual failover".to_owned(),
-                RequestKind::RESTART | Restore::VERB => format!("primary after a {cause}"),
-                "switchover" => "primary in a switchover".to_owned(),
-                _ => format!("primary in an automatic failover: {cause}"),
-            };
             let loss = loss.map_or_else(String::new, |loss| format!("; may be lost: {loss}"));
-            format!("selected as {purpose}{loss}")
+            format!("selected as primary: {}{loss}", cause.describe())
         }
+        Ok(EventKind::Activated | EventKind::RuleProposed | EventKind::RuleActivated) => {
+            match stored_text::sync_quorum(reason) {
+                Some((0, _, rest)) => format!("synchronous standbys: none{rest}"),
+                Some((count, "", _)) => {
+                    format!("synchronous standbys: {count} required, none available")
+                }
+                Some((count, names, rest)) => {
+                    format!("synchronous standbys: {count} of {names}{rest}")
+                }
+                None => reason.to_owned(),
+            }
+        }
+        Ok(EventKind::RuleWithdrawn) => "change of synchronous standbys withdrawn".to_owned(),
         Ok(EventKind::Initialize) => "bootstrapping the cluster".to_owned(),
         Ok(EventKind::MaintenanceEnded) if reason == Maintenance::BY_EXPIRY => {
             "the maintenance period expired".to_owned()
         }
         _ => reason.to_owned(),
-    }
-}
-
-/// Decodes the text of an entry. These delimiters are part of the stored format.
-mod stored_text {
-    use super::{EventKind, Maintenance};
-
-    /// The cause of a grant, and the possible data loss.
-    pub(super) fn grant(text: &str) -> (&str, Option<&str>) {
-        let parts = text.split_once("; may be lost: ");
-        parts.map_or((text, None), |(cause, loss)| (cause, Some(loss)))
-    }
-
-    /// A request ends with `VERB: result`, `VERB failed: error` or `reinit of MEMBER …`.
-    pub(super) fn is_success(text: &str) -> bool {
-        text.split_once(": ")
-            .is_some_and(|(head, _)| !head.ends_with(" failed") && !head.starts_with("reinit of "))
-    }
-
-    pub(super) fn actor(kind: EventKind, text: &str) -> Option<&str> {
-        let after = |separator: &str| text.split_once(separator).map(|(_, by)| by);
-        let between = |prefix: &str, suffix: &str| text.strip_prefix(prefix)?.strip_suffix(suffix);
-        match kind {
-            EventKind::MaintenanceEnded if text == Maintenance::BY_EXPIRY => None,
-            EventKind::Paused
-            | EventKind::Resumed
-            | EventKind::MaintenanceEnded
-            | EventKind::MemberRemoved
-            | EventKind::ScrubRequested => Some(text),
-            EventKind::Settings
-            | EventKind::Scheduled
-            | EventKind::Unscheduled
-            | EventKind::Maintenance
-            | EventKind::Snapshot
-            | EventKind::Restore
-            | EventKind::RestoreConfirmed => after(", by "),
-            EventKind::Request | EventKind::Replace | EventKind::MemberAdded => after(" by "),
-            EventKind::RestoreTurned => after("; by "),
-            // The second form of each was written by release 0.1.0.
-            EventKind::RestoreFailed => between("cancelled by ", "; the cluster is unchanged")
-                .or_else(|| between("called off by ", "; nothing was touched")),
-            EventKind::RestoreUndo => between("by ", "; writes since the restore are discarded")
-                .or_else(|| between("by ", "; what was written since then is given up")),
-            _ => None,
-        }
     }
 }
 
@@ -407,9 +370,30 @@ mod tests {
     fn failover_is_recorded_as_failover() {
         assert_eq!(
             message("granted", "primary-silent; may be lost: 12 bytes"),
-            "selected as primary in an automatic failover: primary-silent; may be lost: 12 bytes"
+            "selected as primary: the primary stopped responding; may be lost: 12 bytes"
         );
         assert_eq!(message("revoked", "failover"), "manual failover started");
         assert_eq!(message("revoked", "switchover"), "switchover started");
+    }
+
+    #[test]
+    fn codes_and_quorums_are_shown_in_words() {
+        for (what, reason, shown) in [
+            ("released", "postgres-stopped", "PostgreSQL stopped"),
+            ("activated", "rule 1", "synchronous standbys: none"),
+            (
+                "rule-proposed",
+                "rule 2: 0 of []",
+                "synchronous standbys: none",
+            ),
+            (
+                "activated",
+                "rule 3: 1 of [a, b]; more",
+                "synchronous standbys: 1 of a, b; more",
+            ),
+            ("activated", "another form", "another form"),
+        ] {
+            assert_eq!(message(what, reason), shown);
+        }
     }
 }

@@ -1,0 +1,289 @@
+//! Derives the changes of primary from the history.
+//!
+//! A text that is not recognized makes a value unknown, never zero.
+
+use super::primary_change::{Activation, ChangeKind, Estimate, PrimaryChange, Progress};
+use super::{EventKind, HistoryEntry, stored_text};
+use crate::model::site::HandoffStep;
+use crate::model::{Cause, ClusterState, MemberName};
+
+const NO_LOSS: Estimate = Estimate::Measured(0);
+
+impl ClusterState {
+    /// The changes of primary in the retained history, oldest first.
+    pub fn primary_changes(&self) -> Vec<PrimaryChange> {
+        let bypass = self.bypass.as_ref();
+        let has_overrides = bypass.is_some_and(|bypass| !bypass.overrides.is_empty());
+        primary_changes(
+            &self.history,
+            has_overrides,
+            self.settings.standby_cluster.is_some(),
+        )
+    }
+
+    /// The latest recovery from an unplanned loss of the primary, which may be in progress.
+    pub fn last_unplanned_change(&self) -> Option<PrimaryChange> {
+        let mut changes = self.primary_changes().into_iter();
+        changes.rfind(|change| change.kind.is_unplanned())
+    }
+
+    /// The outage of the latest change that resulted in a primary, planned or not.
+    pub fn last_outage_ms(&self) -> Option<u64> {
+        let mut changes = self.primary_changes().into_iter();
+        changes
+            .rfind(|change| change.activation.is_some())?
+            .outage
+            .ms()
+    }
+}
+
+/// The changes of primary in `history`, oldest first.
+///
+/// The flags describe the present, because the events that set them may have been dropped: whether
+/// a role or database has a lower `synchronous_commit`, and whether this is a standby cluster.
+pub fn primary_changes(
+    history: &[HistoryEntry],
+    has_overrides: bool,
+    is_standby_cluster: bool,
+) -> Vec<PrimaryChange> {
+    let mut entries = history.iter();
+    let first = entries.find(|entry| entry.kind() == Some(EventKind::CommitsOverridden));
+    let mut reader = Reader {
+        has_overrides: first.map_or(has_overrides, |first| {
+            !stored_text::has_overrides(&first.reason)
+        }),
+        ..Reader::default()
+    };
+    for entry in history {
+        reader.read(entry);
+    }
+    if is_standby_cluster && reader.is_open(ChangeKind::QuorumRecovery) {
+        reader.close(Progress::Completed);
+    }
+    reader.close(Progress::InProgress);
+    reader.found
+}
+
+#[derive(Default)]
+struct Reader {
+    found: Vec<PrimaryChange>,
+    open: Option<PrimaryChange>,
+    /// The demotion in progress. A failover can happen while it is being prepared.
+    demotion: Option<PrimaryChange>,
+    /// The member that last accepted writes.
+    primary: Option<MemberName>,
+    /// Whether the end of the latest epoch is accounted for, so that its release adds nothing.
+    has_ended: bool,
+    has_overrides: bool,
+    /// Whether the current primary has acknowledged a commit without a synchronous standby.
+    had_bypass: bool,
+}
+
+impl Reader {
+    fn read(&mut self, entry: &HistoryEntry) {
+        let Some(kind) = entry.kind() else {
+            return;
+        };
+        let text = entry.reason.as_str();
+        let is_handoff = self.is_open(ChangeKind::Handoff);
+        match kind {
+            EventKind::Revoked | EventKind::Released if !self.has_ended => self.ended(entry),
+            EventKind::Granted => self.granted(entry),
+            EventKind::Activated => self.activated(entry),
+            EventKind::CommitsOverridden => self.has_overrides = stored_text::has_overrides(text),
+            EventKind::WaitsCancelled | EventKind::StrangersEnded => self.had_bypass = true,
+            // A restore discards commits, also when it ends an outage that a failure began.
+            EventKind::RestoreTurned | EventKind::RestoreUndo => {
+                if let Some(change) = &mut self.open {
+                    change.loss = Estimate::Unknown;
+                }
+            }
+            EventKind::QuorumRecovered => {
+                self.replace(self.site_change(Cause::QuorumRecovery, entry))
+            }
+            EventKind::SitePromotion => {
+                self.replace(self.site_change(Cause::PromoteCluster, entry))
+            }
+            EventKind::HandoffStepCompleted
+                if !is_handoff
+                    && stored_text::handoff_step(text) == Some(HandoffStep::Confirmation) =>
+            {
+                self.replace(PrimaryChange {
+                    kind: ChangeKind::Handoff,
+                    ..self.site_change(Cause::PromoteCluster, entry)
+                });
+            }
+            EventKind::Handoff if is_handoff && entry.by.is_some() => {
+                if let Some(change) = &mut self.open {
+                    change.by.clone_from(&entry.by);
+                }
+            }
+            EventKind::HandoffFailed if is_handoff && stored_text::handoff_step(text).is_none() => {
+                self.close(Progress::Aborted);
+            }
+            EventKind::SiteDemotion => {
+                self.demotion = Some(self.site_change(Cause::DemoteCluster, entry))
+            }
+            EventKind::SiteDemotionFailed => self.demoted(entry, Progress::Aborted),
+            EventKind::SiteDemoted | EventKind::SiteSuperseded => {
+                self.become_passive(true);
+                self.demoted(entry, Progress::Completed);
+            }
+            EventKind::StandbyLeader if !is_handoff => self.become_passive(self.demotion.is_some()),
+            _ => {}
+        }
+    }
+
+    fn is_open(&self, kind: ChangeKind) -> bool {
+        self.open.as_ref().is_some_and(|change| change.kind == kind)
+    }
+
+    fn begin(&self, cause: Cause, entry: &HistoryEntry) -> PrimaryChange {
+        PrimaryChange {
+            kind: ChangeKind::of(&cause),
+            cause,
+            progress: Progress::InProgress,
+            from: self.primary.clone(),
+            to: None,
+            by: entry.by.clone(),
+            drill: entry.drill(),
+            began_unix_ms: entry.at_unix_ms,
+            failure_index: None,
+            activation: None,
+            outage: Estimate::Unknown,
+            loss: Estimate::Unknown,
+            notes: Vec::new(),
+        }
+    }
+
+    fn site_change(&self, cause: Cause, entry: &HistoryEntry) -> PrimaryChange {
+        let mut change = self.begin(cause, entry);
+        change.notes.push(entry.reason.clone());
+        change.loss = recorded_loss(entry);
+        if stored_text::is_site_switchover(&entry.reason) {
+            (change.kind, change.loss) = (ChangeKind::SiteSwitchover, NO_LOSS);
+        }
+        change
+    }
+
+    fn ended(&mut self, entry: &HistoryEntry) {
+        self.has_ended = true;
+        let cause = Cause::from_text(&entry.reason);
+        let mut change = self.open.take().unwrap_or_else(|| PrimaryChange {
+            from: entry.member.clone(),
+            // A grant records any loss that it cannot rule out.
+            loss: NO_LOSS,
+            ..self.begin(cause.clone(), entry)
+        });
+        if !cause.is_deliberate() {
+            change.failure_index.get_or_insert(entry.index);
+        }
+        if matches!(cause, Cause::Restore | Cause::DemoteCluster) {
+            change.loss = Estimate::Unknown;
+        }
+        if ChangeKind::of(&cause).is_unplanned()
+            && matches!(change.kind, ChangeKind::Switchover | ChangeKind::Restart)
+        {
+            change.notes.push(format!("began as a {}", change.kind));
+            (change.kind, change.cause) = (ChangeKind::Failover, cause);
+        }
+        self.open = Some(change);
+    }
+
+    fn granted(&mut self, entry: &HistoryEntry) {
+        self.has_ended = false;
+        let (cause, loss) = stored_text::grant(&entry.reason);
+        // An unpaired site records no promotion, and the history may begin within a change.
+        if cause == Cause::PromoteCluster
+            && self.open.as_ref().is_some_and(|open| open.cause != cause)
+        {
+            self.close(Progress::Superseded);
+        }
+        let mut change = self.open.take().unwrap_or_else(|| self.begin(cause, entry));
+        if change.kind == ChangeKind::Demotion {
+            change.kind = ChangeKind::Restart;
+        }
+        change.drill = change.drill.or(entry.drill());
+        if let Some(text) = loss {
+            change.notes.push(format!("may be lost: {text}"));
+            change.loss = match (change.loss.ms(), stored_text::loss_period_ms(text)) {
+                (Some(earlier), Some(ms)) => Estimate::AtMost(earlier.max(ms)),
+                _ => Estimate::Unknown,
+            };
+        }
+        self.open = Some(change);
+    }
+
+    fn activated(&mut self, entry: &HistoryEntry) {
+        let had_bypass = std::mem::take(&mut self.had_bypass) || self.has_overrides;
+        self.primary.clone_from(&entry.member);
+        let Some(change) = &mut self.open else {
+            return;
+        };
+        change.to.clone_from(&entry.member);
+        change.activation = Some(Activation {
+            index: entry.index,
+            at_unix_ms: entry.at_unix_ms,
+            epoch: entry.epoch,
+        });
+        change.outage = match entry.outage_ms {
+            Some(ms) if change.kind.is_unplanned() => Estimate::Measured(ms),
+            _ => change.elapsed(entry.at_unix_ms),
+        };
+        if had_bypass
+            && matches!(
+                change.kind,
+                ChangeKind::Failover | ChangeKind::QuorumRecovery
+            )
+        {
+            let note = "some commits bypassed synchronous replication";
+            change.notes.push(note.to_owned());
+            change.loss = Estimate::Unknown;
+        }
+        if change.kind == ChangeKind::Failover && change.from == change.to {
+            change.kind = ChangeKind::UnplannedRestart;
+        }
+        self.close(Progress::Completed);
+    }
+
+    /// With `has_own_events`, [`Reader::demoted`] reports the demotion, which includes the stop of
+    /// the primary.
+    fn become_passive(&mut self, has_own_events: bool) {
+        (self.has_ended, self.primary) = (true, None);
+        match self.open.as_ref().map(|change| change.kind) {
+            Some(ChangeKind::Demotion) if has_own_events => self.open = None,
+            Some(ChangeKind::Demotion | ChangeKind::QuorumRecovery) => {
+                self.close(Progress::Completed)
+            }
+            _ => self.close(Progress::Superseded),
+        }
+    }
+
+    /// This site does not learn when the other one accepts writes, so the outage is unknown.
+    fn demoted(&mut self, entry: &HistoryEntry, progress: Progress) {
+        let began = self.demotion.take();
+        let mut change = began.unwrap_or_else(|| self.begin(Cause::DemoteCluster, entry));
+        change.notes.push(entry.reason.clone());
+        (change.progress, change.loss) = (progress, recorded_loss(entry));
+        self.found.push(change);
+    }
+
+    fn replace(&mut self, change: PrimaryChange) {
+        self.close(Progress::Superseded);
+        self.open = Some(change);
+    }
+
+    fn close(&mut self, progress: Progress) {
+        if let Some(mut change) = self.open.take() {
+            change.progress = progress;
+            if progress != Progress::Completed {
+                change.loss = Estimate::Unknown;
+            }
+            self.found.push(change);
+        }
+    }
+}
+
+fn recorded_loss(entry: &HistoryEntry) -> Estimate {
+    Estimate::measured(stored_text::is_lossless(&entry.reason).then_some(0))
+}

@@ -1,0 +1,116 @@
+//! The only decoder of the text of history entries. Its phrases and delimiters are part of the
+//! stored format.
+
+use std::time::Duration;
+
+use super::EventKind;
+use crate::model::site::HandoffStep;
+use crate::model::{Cause, Maintenance, MemberName};
+
+const MAY_BE_LOST: &str = "; may be lost: ";
+pub(crate) const SITE_SWITCHOVER: &str = "site switchover";
+pub(crate) const ALL_WAL_SENT: &str = "the other site has all WAL";
+pub(crate) const LOSSLESS: &str = "; data loss: none";
+pub(crate) const OVERRIDES_ENDED: &str = "no synchronous_commit override";
+/// Begins the error of a handoff whose test restore failed.
+pub const NOT_VERIFIED: &str = "could not verify";
+
+pub(crate) fn encode_grant(cause: &Cause, loss: Option<&str>) -> String {
+    loss.map_or_else(
+        || cause.to_string(),
+        |loss| format!("{cause}{MAY_BE_LOST}{loss}"),
+    )
+}
+
+/// The cause of a grant, and the possible data loss.
+pub(super) fn grant(text: &str) -> (Cause, Option<&str>) {
+    let (cause, loss) = text.split_once(MAY_BE_LOST).unzip();
+    (Cause::from_text(cause.unwrap_or(text)), loss)
+}
+
+/// Describes the loss of the commits of the last `period`, rounded up to a tenth of a second.
+pub fn encode_loss_period(primary: &MemberName, period: Option<Duration>) -> String {
+    let period = match period.map(|period| period.as_millis().div_ceil(100)) {
+        Some(tenths) => format!("in the last {}.{} s", tenths / 10, tenths % 10),
+        None => "since its last report".to_owned(),
+    };
+    format!("commits that {primary} acknowledged {period}")
+}
+
+/// The period of [`encode_loss_period`], if that is all that may be lost.
+pub(super) fn loss_period_ms(text: &str) -> Option<u64> {
+    let (_, period) = text
+        .strip_prefix("commits that ")?
+        .split_once(" in the last ")?;
+    let (seconds, tenths) = period.strip_suffix(" s")?.split_once('.')?;
+    let (seconds, tenths) = (seconds.parse::<u32>().ok()?, tenths.parse::<u8>().ok()?);
+    Some(u64::from(seconds) * 1000 + u64::from(tenths) * 100)
+}
+
+/// The parts of `rule ID: COUNT of [NAMES]REST`. `rule ID` alone requires no standby.
+pub(super) fn sync_quorum(text: &str) -> Option<(u32, &str, &str)> {
+    let text = text.strip_prefix("rule ")?;
+    if text.parse::<u64>().is_ok() {
+        return Some((0, "", ""));
+    }
+    let (count, rest) = text.split_once(": ")?.1.split_once(" of [")?;
+    let (names, rest) = rest.split_once(']')?;
+    Some((count.parse().ok()?, names, rest))
+}
+
+pub(super) fn is_site_switchover(text: &str) -> bool {
+    text.starts_with(SITE_SWITCHOVER)
+}
+
+/// Whether a demotion or a quorum recovery proved that nothing was lost.
+pub(super) fn is_lossless(text: &str) -> bool {
+    text.starts_with(ALL_WAL_SENT) || text.ends_with(LOSSLESS)
+}
+
+pub(super) fn has_overrides(text: &str) -> bool {
+    !text.starts_with(OVERRIDES_ENDED)
+}
+
+/// The step of a handoff that completed or failed. `None` for a cancellation.
+pub fn handoff_step(text: &str) -> Option<HandoffStep> {
+    text.split_once(": ")?.0.parse().ok()
+}
+
+/// Whether a handoff failed in its test restore.
+pub fn is_failed_test_restore(text: &str) -> bool {
+    text.starts_with(&format!("{}: {NOT_VERIFIED}", HandoffStep::Protection))
+}
+
+/// A request ends with `VERB: result`, `VERB failed: error` or `reinit of MEMBER …`.
+pub(super) fn is_success(text: &str) -> bool {
+    text.split_once(": ")
+        .is_some_and(|(head, _)| !head.ends_with(" failed") && !head.starts_with("reinit of "))
+}
+
+pub(super) fn actor(kind: EventKind, text: &str) -> Option<&str> {
+    let after = |separator: &str| text.split_once(separator).map(|(_, by)| by);
+    let between = |prefix: &str, suffix: &str| text.strip_prefix(prefix)?.strip_suffix(suffix);
+    match kind {
+        EventKind::MaintenanceEnded if text == Maintenance::BY_EXPIRY => None,
+        EventKind::Paused
+        | EventKind::Resumed
+        | EventKind::MaintenanceEnded
+        | EventKind::MemberRemoved
+        | EventKind::ScrubRequested => Some(text),
+        EventKind::Settings
+        | EventKind::Scheduled
+        | EventKind::Unscheduled
+        | EventKind::Maintenance
+        | EventKind::Snapshot
+        | EventKind::Restore
+        | EventKind::RestoreConfirmed => after(", by "),
+        EventKind::Request | EventKind::Replace | EventKind::MemberAdded => after(" by "),
+        EventKind::RestoreTurned => after("; by "),
+        // The second form of each was written by release 0.1.0.
+        EventKind::RestoreFailed => between("cancelled by ", "; the cluster is unchanged")
+            .or_else(|| between("called off by ", "; nothing was touched")),
+        EventKind::RestoreUndo => between("by ", "; writes since the restore are discarded")
+            .or_else(|| between("by ", "; what was written since then is given up")),
+        _ => None,
+    }
+}
