@@ -1,12 +1,11 @@
 //! Tests the event stream (gRPC and HTTP) and the web UI's state document against a synthetic
 //! `LocalStatus`.
 
-mod edges;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::edges::*;
 use cluster_core::change::Command;
 use cluster_core::model::cluster::member::{ArchiveFailure, ArchiveReport};
 use cluster_core::model::cluster::state::HISTORY_KEPT;
@@ -15,7 +14,6 @@ use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
 use clusterd::status::events::{MAX_SUBSCRIBERS, Start, Subscribers};
-use edges::*;
 use futures_util::StreamExt as _;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

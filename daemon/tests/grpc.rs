@@ -1,12 +1,10 @@
 //! Tests the gRPC services against a synthetic `LocalStatus`: discovery, admin (token, error
 //! codes), the peer service (cluster secret), health, TLS and a port in use.
 
-mod edges;
-mod permissions;
-
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::edges::*;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::{
@@ -22,7 +20,6 @@ use clusterd::peer::messages::{RenewAnswer, RenewRequest};
 use clusterd::status::model::{Joiner, ProposeError};
 use clusterd::sys::secret::ClusterSecret;
 use clusterd::sys::tls::{HttpClientAuth, Tls, TlsFiles};
-use edges::*;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 

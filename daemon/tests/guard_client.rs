@@ -105,6 +105,7 @@ async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: use cargo xtask test"]
 async fn the_handle_starts_arms_and_kills_and_sees_events() {
     let (_directory, options) = scratch();
     let hello = spawn_guard(&options).await.expect("a guard");
@@ -172,6 +173,7 @@ async fn the_handle_starts_arms_and_kills_and_sees_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: use cargo xtask test"]
 async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
     let (_directory, options) = scratch();
     let hello = spawn_guard(&options).await.expect("a guard");
@@ -288,10 +290,16 @@ async fn unprivileged_daemon() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: use cargo xtask test"]
 async fn a_daemon_without_root_starts_a_guard_with_root_and_kills_when_it_is_gone() {
     let (directory, options) = scratch();
     let mut daemon = tokio::process::Command::new(std::env::current_exe().expect("this test"))
-        .args(["--ignored", "--exact", "unprivileged_daemon", "--nocapture"])
+        .args([
+            "--ignored",
+            "--exact",
+            "guard_client::unprivileged_daemon",
+            "--nocapture",
+        ])
         .env("GUARD_CLIENT_TEST", directory.path())
         .current_dir("/")
         .kill_on_drop(true)

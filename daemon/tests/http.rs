@@ -1,12 +1,11 @@
 //! Tests the HTTP API against a synthetic `LocalStatus`, over raw sockets: Patroni's matrix of role
 //! × path × method × HTTP version, response bodies, metrics and the admin token.
 
-mod edges;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::edges::*;
 use cluster_core::change::Command;
 use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
 use cluster_core::model::cluster::member::{ArchiveReport, PendingRestart, PendingRestartReport};
@@ -16,7 +15,6 @@ use cluster_core::model::{
 };
 use clusterd::status::model::{LocalStatus, Propose};
 use clusterd::sys::secret::AdminToken;
-use edges::*;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -5,16 +5,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod images;
-
 use cluster_core::model::Epoch;
 use clusterd::reconcile::durable::DurableRecord;
 
-use images::{Mounted, cut_power, make_image, need_root};
+use crate::images::{Mounted, cut_power, make_image, need_root};
 
 const PROMISES: u64 = 20;
 
 #[tokio::test]
+#[ignore = "needs root: use cargo xtask test"]
 async fn power_cut_loses_no_acknowledged_record_change() {
     need_root("the power-cut test");
     let folder = tempfile::tempdir().unwrap();

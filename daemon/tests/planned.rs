@@ -1,8 +1,7 @@
 //! Tests scheduled operations and maintenance over gRPC: what is accepted, the error codes, and
 //! what `status` and `explain` show.
 
-mod edges;
-
+use crate::edges::*;
 use cluster_core::change::Command;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::operations::schedule::{Conditions, Role, ScheduleSlot, ScheduledAction};
@@ -10,7 +9,6 @@ use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::planned_client::PlannedClient;
 use clusterd::status::model::Propose as _;
-use edges::*;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 

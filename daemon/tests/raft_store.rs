@@ -6,8 +6,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod images;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -32,7 +30,7 @@ use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader};
 use tempfile::TempDir;
 
-use images::{Mounted, cut_power, make_image, need_root};
+use crate::images::{Mounted, cut_power, make_image, need_root};
 
 const SIGKILL_ROUNDS: u32 = 200;
 const POWER_CUTS: u32 = 50;
@@ -484,7 +482,7 @@ impl Worker {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "torture_worker",
+                "raft_store::torture_worker",
                 "--ignored",
                 "--nocapture",
                 "--test-threads=1",
@@ -641,18 +639,21 @@ fn wait_until_read(worker: &Worker) {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn power_loss_at_any_time_loses_no_acknowledged_write() {
     cut_power_during_writes(false);
 }
 
 /// sled stores a large entry, or a node of several medium ones, in a file of its own.
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn power_loss_during_large_writes_loses_no_acknowledged_write() {
     cut_power_during_writes(true);
 }
 
 /// Enough entries of each size for sled to consolidate, split and, after the purge, merge its nodes.
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn entries_of_every_size_survive_a_power_loss() {
     need_root("the power-cut test");
     for (bytes, count) in [
@@ -742,6 +743,7 @@ fn cut_power_during_writes(has_large_entries: bool) {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn full_disk_stops_the_member_and_loses_no_acknowledged_write() {
     need_root("the full-disk test");
     let folder = tempfile::tempdir().unwrap();

@@ -1,12 +1,11 @@
 //! Tests webhooks against a real HTTP endpoint: only the leader sends, no event is lost, and each
 //! event has its own id.
 
-mod edges;
-
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::edges::*;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -19,7 +18,6 @@ use clusterd::config::{WebhookConfig, WebhookFormat};
 use clusterd::notify::webhooks;
 use clusterd::notify::webhooks::payload::Severity;
 use clusterd::status::model::{Propose, WebhookStats};
-use edges::*;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -6,6 +6,7 @@ mod imports;
 mod mutants;
 mod reference;
 mod sources;
+mod suites;
 
 use std::fs;
 use std::path::{Path, PathBuf};

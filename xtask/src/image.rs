@@ -17,14 +17,19 @@ pub const VARIABLE: &str = "MATRIARCH_IMAGE";
 const INSTALLED: &str = "systemd,systemd-sysv,dbus,python3,python3-apt,sudo,iproute2,procps,curl";
 const CACHED: &str = "postgresql haproxy pgbouncer";
 
-/// Builds the image unless it is current, and returns its root directory.
-pub fn build() -> Result<PathBuf> {
+/// The image's root directory.
+pub fn root_folder() -> PathBuf {
+    target_folder().join("image/root")
+}
+
+/// Builds the image unless it is current.
+pub fn build() -> Result<()> {
     let folder = target_folder().join("image");
-    let (image, stamp) = (folder.join("root"), folder.join("contents"));
+    let (image, stamp) = (root_folder(), folder.join("contents"));
     let release = release()?;
     let contents = format!("{release} {INSTALLED} {CACHED}\n");
     if fs::read_to_string(&stamp).is_ok_and(|built| built == contents) {
-        return Ok(image);
+        return Ok(());
     }
     if find_program("mmdebstrap").is_none() {
         apt::install(&["mmdebstrap"])?;
@@ -47,8 +52,7 @@ pub fn build() -> Result<PathBuf> {
         .arg(&release)
         .arg(&image);
     run(bootstrap).context("could not build the image for the installation tests")?;
-    fs::write(&stamp, contents).with_context(|| format!("could not write {}", stamp.display()))?;
-    Ok(image)
+    fs::write(&stamp, contents).with_context(|| format!("could not write {}", stamp.display()))
 }
 
 /// The code name of the machine's distribution release.

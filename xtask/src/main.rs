@@ -8,8 +8,10 @@ mod campaign;
 mod dist;
 mod image;
 mod majors;
+mod micromamba;
 mod mutants;
 mod nextest;
+mod phases;
 mod previous;
 mod root;
 mod run;
@@ -35,7 +37,11 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Install what the tests need on Debian or Ubuntu, without starting or enabling any service.
-    Setup,
+    Setup {
+        /// Also install what only `test --all` needs.
+        #[arg(long)]
+        all: bool,
+    },
     /// Run a three-member cluster on loopback addresses until Ctrl-C.
     Demo {
         /// Kill the primary once, print the write outage that a client measured, and exit.
@@ -166,7 +172,7 @@ enum Bench {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Setup => setup::install_for_tests(),
+        Command::Setup { all } => testing::setup(all),
         Command::Demo {
             kill_primary,
             backup,

@@ -1,23 +1,14 @@
 //! Installs and runs cargo-nextest. Concurrency and timeouts are in `.config/nextest.toml`.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use anyhow::{Context, Result};
 
 use crate::run::{self, cargo, in_repository, repository, target_folder};
 
 /// Installed when the user has no version that the configuration accepts.
 const VERSION: &str = "0.9.143";
-
-/// A test that nextest would run.
-pub struct Test {
-    /// The name of its test target.
-    pub binary: String,
-    /// Its module path and function name.
-    pub name: String,
-}
 
 /// Numbers of passed and failed tests.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -28,10 +19,15 @@ pub struct Counts {
     pub failed: u64,
 }
 
-/// Builds nextest in the target directory unless a suitable version is available.
-pub fn install() -> Result<()> {
+/// Whether a version that the configuration accepts is available.
+pub fn is_installed() -> bool {
     let check = command(&["show-config", "version"]).output();
-    if check.is_ok_and(|output| output.status.success()) {
+    check.is_ok_and(|output| output.status.success())
+}
+
+/// Builds nextest in the target directory unless it is installed.
+pub fn install() -> Result<()> {
+    if is_installed() {
         return Ok(());
     }
     let mut install = cargo(&["install", "cargo-nextest", "--locked", "--debug"]);
@@ -50,41 +46,6 @@ pub fn command(arguments: &[&str]) -> Command {
     };
     command.arg("nextest").args(arguments);
     command
-}
-
-/// Builds the workspace's binaries and tests, and lists the tests that match `filter`.
-///
-/// Selecting packages instead would change the features of dependencies and recompile them.
-pub fn list(filter: &str) -> Result<Vec<Test>> {
-    let mut list = command(&["list", "--workspace", "--message-format=json", "-E", filter]);
-    let output = list
-        .stderr(Stdio::inherit())
-        .output()
-        .context("could not start cargo-nextest")?;
-    ensure!(
-        output.status.success(),
-        "could not build and list the tests"
-    );
-    let listing: Value =
-        serde_json::from_slice(&output.stdout).context("could not parse the list of tests")?;
-    let suites = listing["rust-suites"]
-        .as_object()
-        .context("nextest listed no test binaries")?;
-    let mut tests = Vec::new();
-    for suite in suites.values() {
-        let binary = suite["binary-name"]
-            .as_str()
-            .context("a test binary has no name")?;
-        for (name, case) in suite["testcases"].as_object().into_iter().flatten() {
-            if case["filter-match"]["status"] == "matches" {
-                tests.push(Test {
-                    binary: binary.to_owned(),
-                    name: name.clone(),
-                });
-            }
-        }
-    }
-    Ok(tests)
 }
 
 /// Executes a `nextest run` command with `profile` and counts the results.

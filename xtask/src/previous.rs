@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::run::{cargo, repository, run, target_folder};
+use crate::targets::Test;
 use crate::tools::PROGRAMS;
 
 /// The version of each release, as it appears in the names of tests, and its commit.
@@ -16,6 +17,11 @@ pub const RELEASES: [(&str, &str); 2] = [
     ("0_1_0", "ebb1f85429b3e8861f3ef96ce6eb6c65a2b4fd9c"),
     ("0_2_0", "2552ef177da3c1296b366f2d23fc88aad6797667"),
 ];
+
+/// Whether a test runs the binaries of the release `version`. Its name says so.
+pub fn is_needed(version: &str, test: &Test) -> bool {
+    test.binary == "upgrade" && test.name.contains(&format!("from_{version}"))
+}
 
 /// Returns the directory with a release's binaries, building them unless the environment `variable`
 /// names one.

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 /// The repository's root directory.
 pub fn repository() -> PathBuf {
@@ -69,4 +69,15 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
         .chain(["/usr/sbin", "/sbin", "/usr/bin"])
         .map(|folder| Path::new(folder).join(name))
         .find(|file| file.exists())
+}
+
+/// Runs a command and returns its stdout. The error has its stderr.
+pub fn capture_stdout(mut command: Command) -> Result<String> {
+    let shown = show(&command);
+    let output = command
+        .output()
+        .with_context(|| format!("could not start `{shown}`"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "`{shown}` failed: {stderr}");
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

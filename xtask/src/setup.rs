@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{find_program, run, target_folder};
-use crate::{apt, majors, nextest, root};
+use crate::{apt, image, majors, nextest, root};
 
 /// External software that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,12 @@ pub enum Need {
     ObjectStore,
     /// A newer Patroni than the distribution's, and etcd.
     RecentPatroni,
-    /// Tools that build and check the Debian package.
+    /// Tools that build the Debian package.
     Packaging,
+    /// The linter for Debian packages, which needs more than a hundred others.
+    Lintian,
+    /// The system image of the installation tests.
+    Image,
     /// The linter for shell scripts.
     Shellcheck,
     /// The Nagios plugin for Patroni.
@@ -50,7 +54,12 @@ impl Need {
     fn executables(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Need::Postgres => &[("setpriv", "util-linux")],
-            Need::Major(_) | Need::ObjectStore | Need::CheckPatroni | Need::LibpqHeaders => &[],
+            Need::Major(_)
+            | Need::ObjectStore
+            | Need::CheckPatroni
+            | Need::LibpqHeaders
+            | Need::Python
+            | Need::Image => &[],
             Need::Hosts => &[
                 ("ip", "iproute2"),
                 ("nft", "nftables"),
@@ -62,17 +71,14 @@ impl Need {
             Need::Haproxy => &[("haproxy", "haproxy")],
             Need::Jdbc => &[("javac", "default-jdk-headless")],
             Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
-            Need::Python => &[("unzip", "unzip")],
+
             Need::RecentPatroni => &[("etcd", "etcd-server")],
             Need::Ansible => &[
                 ("ansible-playbook", "ansible-core"),
                 ("ansible-lint", "ansible-lint"),
             ],
-            Need::Packaging => &[
-                ("dpkg-shlibdeps", "dpkg-dev"),
-                ("strip", "binutils"),
-                ("lintian", "lintian"),
-            ],
+            Need::Packaging => &[("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")],
+            Need::Lintian => &[("lintian", "lintian")],
             Need::Shellcheck => &[("shellcheck", "shellcheck")],
             Need::Integrations => &[
                 ("keepalived", "keepalived"),
@@ -121,6 +127,7 @@ impl Need {
             Need::Major(number) => majors::fetch(number),
             Need::ObjectStore if !object_store().exists() => fetch_object_store(),
             Need::RecentPatroni => fetch_patroni(),
+            Need::Image => image::build(),
             Need::Integrations if !grafana.join("bin/python").exists() => {
                 fetch_python("python3", &grafana, &GRAFANA)
             }
@@ -154,7 +161,7 @@ pub fn install(needs: &[Need]) -> Result<()> {
     needs.iter().try_for_each(|need| need.fetch())
 }
 
-/// Installs everything that `cargo xtask test` needs.
+/// Installs what every run of privileged tests needs.
 pub fn install_for_tests() -> Result<()> {
     let mut needs = vec![
         Need::Postgres,
@@ -167,7 +174,7 @@ pub fn install_for_tests() -> Result<()> {
         Need::Ansible,
         Need::Integrations,
     ];
-    needs.extend(majors::numbers().map(Need::Major));
+    needs.extend(majors::DEFAULT.map(Need::Major));
     install(&needs)?;
     nextest::install()
 }

@@ -1,23 +1,26 @@
 //! `cargo xtask test` and `cargo xtask check`.
 
 use std::fs;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::nextest::{self, Counts};
+use crate::phases::{self, Phases};
 use crate::run::{cargo, repository, run};
 use crate::selection::{self, DEFAULT_SCENARIOS};
-use crate::{dist, image, majors, previous, root, setup};
+use crate::setup::{self, Need};
+use crate::targets::{self, Test};
+use crate::{dist, image, majors, previous, root, tools};
 
 /// Options of `cargo xtask test`.
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct Options {
     /// Run every scenario, the long site campaigns, the upgrades from every release, and the PostgreSQL tests on every major version.
     #[arg(long)]
     all: bool,
-    /// Run only this test target, or the tests whose name contains this text, without lints. Repeatable.
+    /// Run only this test target, or the tests whose name contains this text, without lints. Needs root only if they do. Repeatable.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Arguments for `cargo nextest run`, such as `--no-capture`.
@@ -25,151 +28,173 @@ pub struct Options {
     nextest: Vec<String>,
 }
 
-/// The cargo commands that check what nextest does not.
-const CHECKS: &[&[&str]] = &[
-    &["fmt", "--all", "--check"],
-    &[
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--quiet",
-        "--",
-        "-Dwarnings",
-    ],
-    &["test", "--workspace", "--doc", "--quiet"],
-];
-
 /// Runs the selected tests and prints `N passed, N failed`.
 pub fn test(options: &Options) -> ExitCode {
-    if let Err(error) = root::require() {
-        return report(Err(error), Vec::new());
-    }
-    // Installation mostly waits for the network and the disk, and the checks need none of it.
-    let (installed, mut errors) = std::thread::scope(|scope| {
-        let checks = options.only.is_empty().then(|| scope.spawn(run_checks));
-        let installed = setup::install_for_tests();
-        let errors = checks.map(|checks| checks.join().expect("the checks do not panic"));
-        (installed, errors.unwrap_or_default())
-    });
-    if let Err(error) = installed {
-        return report(Err(error), errors);
-    }
-    if options.only.is_empty() {
-        errors.extend(dist::check_scripts().err());
-        errors.extend(check_ansible().err());
-    }
-    let counts = run_tests(options, &mut errors);
-    report(counts, errors)
+    phases::report(|phases| {
+        if options.only.is_empty() {
+            test_set(options, phases)
+        } else {
+            test_only(options, phases)
+        }
+    })
 }
 
 /// Runs the lints and the tests that need neither root nor external software.
 pub fn check() -> ExitCode {
-    let errors = run_checks();
-    let counts = nextest::install().and_then(|()| {
-        let command = nextest::command(&["run", "--workspace", "-E", selection::UNPRIVILEGED]);
-        nextest::run(command, "default")
+    phases::report(|phases| {
+        let tests = lint_and_build(phases)?;
+        let selected: Vec<_> = tests.iter().filter(|test| !test.is_privileged).collect();
+        phases.run("tests", || {
+            run_unprivileged(&Options::default(), &selected, &tests)
+        })
+    })
+}
+
+/// Installs what the default set needs, or what `all` tests need.
+pub fn setup(all: bool) -> Result<()> {
+    install(all, &selection::listed(&read_list()?))
+}
+
+fn test_set(options: &Options, phases: &mut Phases) -> Option<Counts> {
+    phases.record(root::require())?;
+    let list = phases.record(read_list())?;
+    let listed = selection::listed(&list);
+    // Installation mostly waits for the network and the disk, and the build needs none of it.
+    let mut background = Phases::default();
+    let tests = std::thread::scope(|scope| {
+        scope.spawn(|| background.run("installation", || install(options.all, &listed)));
+        lint_and_build(phases)
     });
-    report(counts, errors)
+    phases.add_concurrent(background);
+    let tests = tests?;
+    phases.run("shellcheck", dist::check_scripts);
+    phases.run("ansible-lint", check_ansible);
+    // Also with `--all`, so that it cannot pass where the default set would fail.
+    let declared = phases.record(targets::declared())?;
+    phases.record(selection::check_default(&tests, &listed, &declared));
+    let is_selected = |test: &&Test| options.all || selection::is_default(test, &listed);
+    let selected: Vec<_> = tests.iter().filter(is_selected).collect();
+    run_as_root(options, &selected, &tests, phases)
+}
+
+fn test_only(options: &Options, phases: &mut Phases) -> Option<Counts> {
+    let tests = phases.run("build", targets::build)?;
+    let selected = phases.record(selection::only(&options.only, &tests))?;
+    let privileged = selected.iter().filter(|test| test.is_privileged);
+    let names: Vec<_> = privileged.map(|test| test.name.as_str()).collect();
+    let Some(first) = names.first() else {
+        return phases.run("tests", || run_unprivileged(options, &selected, &tests));
+    };
+    phases.record(root::require().with_context(|| format!("could not run {first}")))?;
+    phases.run("installation", || install(options.all, &names))?;
+    run_as_root(options, &selected, &tests, phases)
+}
+
+fn read_list() -> Result<String> {
+    fs::read_to_string(repository().join(DEFAULT_SCENARIOS))
+        .with_context(|| format!("could not read {DEFAULT_SCENARIOS}"))
+}
+
+fn lint_and_build(phases: &mut Phases) -> Option<Vec<Test>> {
+    phases.run("rustfmt", || run(cargo(&["fmt", "--all", "--check"])));
+    phases.run("clippy", || tools::clippy(&["--quiet", "--", "-Dwarnings"]));
+    let tests = phases.run("build", targets::build)?;
+    phases.run("doc tests", || {
+        run(cargo(&["test", "--workspace", "--doc", "--quiet"]))
+    });
+    Some(tests)
 }
 
 /// Lints the Ansible role and its playbooks.
 fn check_ansible() -> Result<()> {
-    let mut lint = std::process::Command::new("ansible-lint");
+    let mut lint = Command::new("ansible-lint");
     lint.args(["--offline", "--strict"])
         .current_dir(repository().join("config/ansible"))
         // Ansible refuses a non-blocking stdin, and any encoding but UTF-8.
-        .stdin(std::process::Stdio::null())
+        .stdin(Stdio::null())
         .env("LC_ALL", "C.UTF-8");
     run(lint)
 }
 
-fn run_checks() -> Vec<anyhow::Error> {
-    CHECKS
-        .iter()
-        .filter_map(|arguments| run(cargo(arguments)).err())
-        .collect()
+/// Installs the common software, and what only some scenarios need: `all`, or those in `names`.
+fn install(all: bool, names: &[&str]) -> Result<()> {
+    setup::install_for_tests()?;
+    for (prefix, need) in [
+        ("drivers::", Need::Jdbc),
+        ("majors::postgres_14_", Need::Major(14)),
+        ("install::", Need::Packaging),
+        ("install::", Need::Image),
+        ("install::package::lintian", Need::Lintian),
+    ] {
+        if all || names.iter().any(|name| name.starts_with(prefix)) {
+            setup::install(&[need])?;
+        }
+    }
+    Ok(())
 }
 
-fn run_tests(options: &Options, errors: &mut Vec<anyhow::Error>) -> Result<Counts> {
-    let filter = filter(options)?;
-    let mut command = nextest::command(&["run", "--workspace", "-E", &filter]);
-    command.args(&options.nextest);
+fn nextest_command(options: &Options, selected: &[&Test], tests: &[Test]) -> Command {
+    let filter = targets::without_entry_points(&selection::filter(selected, tests));
+    let mut command = nextest::command(&["run", "--run-ignored=all", "-E", &filter]);
+    command.args(targets::ALL).args(&options.nextest);
+    command
+}
+
+/// Runs tests as the current user. Without nextest they run one at a time, and nothing is installed.
+fn run_unprivileged(options: &Options, selected: &[&Test], tests: &[Test]) -> Result<Counts> {
+    if nextest::is_installed() {
+        return nextest::run(nextest_command(options, selected, tests), "default");
+    }
+    let mut counts = Counts::default();
+    for test in selected {
+        let mut command = test.command();
+        command.args(&options.nextest);
+        match run(command) {
+            Ok(()) => counts.passed += 1,
+            Err(error) => {
+                eprintln!("xtask: {error:#}");
+                counts.failed += 1;
+            }
+        }
+    }
+    Ok(counts)
+}
+
+/// If the package or a release cannot be built, its tests fail and the others still run.
+fn run_as_root(
+    options: &Options,
+    selected: &[&Test],
+    tests: &[Test],
+    phases: &mut Phases,
+) -> Option<Counts> {
+    let mut command = nextest_command(options, selected, tests);
     command.env("MATRIARCH_OBJECT_STORE", setup::object_store());
+    command.env(image::VARIABLE, image::root_folder());
     if !options.all && std::env::var_os("MATRIARCH_PG_BINS").is_none() {
         command.env(
             "MATRIARCH_PG_BINS",
-            std::env::join_paths(majors::default_servers()?)?,
+            phases.record(majors::default_servers())?,
         );
     }
-    let tests = nextest::list(&filter)?;
-    if tests.iter().any(|test| test.name.starts_with("install::")) {
-        // Without these the installation tests fail, and the others still run.
-        for (variable, built) in [
-            (dist::PACKAGE_VARIABLE, dist::test_package()),
-            (image::VARIABLE, image::build()),
-        ] {
-            match built {
-                Ok(path) => {
-                    command.env(variable, path);
-                }
-                Err(error) => errors.push(error),
-            }
-        }
+    if selected
+        .iter()
+        .any(|test| test.name.starts_with("install::"))
+    {
+        let package = phases.run("Debian package", dist::test_package);
+        command.envs(package.map(|path| (dist::PACKAGE_VARIABLE, path)));
     }
-    if tests.iter().any(|test| test.name.starts_with("drivers::")) {
-        // Without them the driver tests fail, and the others still run.
-        errors.extend(setup::install(&[setup::Need::Jdbc]).err());
-    }
-    // A version that cannot be fetched fails the run, and the other tests still run.
-    errors.extend(majors::fetch_extra(options.all, &tests).err());
     for (version, commit) in previous::RELEASES {
-        let mut upgrades = tests.iter().filter(|test| test.binary == "upgrade");
-        if !upgrades.any(|test| test.name.contains(&format!("from_{version}"))) {
-            continue;
-        }
-        let variable = format!("MATRIARCH_PROGRAMS_{version}");
-        // Without the binaries the upgrade tests fail, and the others still run.
-        match previous::binaries(commit, &variable) {
-            Ok(folder) => {
-                command.env(variable, folder);
-            }
-            Err(error) => errors.push(error),
+        if selected
+            .iter()
+            .any(|test| previous::is_needed(version, test))
+        {
+            let variable = format!("MATRIARCH_PROGRAMS_{version}");
+            let name = format!("release {}", version.replace('_', "."));
+            let folder = phases.run(&name, || previous::binaries(commit, &variable));
+            command.envs(folder.map(|path| (variable, path)));
         }
     }
     root::run_tests_as_root(&mut command);
-    nextest::run(command, if options.all { "all" } else { "default" })
-}
-
-fn filter(options: &Options) -> Result<String> {
-    let tests = nextest::list("all()")?;
-    if !options.only.is_empty() {
-        return selection::only(&options.only, &tests);
-    }
-    let list = fs::read_to_string(repository().join(DEFAULT_SCENARIOS))
-        .with_context(|| format!("could not read {DEFAULT_SCENARIOS}"))?;
-    // `--all` validates the list too, so that it cannot pass where the default set would fail.
-    let default_set = selection::default_set(&list, &tests)?;
-    Ok(if options.all {
-        "all()".to_owned()
-    } else {
-        default_set
-    })
-}
-
-/// Prints the totals. Each step that failed outside nextest counts as one failed test.
-fn report(counts: Result<Counts>, mut errors: Vec<anyhow::Error>) -> ExitCode {
-    let mut counts = counts.unwrap_or_else(|error| {
-        errors.push(error);
-        Counts::default()
-    });
-    for error in errors {
-        eprintln!("xtask: {error:#}");
-        counts.failed += 1;
-    }
-    println!("{} passed, {} failed", counts.passed, counts.failed);
-    if counts.failed == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    let profile = if options.all { "all" } else { "default" };
+    phases.run("tests", || nextest::run(command, profile))
 }

@@ -20,14 +20,17 @@ pub const PROGRAMS: &[&str] = &[
 /// Formats the code and applies clippy's fixes.
 pub fn fix() -> Result<()> {
     run(cargo(&["fmt", "--all"]))?;
-    run(cargo(&[
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--fix",
-        "--allow-dirty",
-        "--allow-staged",
-    ]))
+    clippy(&["--fix", "--allow-dirty", "--allow-staged"])
+}
+
+/// Runs clippy on every target. The second run adds those with `test = false`.
+pub fn clippy(arguments: &[&str]) -> Result<()> {
+    for targets in ["--all-targets", "--test=*"] {
+        let mut clippy = cargo(&["clippy", "--workspace", targets]);
+        clippy.args(arguments);
+        run(clippy)?;
+    }
+    Ok(())
 }
 
 /// Runs the simulation on one seed or on a range of seeds.

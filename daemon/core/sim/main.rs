@@ -10,6 +10,7 @@
 )]
 
 mod checks;
+mod durability;
 mod faults;
 mod lease_model;
 mod mutants;

@@ -297,18 +297,14 @@ mod tests {
     }
 
     impl Fixture {
-        /// `None` unless the test runs as root.
-        fn new() -> Option<Fixture> {
-            if !is_root() {
-                return None;
-            }
+        fn new() -> Fixture {
             let fixture = Fixture {
                 directory: tempfile::tempdir().unwrap(),
                 user: Account::by_name("nobody").unwrap(),
             };
             create_directory(&fixture.path("home"), 0o700, Some(&fixture.user)).unwrap();
             create_directory(&fixture.path("closed"), 0o700, None).unwrap();
-            Some(fixture)
+            fixture
         }
 
         fn path(&self, name: &str) -> PathBuf {
@@ -327,10 +323,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: use cargo xtask test"]
     fn a_link_of_another_user_does_not_lead_root_into_its_own_directory() {
-        let Some(fixture) = Fixture::new() else {
-            return;
-        };
+        let fixture = Fixture::new();
         fixture.link_as_user("closed", "home/link");
         symlink("../closed", fixture.path("home/renamed")).unwrap();
         let user = &fixture.user;
@@ -351,10 +346,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: use cargo xtask test"]
     fn links_of_root_and_links_within_a_users_own_directories_work() {
-        let Some(fixture) = Fixture::new() else {
-            return;
-        };
+        let fixture = Fixture::new();
         let user = &fixture.user;
         symlink("closed", fixture.path("disk")).unwrap();
         create_directory(&fixture.path("disk/a/state"), 0o750, Some(user)).unwrap();
@@ -372,10 +366,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: use cargo xtask test"]
     fn a_linked_file_and_a_loop_are_refused() {
-        let Some(fixture) = Fixture::new() else {
-            return;
-        };
+        let fixture = Fixture::new();
         fs::write(fixture.path("closed/file"), "").unwrap();
         fs::hard_link(fixture.path("closed/file"), fixture.path("home/hard")).unwrap();
         fixture.link_as_user("closed/new", "home/soft");

@@ -2,17 +2,15 @@
 //! died. Each case runs with and without a cgroup.
 #![allow(missing_docs)]
 
-mod support;
-
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::support::*;
 use clusterd_guard::clock;
 use clusterd_guard::connection::{Error, GuardConnection};
 use clusterd_guard::processes::has_ended;
 use clusterd_guard::protocol::{Event, Exit, Granted, RefusalCode, Request, StopMode};
-use support::*;
 
 /// Upper bound on the kill latency: generous, but far below the 15 s for which an orphaned backend
 /// keeps committing.
@@ -168,7 +166,7 @@ fn a_dead_or_frozen_client_changes_nothing(cgroup: &'static str, signal: &str) {
     let data = scratch.data("data");
     let guard = TestGuard::start(&scratch, &data, cgroup);
     let mut client = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--ignored", "--exact", "client_process"])
+        .args(["--ignored", "--exact", "fencing::client_process"])
         .env("GUARD_TEST_CLIENT", &scratch.0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())

@@ -2,15 +2,13 @@
 //! of each test name is its code in `docs/internals/hazards.md`.
 #![allow(missing_docs)]
 
-mod support;
-
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::support::*;
 use clusterd_guard::clock;
 use clusterd_guard::protocol::{Answer, Request, StopMode};
-use support::*;
 
 /// How long the postmaster waits for its children after an immediate stop.
 const POSTMASTER_KILL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,8 +1,6 @@
 //! Tests which requests the guard refuses, which clients it serves, and what its children inherit.
 #![allow(missing_docs)]
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,13 +11,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::support::*;
 use clusterd_guard::clock;
 use clusterd_guard::connection::{Error, GuardConnection};
 use clusterd_guard::priority::RAISED_NICE;
 use clusterd_guard::protocol::{
     Answer, Exit, Granted, GuardLine, LINE_LIMIT, Outcome, RefusalCode, Request, ToolStop,
 };
-use support::*;
 
 fn refused(result: Result<impl std::fmt::Debug, Error>) -> RefusalCode {
     match result {
@@ -545,7 +543,12 @@ fn only_root_and_the_user_may_use_the_socket() {
         let output = Command::new("setpriv")
             .args([&format!("--reuid={user}"), "--clear-groups", "--"])
             .arg(std::env::current_exe().expect("this test"))
-            .args(["--ignored", "--exact", "asking_process", "--nocapture"])
+            .args([
+                "--ignored",
+                "--exact",
+                "orders::asking_process",
+                "--nocapture",
+            ])
             .env("GUARD_TEST_SOCKET", &guard.socket)
             .current_dir("/")
             .output()

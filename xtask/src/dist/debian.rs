@@ -8,10 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::contents::{self, BINARIES, Contents, debian_sources};
-use super::files::{
-    capture_stdout, checksum, copy, copy_tree, create_parent, files_below, recreate, write,
-};
-use crate::run::{repository, run};
+use super::files::{checksum, copy, copy_tree, create_parent, files_below, recreate, write};
+use crate::run::{capture_stdout, repository, run};
 
 /// Debian requires an address. The project has none, so this one is in a reserved domain.
 const MAINTAINER: &str = "Matriarch maintainers <maintainers@matriarch.invalid>";

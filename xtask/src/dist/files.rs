@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+
+use crate::run::capture_stdout;
 
 /// Lists the files under a directory recursively, in sorted order.
 pub fn files_below(folder: &Path) -> Result<Vec<PathBuf>> {
@@ -69,15 +71,4 @@ pub fn checksum(program: &str, folder: &Path, files: &[PathBuf]) -> Result<Strin
         command.arg(file.strip_prefix(folder)?);
     }
     capture_stdout(command)
-}
-
-/// Runs a command and returns its stdout. The error has its stderr.
-pub fn capture_stdout(mut command: Command) -> Result<String> {
-    let shown = crate::run::show(&command);
-    let output = command
-        .output()
-        .with_context(|| format!("could not start `{shown}`"))?;
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "`{shown}` failed: {stderr}");
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -19,8 +19,8 @@ use clap::Args;
 
 use self::contents::Contents;
 use self::debian::Compression;
-use self::files::{capture_stdout, checksum, write};
-use crate::run::{cargo, repository, run, target_folder};
+use self::files::{checksum, write};
+use crate::run::{capture_stdout, cargo, repository, run, target_folder};
 use crate::setup::{self, Need};
 
 pub use self::debian::check_scripts;
@@ -59,8 +59,9 @@ pub fn make(options: &Options) -> Result<()> {
     if !changes.is_empty() {
         commit += " with changes";
     }
-    if !options.no_package && !Need::Packaging.missing_packages().is_empty() {
-        setup::install(&[Need::Packaging])
+    let needs = [Need::Packaging, Need::Lintian];
+    if !options.no_package && needs.iter().any(|need| !need.missing_packages().is_empty()) {
+        setup::install(&needs)
             .context("could not install the Debian tools (--no-package does not need them)")?;
     }
     let binaries = match &options.binaries {
@@ -83,8 +84,6 @@ pub fn make(options: &Options) -> Result<()> {
 /// # Errors
 /// The binaries are not built, or a Debian tool fails.
 pub fn test_package() -> Result<PathBuf> {
-    // Installed only here, because lintian needs more than a hundred packages.
-    setup::install(&[Need::Packaging])?;
     let binaries = target_folder().join("debug");
     let folder = target_folder().join("package");
     let contents = Contents::prepare(&binaries, &folder, commit_time()?)?;

@@ -6,8 +6,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::contents::{self, BINARIES, Contents};
-use super::files::{capture_stdout, checksum, copy, copy_tree, files_below, recreate, write};
-use crate::run::{repository, run};
+use super::files::{checksum, copy, copy_tree, files_below, recreate, write};
+use crate::run::{capture_stdout, repository, run};
 
 /// Builds the tarball and returns its path. `commit` describes the source.
 pub fn make(contents: &Contents, commit: &str) -> Result<PathBuf> {

@@ -7,8 +7,7 @@ use serde_json::Value;
 
 use super::PACKAGES;
 use super::contents::BINARIES;
-use super::files::capture_stdout;
-use crate::run::{cargo, repository};
+use crate::run::{capture_stdout, cargo, repository};
 
 /// The packages that the `cargo install` command of the installation page names.
 fn documented_packages() -> BTreeSet<String> {

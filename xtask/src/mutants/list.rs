@@ -36,7 +36,7 @@ impl Component {
             Component::Programs => ("daemon/guard/src/mutants.rs", "pub enum Mutant {"),
             Component::Schedules => ("daemon/core/sim/faults/mutant.rs", "pub enum Mutant {"),
             Component::Lease => ("daemon/core/sim/lease_model/mod.rs", "pub enum Wrong {"),
-            Component::Durability => ("daemon/core/tests/durability/world.rs", "pub enum Wrong {"),
+            Component::Durability => ("daemon/core/sim/durability/world.rs", "pub enum Wrong {"),
         }
     }
 
@@ -134,8 +134,8 @@ const fn lease(mutant: &'static str, test: &'static str) -> Row {
 const fn durability(mutant: &'static str) -> Row {
     Row {
         component: Component::Durability,
-        target: "durability",
-        ..schedules(mutant, "every_mutant_is_caught")
+
+        ..schedules(mutant, "durability::every_mutant_is_caught")
     }
 }
 
@@ -312,51 +312,51 @@ pub const ROWS: &[Row] = &[
     durability("RunningPrimarySeals"),
     programs(
         "ServesByRole",
-        "http",
-        "a_primary_path_never_answers_200_on_a_lease_of_another_epoch",
+        "daemon",
+        "http::a_primary_path_never_answers_200_on_a_lease_of_another_epoch",
         "left: 200",
     ),
     programs(
         "RenewsWithoutQuorum",
-        "raft_group",
-        "a_leader_without_a_quorum_refuses_renewals_and_writes",
+        "daemon",
+        "raft_group::a_leader_without_a_quorum_refuses_renewals_and_writes",
         "Ok(LeaseRenewal",
     ),
     programs(
         "ReadyWithoutAnEntry",
-        "raft_group",
-        "restarted_leader_is_not_ready_until_it_commits_an_entry",
+        "daemon",
+        "raft_group::restarted_leader_is_not_ready_until_it_commits_an_entry",
         "is_ready",
     ),
     programs(
         "StorePutBackGoesOn",
-        "raft_group",
-        "peers_detect_a_store_with_both_files_rolled_back",
+        "daemon",
+        "raft_group::peers_detect_a_store_with_both_files_rolled_back",
         "no failure yet",
     ),
     programs(
         "VotesWithoutSync",
-        "raft_store",
-        "power_loss_at_any_time_loses_no_acknowledged_write",
+        "daemon",
+        "raft_store::power_loss_at_any_time_loses_no_acknowledged_write",
         // Either the restarted daemon or the test may detect the loss first.
         "cut 0|was rolled back",
     ),
     programs(
         "PromisesWithoutSync",
-        "member_record",
-        "power_cut_loses_no_acknowledged_record_change",
+        "daemon",
+        "member_record::power_cut_loses_no_acknowledged_record_change",
         "the power cut lost an acknowledged change",
     ),
     programs(
         "PostmasterOnly",
-        "fencing",
-        "postmaster_crash_leaves_no_busy_orphan_without_cgroup",
+        "guard",
+        "fencing::postmaster_crash_leaves_no_busy_orphan_without_cgroup",
         "the guard must not wait for the deadline",
     ),
     programs(
         "NoDeathSignal",
-        "fencing",
-        "postgres_dies_with_guard_without_cgroup",
+        "guard",
+        "fencing::postgres_dies_with_guard_without_cgroup",
         "PostgreSQL is gone",
     ),
     programs(
@@ -427,26 +427,26 @@ pub const ROWS: &[Row] = &[
     ),
     programs(
         "ReportedTimeIsNow",
-        "site_campaign",
-        "a_disaster_keeps_every_commit_up_to_the_reported_time",
+        "campaigns",
+        "site_campaign::a_disaster_keeps_every_commit_up_to_the_reported_time",
         "acknowledged rows are lost",
     ),
     programs(
         "ReturningSiteDoesNotAsk",
-        "site_campaign",
-        "a_disaster_keeps_every_commit_up_to_the_reported_time",
+        "campaigns",
+        "site_campaign::a_disaster_keeps_every_commit_up_to_the_reported_time",
         "a replaced server accepted a write",
     ),
     programs(
         "FinalPositionNotChecked",
-        "site_campaign",
-        "switchovers_with_faults_lose_nothing_and_never_overlap",
+        "campaigns",
+        "site_campaign::switchovers_with_faults_lose_nothing_and_never_overlap",
         "acknowledged rows are lost",
     ),
     programs(
         "LostHostKeepsRunning",
-        "site_campaign",
-        "a_recovery_keeps_the_settings_and_excludes_the_lost_hosts",
+        "campaigns",
+        "site_campaign::a_recovery_keeps_the_settings_and_excludes_the_lost_hosts",
         "a replaced server accepted a write",
     ),
 ];
@@ -475,14 +475,14 @@ mod tests {
     /// The source of the module that contains the row's test.
     fn test_module(row: &Row) -> Option<String> {
         let mut path = repository().join(match row.target {
-            "sim" => "daemon/core",
-            "durability" => "daemon/core/tests",
-            "fencing" => "daemon/guard/tests",
-            "site_campaign" => "jepsen/tests",
-            "postgres" | "scenarios" => "tests",
-            _ => "daemon/tests",
+            "sim" => "daemon/core/sim",
+            "guard" => "daemon/guard/tests",
+            "campaigns" => "jepsen/tests",
+            "postgres" => "tests/postgres",
+            "scenarios" => "tests/scenarios",
+            "daemon" => "daemon/tests",
+            _ => return None,
         });
-        path.push(row.target);
         path.extend(row.test.split("::"));
         path.pop();
         let files = [

@@ -15,7 +15,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 
 use crate::run::{cargo, run, target_folder};
-use crate::{majors, root, targets};
+use crate::{majors, root};
 use list::{Component, ROWS, Row};
 use report::{MutantResult, Outcome};
 
@@ -87,9 +87,7 @@ fn build_programs() -> Result<()> {
         .filter(|row| row.component == Component::Programs);
     let mut test_targets: BTreeSet<String> =
         program_rows.map(|row| row.target.to_owned()).collect();
-    for package in ["clusterctl", "cluster-backup"] {
-        test_targets.extend(targets::of(package)?.into_iter().take(1));
-    }
+    test_targets.extend(["cli", "object_store"].map(str::to_owned));
     for target in test_targets {
         build.args(["--test", &target]);
     }
@@ -147,6 +145,7 @@ fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String
         "--",
         row.test,
         "--exact",
+        "--include-ignored",
         "--nocapture",
     ]);
     match (row.component, seed) {

@@ -166,10 +166,8 @@ mod tests {
     const NOBODY: u32 = 65534;
 
     #[test]
+    #[ignore = "needs root: use cargo xtask test"]
     fn root_writes_below_another_users_directory_as_that_user() {
-        if !Uid::effective().is_root() {
-            return;
-        }
         let directory = tempfile::tempdir().unwrap();
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
         let path = |name: &str| directory.path().join(name);

@@ -178,10 +178,8 @@ mod tests {
     const NOBODY: u32 = 65534;
 
     #[test]
+    #[ignore = "needs root: use cargo xtask test"]
     fn another_user_cannot_redirect_root_before_or_after_the_directory_is_opened() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let link = |target: &str, name: &str| {

@@ -15,7 +15,7 @@ use cluster_core::model::{
     MemberName, NodeId, Phase, Settings, SyncQuorum, SyncQuorumId, Tags, TimelineId,
 };
 
-use crate::world::{MAX_MEMBERS, Quorum, ReceivedSeal, Wrong};
+use super::world::{MAX_MEMBERS, Quorum, ReceivedSeal, Wrong};
 
 /// A command that the model can commit. Members are indexes, and sets are packed incarnations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -2,12 +2,8 @@
 //! quorum changes, epochs, writes and lost disks, in every order within the bounds. It uses the
 //! core's `apply` and its checks of timeline ancestry and flush positions. There are no clocks.
 //!
-//! `cargo test -p cluster-core --test durability -- --nocapture` prints the bounds and state
+//! `cargo test --test sim durability:: -- --nocapture` prints the bounds and state
 //! counts. `DURABILITY_DEEP=30` also runs the long searches, each for at most 30 minutes.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the search measures its own duration"
-)]
 
 mod search;
 mod states;

@@ -13,7 +13,7 @@ const HEAD: &str = "\
 
 This page is generated from `daemon/core/src/model/settings/table.rs`. Do not edit it. After a change, run:
 
-    UPDATE_DOCS=1 cargo test -p cluster-core --test settings_page
+    UPDATE_DOCS=1 cargo test --test rules settings_page
 
 Settings are replicated to all members and can be changed at run time. All keys of one command change together, or none
 does. For a member's config file, see [Configuration](configuration.md).
@@ -91,6 +91,6 @@ fn settings_page_matches_the_table() {
     assert!(
         wanted == found,
         "docs/reference/settings.md is stale; \
-         run UPDATE_DOCS=1 cargo test -p cluster-core --test settings_page"
+         run UPDATE_DOCS=1 cargo test --test rules settings_page"
     );
 }

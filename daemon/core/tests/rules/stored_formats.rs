@@ -8,9 +8,9 @@ use cluster_core::change::{Command, apply};
 use cluster_core::model::ClusterState;
 
 /// Commands of format 1 as version 0.1.0 wrote them; `tests/compatibility` has a fixture for every variant.
-const COMMANDS: &str = include_str!("stored/commands-1.jsonl");
+const COMMANDS: &str = include_str!("../stored/commands-1.jsonl");
 /// The state after those commands, as 0.1.0 wrote it into a snapshot.
-const STATE: &str = include_str!("stored/state-1.json");
+const STATE: &str = include_str!("../stored/state-1.json");
 
 fn stored() -> impl Iterator<Item = (&'static str, StampedCommand)> {
     COMMANDS.lines().map(|line| {

@@ -12,7 +12,7 @@ const HEAD: &str = "\
 
 This page is generated from the decision core (`daemon/core/src/decide`). Do not edit it. After a change, run:
 
-    UPDATE_DOCS=1 cargo test -p cluster-core --test rules_page
+    UPDATE_DOCS=1 cargo test --test rules rules_page
 
 ";
 
@@ -65,7 +65,7 @@ fn rules_page_matches_the_code() {
     assert!(
         wanted == found,
         "docs/reference/reasons.md is stale (first difference: {first:?}); \
-         run UPDATE_DOCS=1 cargo test -p cluster-core --test rules_page"
+         run UPDATE_DOCS=1 cargo test --test rules rules_page"
     );
 }
 

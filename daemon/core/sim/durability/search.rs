@@ -11,8 +11,8 @@ use cluster_core::model::replication::sync_quorum::has_flushed;
 use cluster_core::model::wal::ledger::Relation;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use crate::states::{Change, StateCache, StateSummary, timeline};
-use crate::world::{MAX_MEMBERS, Member, Quorum, World, Wrong};
+use super::states::{Change, StateCache, StateSummary, timeline};
+use super::world::{MAX_MEMBERS, Member, Quorum, World, Wrong};
 
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]

@@ -1,0 +1,6 @@
+//! Tests of the real guard with real PostgreSQL servers.
+
+mod fencing;
+mod hazards;
+mod orders;
+mod support;

@@ -1,0 +1,4 @@
+//! Chaos runs and site campaigns.
+
+mod short_campaign;
+mod site_campaign;
