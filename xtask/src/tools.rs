@@ -86,7 +86,7 @@ pub fn demo(kill_primary: bool, backup: bool, preset: &str) -> Result<()> {
 fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
     let mut needs = vec![Need::Postgres, Need::Hosts];
     match tool {
-        "bench-failover" => needs.push(Need::Haproxy),
+        "bench-failover" => needs.extend([Need::LibpqHeaders, Need::Haproxy]),
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.push(Need::Pgbackrest),
         _ => {}
@@ -109,8 +109,23 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
     needs
 }
 
+/// The binary that provides `tool`, and the subcommand that selects it.
+fn binary_of(tool: &str) -> (&str, Option<&str>) {
+    match tool {
+        "cluster-jepsen" => (tool, None),
+        _ => ("cluster-tools", Some(tool)),
+    }
+}
+
 fn build(profile: &str, tool: &str) -> Result<()> {
-    let mut build = cargo(&["build", "--profile", profile, "--workspace", "--bin", tool]);
+    let mut build = cargo(&[
+        "build",
+        "--profile",
+        profile,
+        "--workspace",
+        "--bin",
+        binary_of(tool).0,
+    ]);
     for program in PROGRAMS {
         build.args(["--bin", program]);
     }
@@ -132,9 +147,10 @@ pub fn release_tool(tool: &str, arguments: &[String]) -> Result<()> {
 }
 
 fn built_tool(profile: &str, tool: &str) -> Command {
-    let path = target_folder().join(profile).join(tool);
+    let (binary, subcommand) = binary_of(tool);
+    let path = target_folder().join(profile).join(binary);
     let mut command = root::command(&path.to_string_lossy());
-    command.current_dir(repository());
+    command.args(subcommand).current_dir(repository());
     command
 }
 

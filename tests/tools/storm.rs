@@ -8,8 +8,8 @@ use cluster_tests::storm::{self, Storm};
 
 /// Apply random settings changes under load, and check the outcome of each.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask storm")]
-struct Arguments {
+#[command(override_usage = "cargo xtask storm [OPTIONS]")]
+pub struct Arguments {
     /// Submit this many changes.
     #[arg(long, default_value_t = 500)]
     changes: u32,
@@ -24,8 +24,8 @@ struct Arguments {
     seed: u64,
 }
 
-fn main() -> Result<ExitCode> {
-    let arguments = Arguments::parse();
+/// Runs the command.
+pub fn run(arguments: Arguments) -> Result<ExitCode> {
     let storm = Storm {
         changes: arguments.changes,
         failovers: arguments.failovers,

@@ -1,11 +1,9 @@
-//! `cargo xtask bench failover`: measures the write outage that an external client sees for each
-//! way of losing the primary or a required synchronous standby, along with lost rows and
-//! split-brain.
+//! `cargo xtask bench failover`: runs the trials of `bench roles` on Matriarch alone, with more
+//! faults and configurations, and also watches HAProxy and split-brain.
 //!
 //! Writes its table to `docs/internals/benchmarks.md`. Results are meaningful only for a release
 //! build.
 
-mod event;
 mod idle;
 mod load;
 mod measure;
@@ -14,18 +12,18 @@ mod sites;
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Parser;
 use cluster_tests::measure::benchmarks;
-use cluster_tests::measure::huge_pages::HugePages;
+
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
-use crate::event::Event;
-use crate::measure::Measured;
+use self::measure::Measured;
+use crate::roles::event::Event;
 
 /// Measure the write outage during failovers.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask bench failover")]
+#[command(override_usage = "cargo xtask bench failover [OPTIONS]")]
 pub struct Arguments {
     /// Use this timing preset: `fast`, `lan` or `wan`.
     #[arg(long, default_value = "lan")]
@@ -63,9 +61,9 @@ pub struct Arguments {
     /// Run the guard without real-time priority.
     #[arg(long)]
     no_realtime: bool,
-    /// Do not reserve huge pages for PostgreSQL.
-    #[arg(long)]
-    no_huge_pages: bool,
+    /// Has no effect: the method never uses huge pages.
+    #[arg(long = "no-huge-pages", hide = true)]
+    _no_huge_pages: bool,
     /// Print the table without updating docs/internals/benchmarks.md.
     #[arg(long)]
     dry_run: bool,
@@ -83,16 +81,6 @@ impl Arguments {
             (false, true) => ", guard without real-time priority",
             (true, true) => ", guard without control group and real-time priority",
         }
-    }
-
-    /// Waits until the cluster is ready for the next fault, and returns the primary. Except in
-    /// `async` mode, one standby must be synchronous, or both for a standby event.
-    fn wait_ready(&self, event: Event, cluster: &Cluster) -> Result<usize> {
-        if event.affects_standby() && self.mode != "async" {
-            // A returning standby rejoins the sync quorum within 30 seconds.
-            return cluster.wait_stable_quorum(2, 2, 2 * WAIT_TIMEOUT);
-        }
-        self.wait_failover_ready(cluster)
     }
 
     /// Waits until a standby can replace the primary, and returns the primary.
@@ -123,15 +111,8 @@ impl Arguments {
     }
 }
 
-fn main() -> Result<()> {
-    let mut arguments = Arguments::parse();
-    // All members, plus one that restarts before its previous shared memory is freed.
-    let huge_pages = if arguments.no_huge_pages {
-        None
-    } else {
-        HugePages::reserve(if arguments.sites { 7 } else { 4 })
-    };
-    arguments.no_huge_pages = huge_pages.is_none();
+/// Runs the command.
+pub fn run(arguments: Arguments) -> Result<()> {
     if let Some(minutes) = arguments.calm {
         println!(
             "{}",
@@ -181,6 +162,10 @@ fn main() -> Result<()> {
     };
     let table = report::table(&arguments, &all, idle.as_deref());
     println!("{table}");
+    ensure!(
+        all.iter().all(|(_, measured)| measured.failure.is_none()),
+        "a round failed"
+    );
     if !arguments.dry_run {
         report::write(&arguments, &table)?;
     }

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use anyhow::Result;
 use cluster_tests::measure::benchmarks;
 
-use crate::Arguments;
-use crate::pairs::{Campaign, Pair};
-use crate::statistics::{Estimate, estimate};
+use super::Arguments;
+use super::pairs::{Campaign, Pair};
+use super::statistics::{Estimate, estimate};
 
 fn heading(arguments: &Arguments) -> String {
     format!("## Throughput, preset `{}`\n", arguments.preset)

@@ -12,8 +12,9 @@ use cluster_tests::cluster::unmanaged::{self, Template};
 use cluster_tests::{Cluster, Member, wait_until};
 use nix::sys::signal::Signal;
 
-use crate::method::{Event, TIMEOUT};
-use crate::session::{Session, poll};
+use super::event::Event;
+use super::method::TIMEOUT;
+use super::session::{Session, poll};
 
 /// Every member has the same list, so a promotion need not change it.
 const QUORUM: &str = "synchronous_standby_names = 'ANY 1 (m1, m2, m3)'\n";
@@ -110,6 +111,7 @@ fn stop_primary(cluster: &Cluster, event: Event, primary: usize) -> Result<()> {
             member.host.begin_kill()
         }
         Event::HostLost => cluster.lose_host(primary),
+        _ => anyhow::bail!("the floor cannot handle {event:?}"),
     }
 }
 

@@ -7,8 +7,8 @@ use cluster_tests::restore_campaign::{Campaign, Event};
 
 /// Restore random targets from a seeded history, and check every copy and every refusal.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask restores")]
-struct Arguments {
+#[command(override_usage = "cargo xtask restores [OPTIONS]")]
+pub struct Arguments {
     /// The number of targets to restore. Each round records about 75.
     #[arg(long, default_value_t = 100)]
     points: usize,
@@ -23,13 +23,14 @@ struct Arguments {
     seed: u64,
 }
 
-fn main() -> Result<()> {
+/// Runs the command.
+pub fn run(arguments: Arguments) -> Result<()> {
     let Arguments {
         points,
         rounds,
         major,
         seed,
-    } = Arguments::parse();
+    } = arguments;
     let events = Event::schedule(rounds, seed);
     let outcome = restore_campaign::run(&Campaign {
         events,

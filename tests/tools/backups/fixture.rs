@@ -8,8 +8,8 @@ use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::chown_to_postgres;
 use cluster_tests::{Cluster, ClusterBuilder, Member};
 
-use crate::tool::{self, Tool};
-use crate::{Arguments, Run};
+use super::tool::{self, Tool};
+use super::{Arguments, Run};
 
 /// The approximate size of a row, in bytes.
 const ROW: u64 = 250;

@@ -13,15 +13,37 @@ use cluster_tests::cluster::unmanaged::Template;
 use cluster_tests::services::patroni;
 use cluster_tests::{Baseline, Cluster, ClusterBuilder, Member, wait_until};
 
-use crate::method::{Event, Size, System, TIMEOUT};
-use crate::session::Session;
-use crate::{clients, floor};
+use super::event::Event;
+use super::method::{Size, System, TIMEOUT, WRITERS};
+use super::session::Session;
+use super::{clients, floor};
 
 /// The only parameter that the harness sets for Matriarch.
 const HARNESS_PARAMETER: &str = "dynamic_shared_memory_type = \"mmap\"\n";
 
 /// The polling interval while nothing is measured.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What `bench failover` can vary. The defaults are those of the comparison.
+#[derive(Clone, Copy)]
+pub struct Variant {
+    /// The number of writers.
+    pub writers: u32,
+    /// The number of standbys that a commit waits for.
+    pub sync_standbys: u32,
+    /// The lease duration of the preset.
+    pub lease: Duration,
+}
+
+impl Default for Variant {
+    fn default() -> Self {
+        Self {
+            writers: WRITERS,
+            sync_standbys: 1,
+            lease: Duration::from_secs(3),
+        }
+    }
+}
 
 /// A running cluster with the clients' tables.
 pub struct Deployment {
@@ -31,6 +53,8 @@ pub struct Deployment {
     pub size: Size,
     /// Its hosts.
     pub cluster: Cluster,
+    /// Its load and durability.
+    pub variant: Variant,
     /// The floor's configuration.
     template: Template,
 }
@@ -39,7 +63,7 @@ impl Deployment {
     /// Creates the cluster and loads the data.
     pub fn start(system: System, size: Size, template: &Template) -> Result<Self> {
         let cluster = match system {
-            System::Matriarch => start_matriarch(size)?,
+            System::Matriarch => start_matriarch(ClusterBuilder::new("roles-matriarch"), size)?,
             System::Patroni => {
                 let builder = ClusterBuilder::new("roles-patroni").baseline(Baseline::PatroniSync);
                 let mut cluster = builder.make()?;
@@ -56,7 +80,21 @@ impl Deployment {
             system,
             size,
             cluster,
+            variant: Variant::default(),
             template: template.clone(),
+        };
+        deployment.load()?;
+        Ok(deployment)
+    }
+
+    /// Loads the small database into a cluster from [`start_matriarch`].
+    pub fn with_variant(cluster: Cluster, variant: Variant) -> Result<Self> {
+        let deployment = Self {
+            system: System::Matriarch,
+            size: Size::Small,
+            cluster,
+            variant,
+            template: Template::default(),
         };
         deployment.load()?;
         Ok(deployment)
@@ -80,7 +118,11 @@ impl Deployment {
     /// Waits for the system's steady state, and returns the primary.
     fn wait_ready(&self) -> Result<usize> {
         match self.system {
-            System::Matriarch => self.cluster.wait_synchronous(1, 2, TIMEOUT),
+            System::Matriarch => match self.variant.sync_standbys {
+                0 => self.cluster.wait_healthy(TIMEOUT),
+                1 => self.cluster.wait_synchronous(1, 2, TIMEOUT),
+                _ => self.cluster.wait_stable_quorum(2, 2, TIMEOUT),
+            },
             System::Patroni => wait_for_patroni(&self.cluster),
             System::Floor => floor::wait_ready(&self.cluster),
         }
@@ -103,13 +145,13 @@ impl Deployment {
 
     /// Causes the event. A switchover request runs in the background, because it returns some time
     /// after the role change. The channel closes when it has returned, after its error if any.
-    pub fn inject(&self, event: Event, primary: usize) -> Result<Receiver<anyhow::Error>> {
-        let cluster = &self.cluster;
+    pub fn inject(&mut self, event: Event, primary: usize) -> Result<Receiver<anyhow::Error>> {
+        let victim = event.victim(&self.cluster, primary);
+        let cluster = &mut self.cluster;
         let (errors, receiver) = mpsc::channel();
         match (self.system, event) {
             (System::Floor, _) => floor::replace_primary(cluster, event, primary)?,
-            (_, Event::PostmasterKilled) => cluster.members[primary].kill_postmaster()?,
-            (_, Event::HostLost) => cluster.lose_host(primary)?,
+
             (System::Matriarch, Event::Switchover) => {
                 let command = cluster.ctl_command(&["switchover", "--yes"])?;
                 std::thread::spawn(move || send_error(&errors, Host::run(command).map(drop)));
@@ -118,24 +160,23 @@ impl Deployment {
                 let request = switch_patroni(cluster.members[primary].http(), primary);
                 cluster.start_task(async move { send_error(&errors, request.await) });
             }
+            _ => event.inject(cluster, victim)?,
         }
         Ok(receiver)
     }
 
     /// Does what the `old` primary needs from outside to become a standby of the `new` one.
     pub fn repair(&mut self, event: Event, old: usize, new: usize) -> Result<()> {
+        if self.system != System::Floor {
+            let victim = event.victim(&self.cluster, old);
+            return event.repair(&mut self.cluster, victim);
+        }
         if event == Event::HostLost {
             let member = &mut self.cluster.members[old];
             member.kill_host()?;
             member.heal()?;
-            if self.system != System::Floor {
-                member.start()?;
-            }
         }
-        if self.system == System::Floor {
-            floor::rejoin(&self.cluster, &self.template, event, old, new)?;
-        }
-        Ok(())
+        floor::rejoin(&self.cluster, &self.template, event, old, new)
     }
 
     /// Removes the cluster.
@@ -147,15 +188,16 @@ impl Deployment {
 /// Reads the floor's configuration from a short-lived Matriarch cluster. A standby has the
 /// primary's parameters and those of the WAL receiver.
 pub fn read_template(size: Size) -> Result<Template> {
-    let cluster = start_matriarch(size)?;
+    let cluster = start_matriarch(ClusterBuilder::new("roles-matriarch"), size)?;
     let standby = (cluster.wait_healthy(TIMEOUT)? + 1) % cluster.members.len();
     let template = Template::read(&cluster, standby)?;
     close(cluster, false)?;
     Ok(template)
 }
 
-fn start_matriarch(size: Size) -> Result<Cluster> {
-    let mut cluster = ClusterBuilder::new("roles-matriarch").make()?;
+/// Starts Matriarch with the PostgreSQL parameters of the method.
+pub fn start_matriarch(builder: ClusterBuilder, size: Size) -> Result<Cluster> {
+    let mut cluster = builder.make()?;
     let line = |(name, value): (&str, &str)| format!("{name} = \"{value}\"\n");
     let parameters: Vec<String> = size.parameters().into_iter().map(line).collect();
     for member in 0..cluster.members.len() {

@@ -5,7 +5,7 @@ use anyhow::Result;
 use cluster_tests::cluster::unmanaged::{self, Template};
 use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
-use crate::Arguments;
+use super::Arguments;
 
 /// A running primary with two standbys.
 pub struct Plain {

@@ -7,10 +7,11 @@ use cluster_tests::measure::chart::{self, Group};
 use cluster_tests::measure::commits::{RECOVERED_PERCENT, median};
 use cluster_tests::measure::timeline::PHASES;
 
-use crate::method::{
-    Event, PATRONI_VERSION, PAUSE, PGBENCH_CLIENTS, RETRY_DELAY, SCALE, Size, System, WRITERS,
+use super::event::Event;
+use super::method::{
+    PATRONI_VERSION, PAUSE, PGBENCH_CLIENTS, RETRY_DELAY, SCALE, Size, System, WRITERS,
 };
-use crate::trial::Trial;
+use super::trial::Trial;
 
 const NOT_MEASURED: &str = "not measured";
 /// Throughput did not recover within the limit.

@@ -9,9 +9,9 @@ use cluster_tests::cluster::host::Host;
 use cluster_tests::measure::benchmarks;
 use cluster_tests::wait_until;
 
-use crate::Arguments;
-use crate::fixture::{Fixture, size_of};
-use crate::tool::Tool;
+use super::Arguments;
+use super::fixture::{Fixture, size_of};
+use super::tool::Tool;
 
 const TOOLS: [Tool; 2] = [Tool::Matriarch, Tool::PgBackRest];
 const DIGEST: &str = "SELECT count(*), sum(hashtext(text)::int8 # number) FROM filler";

@@ -11,7 +11,7 @@ use cluster_tests::cluster::config::PASSWORD;
 use cluster_tests::cluster::host::{Host, log_file};
 use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
-use crate::Arguments;
+use super::Arguments;
 
 /// Twice the number of cores of the reference machine.
 const BUSY_LOOPS: usize = 4;

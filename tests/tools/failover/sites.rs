@@ -7,8 +7,8 @@ use cluster_tests::clients::writer::{clock, require_no_overlap};
 use cluster_tests::measure::benchmarks;
 use cluster_tests::{Cluster, Sites, WAIT_TIMEOUT, wait_until};
 
-use crate::Arguments;
-use crate::report::{percentile, spread};
+use super::Arguments;
+use super::report::{percentile, spread};
 
 /// The rows that the writers insert before and after each switchover.
 const WARM_UP_ROWS: usize = 200;

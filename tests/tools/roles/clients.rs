@@ -12,14 +12,24 @@ use anyhow::{Context, Result, anyhow, ensure};
 use cluster_tests::Cluster;
 use cluster_tests::cluster::host::{Host, log_file};
 use cluster_tests::cluster::member::POSTGRES_PORT;
+use cluster_tests::native::{self, Program};
+use tempfile::{NamedTempFile, TempPath};
 
-use crate::method::{CONNECTION_OPTIONS, PAUSE, RETRY_DELAY, SCALE, Size, WRITERS};
-use crate::session::Session;
+use super::method::{CONNECTION_OPTIONS, PAUSE, RETRY_DELAY, SCALE, Size};
+use super::session::Session;
 
 /// The clients are not superusers, so they cannot take the connections reserved for a manager.
 const SCHEMA: &str = "CREATE ROLE app LOGIN; \
      CREATE TABLE written (writer int, number bigint, PRIMARY KEY (writer, number)); \
      GRANT ALL ON ALL TABLES IN SCHEMA public TO app";
+
+/// Compiles the client program into a temporary file.
+pub fn compile() -> Result<TempPath> {
+    let file = NamedTempFile::new().context("create a file for the client program")?;
+    let path = file.into_temp_path();
+    native::compile(Program::LibpqClients, &path)?;
+    Ok(path)
+}
 
 /// Unix time, the clock that the clients and the logs share.
 pub fn now() -> Duration {
@@ -30,6 +40,7 @@ pub fn now() -> Duration {
 #[derive(Clone, Copy, Debug)]
 pub struct Commit {
     client: u32,
+    is_writer: bool,
     number: u64,
     /// When it was acknowledged.
     pub at: Duration,
@@ -40,10 +51,12 @@ pub struct Commit {
 }
 
 impl Commit {
-    fn parse(line: &str, addresses: &[String]) -> Option<Self> {
+    fn parse(line: &str, addresses: &[String], writers: u32) -> Option<Self> {
         let mut words = line.split(' ');
+        let client = words.next()?.parse().ok()?;
         Some(Self {
-            client: words.next()?.parse().ok()?,
+            client,
+            is_writer: client < writers,
             number: words.next()?.parse().ok()?,
             at: Duration::from_micros(words.next()?.parse().ok()?),
             connected: Duration::from_micros(words.next()?.parse().ok()?),
@@ -55,7 +68,7 @@ impl Commit {
 
     /// Whether it is a writer's, and not a pgbench client's.
     pub fn is_writer(&self) -> bool {
-        self.client < WRITERS
+        self.is_writer
     }
 }
 
@@ -68,7 +81,7 @@ pub struct Clients {
 
 impl Clients {
     /// Starts the writers and, in the large size, the pgbench clients.
-    pub fn start(cluster: &Cluster, size: Size, program: &Path) -> Result<Self> {
+    pub fn start(cluster: &Cluster, size: Size, writers: u32, program: &Path) -> Result<Self> {
         let members = cluster.members.iter();
         let addresses: Vec<String> = members.map(|member| member.host.address.clone()).collect();
         // Linux shares CPU time between sessions, so the clients get their own.
@@ -77,7 +90,7 @@ impl Clients {
             "host={} port={POSTGRES_PORT} user=app dbname=postgres {CONNECTION_OPTIONS}",
             addresses.join(",")
         ));
-        command.args([WRITERS, size.pgbench_clients(), SCALE].map(|count| count.to_string()));
+        command.args([writers, size.pgbench_clients(), SCALE].map(|count| count.to_string()));
         command.args([PAUSE, RETRY_DELAY].map(|time| time.as_micros().to_string()));
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(log_file(&log(cluster))?);
@@ -88,7 +101,7 @@ impl Clients {
         let reader = std::thread::spawn(move || -> Result<()> {
             for line in BufReader::new(output).lines() {
                 let line = line.context("read from the clients")?;
-                let commit = Commit::parse(&line, &addresses)
+                let commit = Commit::parse(&line, &addresses, writers)
                     .with_context(|| format!("invalid line from the clients: {line}"))?;
                 lock(&collected).push(commit);
             }

@@ -10,7 +10,7 @@ use cluster_tests::cluster::member::POSTGRES_PORT;
 use cluster_tests::{Cluster, WAIT_TIMEOUT};
 use tokio_postgres::Client;
 
-use crate::method::TIMEOUT;
+use super::method::TIMEOUT;
 
 /// A superuser session on one member.
 pub struct Session(Arc<Client>);

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use anyhow::Result;
 use cluster_tests::measure::benchmarks;
 
-use crate::fixture::Fixture;
-use crate::tool::{LEVEL, Tool};
-use crate::{Arguments, Campaign, Run};
+use super::fixture::Fixture;
+use super::tool::{LEVEL, Tool};
+use super::{Arguments, Campaign, Run};
 
 const HEADING: &str = "## Backup and restore\n";
 

@@ -10,8 +10,8 @@ use anyhow::{Result, ensure};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::chown_to_postgres;
 
-use crate::fixture::Fixture;
-use crate::tool::{self, Tool};
+use super::fixture::Fixture;
+use super::tool::{self, Tool};
 
 /// Rows per statement; about 25 MB of WAL.
 const ROWS: u32 = 100_000;

@@ -10,8 +10,8 @@ use cluster_tests::measure::usage;
 use cluster_tests::measure::usage::DAEMON_PROCESSES;
 use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
-use crate::plain::Plain;
-use crate::{Arguments, Mode};
+use super::plain::Plain;
+use super::{Arguments, Mode};
 
 /// The result of one pgbench run, or of its combined slices.
 #[derive(Clone, Copy, Debug)]

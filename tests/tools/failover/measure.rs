@@ -1,17 +1,18 @@
-//! Runs the rounds of one event: start writers, inject the fault, recover and compare.
+//! Runs the trials of one event, beside writers through HAProxy and on each member.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster_tests::clients::writer::{clock, require_no_overlap};
+use cluster_tests::clients::writer::clock;
 use cluster_tests::services::haproxy::{Proxy, WRITE_PORT};
-use cluster_tests::{Cluster, History, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
-use crate::Arguments;
-use crate::event::Event;
-
-/// The longest wait for writes to resume after a fault.
-const HORIZON: Duration = Duration::from_secs(90);
+use super::Arguments;
+use crate::roles::deployment::{self, Deployment, Variant};
+use crate::roles::event::Event;
+use crate::roles::method::{RETRY_DELAY, Size};
+use crate::roles::{clients, trial};
 
 /// The result of one round.
 #[derive(Clone, Debug)]
@@ -26,7 +27,7 @@ pub struct Round {
     pub overlap: Duration,
     /// Rows acknowledged too late, when there was an overlap.
     pub late: usize,
-    /// From the repair until every standby streams again.
+    /// The time until every standby streams again.
     pub rejoin: Duration,
     /// From the restart of the primary's daemon to its first successful lease renewal.
     pub first_renewal: Option<Duration>,
@@ -48,7 +49,7 @@ fn lease_of(preset: &str) -> Duration {
     match preset {
         "fast" => Duration::from_millis(1250),
         "wan" => Duration::from_secs(12),
-        _ => Duration::from_secs(3),
+        _ => Variant::default().lease,
     }
 }
 
@@ -58,9 +59,9 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
     if event.affects_standby() {
         builder = builder.setting("k = 2");
     }
-    let mut cluster = builder.make()?;
+    let client_program = clients::compile()?;
     let from = clock();
-    cluster.start_all()?;
+    let cluster = deployment::start_matriarch(builder, Size::Small)?;
     cluster
         .wait_healthy(WAIT_TIMEOUT)
         .context("start the cluster")?;
@@ -69,8 +70,18 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
         ..Measured::default()
     };
     let proxy = Proxy::start(&cluster)?;
+    let variant = Variant {
+        writers: arguments.writers,
+        sync_standbys: match arguments.mode.as_str() {
+            "async" => 0,
+            _ if event.affects_standby() => 2,
+            _ => 1,
+        },
+        lease: lease_of(&arguments.preset),
+    };
+    let mut deployment = Deployment::with_variant(cluster, variant)?;
     for number in 1..=arguments.rounds {
-        match one_round(event, arguments, &mut cluster) {
+        match one_round(event, &mut deployment, &client_program) {
             Ok(round) => {
                 eprintln!("{event:?} {number}/{}: {round:?}", arguments.rounds);
                 measured.rounds.push(round);
@@ -79,88 +90,55 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
                 eprintln!("{event:?} {number}: {error:#}");
                 let message: String = error.to_string().chars().take(80).collect();
                 measured.failure = Some(format!("round {number}: {message}"));
-                return Ok(measured);
+                break;
             }
         }
     }
     drop(proxy);
-    cluster.expect_error("");
-    if !arguments.keep_logs {
-        cluster.finish()?;
-    }
+    deployment.close(arguments.keep_logs || measured.failure.is_some())?;
     Ok(measured)
 }
 
-fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Result<Round> {
-    let primary = arguments.wait_ready(event, cluster)?;
-    let victim = event.victim(cluster, primary);
-    cluster.sql(primary, "DROP TABLE IF EXISTS written")?;
-    let direct = cluster.start_writers(arguments.writers)?;
-    let mut options = cluster.writer_options(arguments.writers);
+fn one_round(event: Event, deployment: &mut Deployment, client_program: &Path) -> Result<Round> {
+    let primary = deployment.prepare()?;
+    let (cluster, writers) = (&deployment.cluster, deployment.variant.writers);
+    let mut options = cluster.writer_options(writers);
     options.servers = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
-    options.first = 500;
+    options.first = writers;
+    options.retry_delay = RETRY_DELAY;
     let proxied = cluster.writers(&options);
     let pinned: Vec<_> = (0..cluster.members.len())
         .map(|member| cluster.pinned_writers(member, 1))
         .collect();
-    let busy = clock();
-    wait_until("the writers to warm up", WAIT_TIMEOUT, || {
-        let (one, two) = (direct.count(), proxied.count());
-        let is_warm = one > 200 && two > 200 && clock() - busy > Duration::from_secs(1);
-        if is_warm {
-            Ok(())
-        } else {
-            Err(format!("{one} and {two} rows"))
-        }
+    let from = clock() + deployment.size.warm_up();
+    let trial = trial::run(deployment, event, primary, client_program, false)?;
+    let cluster = &deployment.cluster;
+    let ended = clock();
+    wait_until("a write through HAProxy", WAIT_TIMEOUT, || {
+        proxied
+            .newest_after(ended)
+            .ok_or_else(|| cluster.describe())
     })?;
-    let from = clock();
-    event.inject(cluster, victim)?;
-    let over = from + event.duration(lease_of(&arguments.preset));
-    wait_until("direct and proxied writes after the fault", HORIZON, || {
-        // The fault's duration has passed, and both groups have written within the last 500 ms.
-        let settled = clock()
-            .checked_sub(Duration::from_millis(500))
-            .unwrap_or_default();
-        let is_back = |newest: Option<cluster_tests::clients::writer::Row>| newest.is_some();
-        if clock() > over
-            && is_back(direct.newest_after(settled))
-            && is_back(proxied.newest_after(settled))
-        {
-            Ok(())
-        } else {
-            Err(cluster.describe())
-        }
-    })?;
-    let repaired = clock();
-    event.repair(cluster, victim)?;
     let to = clock();
-    let (direct, proxied) = (direct.stop(), proxied.stop());
-    let mut all = History::default();
-    let mut round = Round {
-        direct: direct.outage(from, to),
-        proxied: proxied.outage(from, to),
-        missing: 0,
-        overlap: Duration::ZERO,
-        late: 0,
-        rejoin: to - repaired,
+    let mut history = proxied.stop();
+    let proxied = history.outage(from, to);
+    for group in pinned {
+        history.merge(group.stop());
+    }
+    let missing = cluster.missing(cluster.wait_healthy(WAIT_TIMEOUT)?, &history)?;
+    let (overlap, late) = history.overlap();
+    Ok(Round {
+        direct: trial.outage,
+        proxied,
+        missing: trial.missing + missing.len(),
+        overlap,
+        late: late.len(),
+        rejoin: trial.rejoin,
         first_renewal: match event {
             Event::DaemonKilled => Some(first_renewal(cluster, primary)?),
             _ => None,
         },
-    };
-    all.merge(direct);
-    all.merge(proxied);
-    for group in pinned {
-        all.merge(group.stop());
-    }
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
-    round.missing = cluster.missing(primary, &all)?.len();
-    let (overlap, late) = all.overlap();
-    (round.overlap, round.late) = (overlap, late.len());
-    if let Err(error) = require_no_overlap(&all) {
-        eprintln!("{error:#}");
-    }
-    Ok(round)
+    })
 }
 
 /// Reads the time to the first lease renewal from the member's metrics.

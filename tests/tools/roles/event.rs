@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::ValueEnum;
 use cluster_tests::{Cluster, WAIT_TIMEOUT};
 
 /// A way to lose the primary, or a standby that every commit waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Event {
-    /// Kill all processes of the primary's host.
+    /// Cut the primary's host off from the other members, and kill all its processes.
     HostLost,
     /// Freeze the primary's host for longer than the lease, then thaw it.
     HostFrozen,
@@ -24,7 +24,8 @@ pub enum Event {
     /// Kill the guard and clusterd, and restart clusterd immediately.
     BothKilled,
     /// Kill the postmaster.
-    PostgresKilled,
+    #[value(alias = "postgres-killed")]
+    PostmasterKilled,
     /// Run a planned switchover.
     Switchover,
     /// Kill the postmaster of one of two required synchronous standbys.
@@ -39,6 +40,9 @@ pub enum Event {
 }
 
 impl Event {
+    /// The events that are compared between systems, in table order.
+    pub const COMPARED: [Event; 3] = [Event::Switchover, Event::PostmasterKilled, Event::HostLost];
+
     /// The events for a durability mode, in table order. Standby events do not apply to `async`.
     pub fn all(mode: &str) -> Vec<Event> {
         let all = Event::value_variants().iter().copied();
@@ -69,19 +73,19 @@ impl Event {
     /// The row title in the report.
     pub fn title(self) -> &'static str {
         match self {
-            Event::HostLost => "primary's host lost",
-            Event::HostFrozen => "primary's host frozen 3 × D, thawed",
-            Event::CutOff => "primary cut off, clients still reach it",
+            Event::HostLost => "Host lost",
+            Event::HostFrozen => "Primary's host frozen 3 × D, thawed",
+            Event::CutOff => "Primary cut off, clients still reach it",
             Event::DaemonKilled => "clusterd killed, started again at once",
             Event::DaemonFrozen => "clusterd stopped 3 × D",
-            Event::GuardKilled => "guard killed",
-            Event::BothKilled => "guard and clusterd killed",
-            Event::PostgresKilled => "postmaster killed",
-            Event::Switchover => "planned switchover",
-            Event::StandbyPostgresKilled => "a standby's postmaster killed, `k = 2` of 2",
-            Event::StandbyHostLost => "a standby's host lost, `k = 2` of 2",
-            Event::StandbyCutOff => "a standby cut off, `k = 2` of 2",
-            Event::StandbyFrozen => "a standby's PostgreSQL stopped, `k = 2` of 2",
+            Event::GuardKilled => "Guard killed",
+            Event::BothKilled => "Guard and clusterd killed",
+            Event::PostmasterKilled => "Postmaster killed",
+            Event::Switchover => "Switchover",
+            Event::StandbyPostgresKilled => "A standby's postmaster killed, `k = 2` of 2",
+            Event::StandbyHostLost => "A standby's host lost, `k = 2` of 2",
+            Event::StandbyCutOff => "A standby cut off, `k = 2` of 2",
+            Event::StandbyFrozen => "A standby's PostgreSQL stopped, `k = 2` of 2",
         }
     }
 
@@ -89,7 +93,7 @@ impl Event {
     pub fn inject(self, cluster: &mut Cluster, victim: usize) -> Result<()> {
         let member = &mut cluster.members[victim];
         match self {
-            Event::HostLost | Event::StandbyHostLost => member.kill_host(),
+            Event::HostLost | Event::StandbyHostLost => cluster.lose_host(victim),
             Event::HostFrozen => member.host.freeze(),
             Event::CutOff | Event::StandbyCutOff => cluster.isolate(victim),
             Event::DaemonKilled => {
@@ -106,17 +110,21 @@ impl Event {
                 member.kill_daemon()?;
                 member.start()
             }
-            Event::PostgresKilled | Event::StandbyPostgresKilled => member.kill_postmaster(),
+            Event::PostmasterKilled | Event::StandbyPostgresKilled => member.kill_postmaster(),
             Event::StandbyFrozen => member.stop_postgres(),
             Event::Switchover => cluster.ctl(&["switchover", "--yes"]).map(drop),
         }
     }
 
-    /// Repairs the fault and waits until the cluster is healthy.
+    /// Repairs the fault.
     pub fn repair(self, cluster: &mut Cluster, victim: usize) -> Result<()> {
         let member = &mut cluster.members[victim];
         match self {
-            Event::HostLost | Event::StandbyHostLost => member.start()?,
+            Event::HostLost | Event::StandbyHostLost => {
+                member.kill_host()?;
+                member.heal()?;
+                member.start()?;
+            }
             Event::HostFrozen => member.host.thaw()?,
             Event::CutOff | Event::StandbyCutOff => member.heal()?,
             Event::DaemonFrozen => member.continue_daemon()?,
@@ -124,32 +132,29 @@ impl Event {
             Event::DaemonKilled
             | Event::GuardKilled
             | Event::BothKilled
-            | Event::PostgresKilled
+            | Event::PostmasterKilled
             | Event::StandbyPostgresKilled
             | Event::Switchover => {}
         }
-        cluster
-            .wait_healthy(WAIT_TIMEOUT)
-            .context("the cluster did not become healthy again")?;
+
         Ok(())
     }
 
-    /// The time from injection to repair.
-    pub fn duration(self, lease: Duration) -> Duration {
+    /// The time from injection to repair. `None` for an event that ends every session, and is repaired
+    /// only after writes have resumed.
+    pub fn duration(self, lease: Duration) -> Option<Duration> {
         match self {
             Event::HostFrozen
             | Event::DaemonFrozen
             | Event::CutOff
             | Event::StandbyHostLost
             | Event::StandbyCutOff
-            | Event::StandbyFrozen => 3 * lease,
-            Event::HostLost
-            | Event::DaemonKilled
+            | Event::StandbyFrozen => Some(3 * lease),
+            Event::DaemonKilled
             | Event::GuardKilled
             | Event::BothKilled
-            | Event::PostgresKilled
-            | Event::StandbyPostgresKilled
-            | Event::Switchover => Duration::from_secs(1),
+            | Event::StandbyPostgresKilled => Some(Duration::from_secs(1)),
+            Event::HostLost | Event::PostmasterKilled | Event::Switchover => None,
         }
     }
 }

@@ -50,28 +50,6 @@ impl System {
     }
 }
 
-/// What happens to the primary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Event {
-    /// A planned switchover.
-    Switchover,
-    /// SIGKILL to the postmaster.
-    PostmasterKilled,
-    /// The host is cut off from the other members, and all its processes are killed.
-    HostLost,
-}
-
-impl Event {
-    /// The name in reports.
-    pub fn title(self) -> &'static str {
-        match self {
-            Event::Switchover => "Switchover",
-            Event::PostmasterKilled => "Postmaster killed",
-            Event::HostLost => "Host lost",
-        }
-    }
-}
-
 /// The database and its load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Size {

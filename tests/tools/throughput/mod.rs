@@ -33,7 +33,7 @@ impl Mode {
 
 /// Compare pgbench throughput on Matriarch and on plain PostgreSQL.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask bench throughput")]
+#[command(override_usage = "cargo xtask bench throughput [OPTIONS]")]
 pub struct Arguments {
     /// Measure only these modes.
     #[arg(long, value_enum)]
@@ -104,8 +104,8 @@ impl Arguments {
     }
 }
 
-fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+/// Runs the command.
+pub fn run(arguments: Arguments) -> Result<()> {
     ensure!(
         arguments.pairs > 0 && arguments.seconds > 0,
         "--pairs and --seconds must be at least 1"

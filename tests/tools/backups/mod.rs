@@ -19,7 +19,7 @@ use tool::Tool;
 
 /// Compare backup and restore performance with other tools.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask bench backup")]
+#[command(override_usage = "cargo xtask bench backup [OPTIONS]")]
 pub struct Arguments {
     /// Generate about this many megabytes of data. Needs six times as much disk space; set
     /// MATRIARCH_SCRATCH to use another volume.
@@ -62,8 +62,8 @@ pub struct Campaign {
     pub runs: Vec<Run>,
 }
 
-fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+/// Runs the command.
+pub fn run(arguments: Arguments) -> Result<()> {
     ensure!(arguments.rounds > 0, "--rounds must be at least 1");
     let tools = if arguments.tool.is_empty() {
         Tool::ALL.to_vec()

@@ -11,10 +11,11 @@ use cluster_tests::measure::commits::{self, WINDOW};
 use cluster_tests::measure::timeline::Timeline;
 use cluster_tests::{Cluster, wait_until};
 
-use crate::clients::{self, Clients, Commit, now};
-use crate::deployment::Deployment;
-use crate::method::{Event, SETTLING, Size, System, TIMEOUT};
-use crate::session::{Session, poll};
+use super::clients::{self, Clients, Commit, now};
+use super::deployment::Deployment;
+use super::event::Event;
+use super::method::{SETTLING, Size, System, TIMEOUT};
+use super::session::{Session, poll};
 
 /// The polling interval for commits and for the rejoin, and so the resolution of the rejoin time.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -38,7 +39,7 @@ pub struct Trial {
     pub outage: Duration,
     /// From the start of the outage until throughput was back; `None` if not within the limit.
     pub recovery: Option<Duration>,
-    /// From the start of the outage, or from the return of a lost host, until both standbys stream.
+    /// From the start of the outage, or from the repair of a lasting fault, until both standbys stream.
     pub rejoin: Duration,
     /// Commits per second before the event.
     pub rate_before: f64,
@@ -50,16 +51,23 @@ pub struct Trial {
     pub phases: Vec<Option<Duration>>,
 }
 
-/// Warms up, causes the event, and follows the cluster until it is complete again.
+/// Warms up, causes the event, and follows the cluster until it is complete again. `old` is the
+/// primary that [`Deployment::prepare`] returned.
 pub fn run(
     deployment: &mut Deployment,
     event: Event,
+    old: usize,
     client_program: &Path,
     shows_timeline: bool,
 ) -> Result<Trial> {
     let (system, size) = (deployment.system, deployment.size);
-    let old = deployment.prepare()?;
-    let clients = Clients::start(&deployment.cluster, size, client_program)?;
+
+    let clients = Clients::start(
+        &deployment.cluster,
+        size,
+        deployment.variant.writers,
+        client_program,
+    )?;
     poll("the first commit", POLL_INTERVAL, || clients.latest())?;
     std::thread::sleep(size.warm_up());
     ensure!(
@@ -69,24 +77,37 @@ pub fn run(
 
     let fault = now();
     let request = deployment.inject(event, old)?;
-    let new = wait_for_writes(&clients, fault, &request)?;
+    let mut rejoin_time = None;
+    let mut repaired = None;
+    if let Some(duration) = event.duration(deployment.variant.lease) {
+        std::thread::sleep(duration);
+        let at = now();
+        deployment.repair(event, old, primary(&clients)?)?;
+        deployment.cluster.wait_healthy(TIMEOUT)?;
+        (repaired, rejoin_time) = (Some(at), Some(now().saturating_sub(at)));
+    }
+    // Sessions may outlive a fault with a duration, so a commit after its repair counts instead.
+    let is_resumed =
+        |commit: &Commit| repaired.map_or(commit.connected > fault, |at| commit.at > at);
+    let new = wait_for_writes(&clients, is_resumed, &request)?;
     ensure!(
-        new != old || event == Event::PostmasterKilled,
+        new != old || !matches!(event, Event::Switchover | Event::HostLost),
         "the primary did not change"
     );
     // A lost host stays away until throughput has recovered. Otherwise both proceed together.
     let mut rejoined = None;
-    if event != Event::HostLost {
+    if repaired.is_none() && event != Event::HostLost {
         rejoined = Some(rejoin(deployment, &clients, event, old)?);
     }
-    let outage = find_outage(&clients, fault)?;
+    let outage = find_outage(&clients, fault, is_resumed)?;
     let reference = fault - size.reference_period()..fault;
     let rate_before = commits::rate(&load_times(&clients, size), &reference);
     ensure!(rate_before > 0.0, "no commits before the event");
     let recovered = wait_for_throughput(&clients, size, outage.end, rate_before)?;
-    let rejoin_time = match rejoined {
-        Some(at) => at.saturating_sub(outage.start),
-        None => {
+    let rejoin_time = match (rejoin_time, rejoined) {
+        (Some(time), _) => time,
+        (None, Some(at)) => at.saturating_sub(outage.start),
+        (None, None) => {
             let returned = now();
             rejoin(deployment, &clients, event, old)?.saturating_sub(returned)
         }
@@ -126,25 +147,29 @@ fn primary(clients: &Clients) -> Result<usize> {
     Ok(clients.latest()?.context("no commit")?.member)
 }
 
-/// Waits until a session that began after the fault commits, and returns its server.
+/// Waits for a commit that shows that writes have resumed, and returns its server.
 fn wait_for_writes(
     clients: &Clients,
-    fault: Duration,
+    is_resumed: impl Fn(&Commit) -> bool,
     request: &Receiver<anyhow::Error>,
 ) -> Result<usize> {
-    poll("a commit in a new session", POLL_INTERVAL, || {
+    poll("writes to resume", POLL_INTERVAL, || {
         if let Ok(error) = request.try_recv() {
             return Err(error);
         }
-        let resumed = clients.latest()?.filter(|commit| commit.connected > fault);
+        let resumed = clients.latest()?.filter(&is_resumed);
         Ok(resumed.map(|commit| commit.member))
     })
 }
 
 /// Waits until writes have settled after resuming, and returns the longest gap since the fault.
-fn find_outage(clients: &Clients, fault: Duration) -> Result<Range<Duration>> {
-    let in_new_sessions = clients.times(|commit| commit.is_writer() && commit.connected > fault);
-    let settled = *in_new_sessions.first().context("writes did not resume")? + SETTLING;
+fn find_outage(
+    clients: &Clients,
+    fault: Duration,
+    is_resumed: impl Fn(&Commit) -> bool,
+) -> Result<Range<Duration>> {
+    let resumed = clients.times(|commit| commit.is_writer() && is_resumed(commit));
+    let settled = *resumed.first().context("writes did not resume")? + SETTLING;
     poll("writes to continue", POLL_INTERVAL, || {
         Ok(clients.latest()?.filter(|commit| commit.at > settled))
     })?;

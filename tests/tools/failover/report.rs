@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster_tests::measure::benchmarks;
 
-use crate::Arguments;
-use crate::event::Event;
-use crate::measure::Measured;
+use super::Arguments;
+use super::measure::Measured;
+use crate::roles::event::Event;
 
 /// One row of the table.
 fn line(event: Event, measured: &Measured) -> String {
@@ -71,25 +71,15 @@ fn heading(arguments: &Arguments) -> String {
 pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str>) -> String {
     let mut text = String::new();
     let _ = writeln!(text, "{}", heading(arguments));
-    let others = format!(
-        " and {} through HAProxy (shipped configuration), plus one writer pinned to each \
-         member that waits for slow statements",
-        arguments.writers
-    );
     let _ = writeln!(
         text,
-        "Write outage in milliseconds, p50 / p99 / max, seen by {} writers connected directly{others}. \
-         `missing`: acknowledged rows that the new primary lacks, over all rounds (mode `{}`). `overlap`: longest time two primaries both acknowledged. `streaming`: \
-         from the repair until all standbys stream again.\n",
-        arguments.writers, arguments.mode
+        "Milliseconds, p50 / p99 / max, with {} writers in each group and the \
+         [role-change method](testing.md#role-change-benchmark).\n",
+        arguments.writers
     );
     let machine = benchmarks::machine("all members, writers and HAProxy", arguments.major);
-    let pages = if arguments.no_huge_pages {
-        "without huge pages"
-    } else {
-        "PostgreSQL's shared memory in huge pages"
-    };
-    let _ = writeln!(text, "Machine: {machine}, {pages}.\n");
+
+    let _ = writeln!(text, "Machine: {machine}.\n");
     let _ = writeln!(
         text,
         "| event | rounds | direct | through HAProxy | streaming | missing | overlap |"

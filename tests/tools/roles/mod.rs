@@ -4,34 +4,37 @@
 //! The method is fixed in `method.rs`. Only a complete run of a release build updates
 //! `docs/internals/benchmarks.md`.
 
-mod clients;
-mod deployment;
+pub mod clients;
+pub mod deployment;
+pub mod event;
 mod floor;
-mod method;
+pub mod method;
 mod report;
 mod session;
-mod trial;
+pub mod trial;
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::unmanaged::Template;
 use cluster_tests::measure::benchmarks;
-use cluster_tests::native::{self, Program};
+
 use cluster_tests::{Baseline, programs, reaper};
 
-use crate::deployment::Deployment;
-use crate::method::{Event, PATRONI_VERSION, Size, System};
-use crate::report::Report;
-use crate::trial::Trial;
+use self::deployment::Deployment;
+use self::event::Event;
+use self::method::{PATRONI_VERSION, Size, System};
+use self::report::Report;
+use self::trial::Trial;
 
 /// Measure role changes of Matriarch, Patroni and an unmanaged script.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask bench roles")]
-struct Arguments {
+#[command(override_usage = "cargo xtask bench roles [OPTIONS]")]
+pub struct Arguments {
     /// Use this database size and load.
     #[arg(long, value_enum, default_value = "small")]
     size: Size,
@@ -39,7 +42,7 @@ struct Arguments {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
     /// Measure only these events, and do not update the page.
-    #[arg(long, value_enum, value_delimiter = ',')]
+    #[arg(long, value_parser = compared_event(), value_delimiter = ',')]
     event: Vec<Event>,
     /// Measure only these systems, and do not update the page.
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -52,31 +55,34 @@ struct Arguments {
     dry_run: bool,
 }
 
-/// The values that were named, or else all, in the order of their declaration.
-fn selected<T: ValueEnum + PartialEq>(named: &[T]) -> Vec<T> {
-    let all = T::value_variants().iter();
-    all.filter(|value| named.is_empty() || named.contains(value))
+fn compared_event() -> impl TypedValueParser<Value = Event> {
+    let names = Event::COMPARED.iter().filter_map(Event::to_possible_value);
+    PossibleValuesParser::new(names).try_map(|name| Event::from_str(&name, false))
+}
+
+/// The values that were named, or else all, in the order of `all`.
+fn selected<T: Clone + PartialEq>(all: &[T], named: &[T]) -> Vec<T> {
+    all.iter()
+        .filter(|value| named.is_empty() || named.contains(value))
         .cloned()
         .collect()
 }
 
-fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+/// Runs the command.
+pub fn run(arguments: Arguments) -> Result<()> {
     let size = arguments.size;
     let mut report = Report {
         size,
         rounds: arguments.rounds.unwrap_or(size.default_rounds()),
-        events: selected(&arguments.event),
-        systems: selected(&arguments.system),
+        events: selected(&Event::COMPARED, &arguments.event),
+        systems: selected(System::value_variants(), &arguments.system),
         trials: Vec::new(),
     };
     require_disk()?;
     if report.systems.contains(&System::Patroni) {
         require_patroni()?;
     }
-    let tools = tempfile::tempdir().context("create a directory for the client program")?;
-    let client_program = tools.path().join("libpq_clients");
-    native::compile(Program::LibpqClients, &client_program)?;
+    let client_program = clients::compile()?;
     let template = if report.systems.contains(&System::Floor) {
         deployment::read_template(size).context("read Matriarch's PostgreSQL parameters")?
     } else {
@@ -153,8 +159,15 @@ impl Turn<'_> {
         trials: &mut Vec<Trial>,
     ) -> Result<()> {
         let title = event.title();
-        let trial = trial::run(deployment, event, self.client_program, self.shows_timeline)
-            .context(title)?;
+        let primary = deployment.prepare().context(title)?;
+        let trial = trial::run(
+            deployment,
+            event,
+            primary,
+            self.client_program,
+            self.shows_timeline,
+        )
+        .context(title)?;
         eprintln!("{}: {title}: {}", self.name(), report::progress(&trial));
         let missing = trial.missing;
         trials.push(trial);

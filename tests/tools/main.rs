@@ -1,0 +1,36 @@
+//! The benchmarks and campaigns that `cargo xtask` builds and runs as root.
+
+mod backups;
+mod failover;
+mod restores;
+mod roles;
+mod storm;
+mod throughput;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Parser;
+
+/// Run a benchmark or a campaign on real clusters.
+#[derive(Parser)]
+enum Tool {
+    BenchBackup(backups::Arguments),
+    BenchFailover(failover::Arguments),
+    BenchRoles(roles::Arguments),
+    BenchThroughput(throughput::Arguments),
+    Restores(restores::Arguments),
+    Storm(storm::Arguments),
+}
+
+fn main() -> Result<ExitCode> {
+    match Tool::parse() {
+        Tool::BenchBackup(arguments) => backups::run(arguments)?,
+        Tool::BenchFailover(arguments) => failover::run(arguments)?,
+        Tool::BenchRoles(arguments) => roles::run(arguments)?,
+        Tool::BenchThroughput(arguments) => throughput::run(arguments)?,
+        Tool::Restores(arguments) => restores::run(arguments)?,
+        Tool::Storm(arguments) => return storm::run(arguments),
+    }
+    Ok(ExitCode::SUCCESS)
+}
