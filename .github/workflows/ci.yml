@@ -1,0 +1,65 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  unprivileged:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo test --locked
+
+  clusters:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    # The tests use Debian's packages, and create namespaces, cgroups and loop devices.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --cgroupns=host --tmpfs /dev/shm:exec,size=8g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade tests build earlier releases.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+      - uses: Swatinem/rust-cache@v2
+        with:
+          # Its clean-up would damage the software that xtask installs under target.
+          cache-targets: false
+      - run: bash .ci/run ${{ github.event_name == 'schedule' && '--all' || '' }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: test-logs
+          path: |
+            target/test-logs
+            target/nextest/*/junit.xml
+
+  dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny
+      - run: cargo deny check
