@@ -494,6 +494,21 @@ async fn switchover_reports_progress_until_completion() {
 }
 
 #[tokio::test]
+async fn the_result_of_a_request_is_printed_once() {
+    use v1::RequestStep::{Accepted, Done, Failed};
+    for (last, flag) in [(Done, "--yes"), (Failed, "--yes"), (Accepted, "--dry-run")] {
+        let address = serve(Fake::default().asks(Ok(vec![step(last, "the result")]))).await;
+        let output = clusterctl(&[address], Some("right"), &["switchover", flag]).await;
+        let text = format!(
+            "{}{}",
+            stdout(&output),
+            String::from_utf8_lossy(&output.stderr)
+        );
+        assert_eq!(text.matches("the result").count(), 1, "{text}");
+    }
+}
+
+#[tokio::test]
 async fn scheduled_flag_defers_the_request_unless_now() {
     let fake = Fake::default().asks(Ok(vec![step(v1::RequestStep::Done, "n2 is primary")]));
     let address = serve(fake.clone()).await;

@@ -63,7 +63,7 @@ pub async fn run(context: &Context, command: &DrillCommand) -> Result<(), CliErr
         "skipped" => ExitKind::Refused,
         _ => ExitKind::Failed,
     };
-    let text = format!("the {kind} drill did not pass: {}", ended.detail);
+    let text = format!("the {kind} drill did not pass");
     Err(CliError::new(exit, text))
 }
 

@@ -204,9 +204,12 @@ impl Submission<'_> {
             loop {
                 match stream.message().await {
                     Ok(Some(progress)) => {
-                        self.display.show(&progress);
                         let is_end =
                             matches!(progress.step(), RequestStep::Done | RequestStep::Failed);
+                        // The last message is the result, which the caller prints.
+                        if !is_end && self.request.wait_ms > 0 {
+                            self.display.show(&progress);
+                        }
                         self.last = Some(progress);
                         if is_end {
                             return Ok(self.last.clone());

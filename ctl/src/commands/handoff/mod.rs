@@ -111,10 +111,10 @@ async fn report_timestamp(context: &Context, args: &ReportTimestamp) -> Result<(
     let report = report.map_err(unchanged)?;
     warn_of_live_source(report.is_source_primary);
     context.write(&render::report(&report, context.paint))?;
-    let Some(error) = &report.archive_error else {
+    if report.archive_error.is_none() {
         return Ok(());
-    };
-    let text = format!("the report is incomplete: the upstream archive is not counted: {error}");
+    }
+    let text = "the report is incomplete: the upstream archive is not counted";
     Err(CliError::new(ExitKind::Failed, text))
 }
 
