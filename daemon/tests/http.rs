@@ -1,12 +1,11 @@
 //! Tests the HTTP API against a synthetic `LocalStatus`, over raw sockets: Patroni's matrix of role
 //! × path × method × HTTP version, response bodies, metrics and the admin token.
 
-mod edges;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::edges::*;
 use cluster_core::change::Command;
 use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
 use cluster_core::model::cluster::member::{ArchiveReport, PendingRestart, PendingRestartReport};
@@ -16,7 +15,6 @@ use cluster_core::model::{
 };
 use clusterd::status::model::{LocalStatus, Propose};
 use clusterd::sys::secret::AdminToken;
-use edges::*;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -720,7 +718,7 @@ async fn metrics_have_patronis_names_and_our_own() {
         format!("clusterd_renewals_refused_total{labels} 5"),
         format!("clusterd_lease_remaining_seconds{labels} 2"),
         format!("clusterd_first_renewal_seconds{labels} 0.12"),
-        format!("clusterd_last_failover_seconds{labels} 2.5"),
+        format!("clusterd_last_failover_seconds{labels} 0.002"),
         format!("clusterd_raft_voters_up{labels} 3"),
         r#"clusterd_failovers_total{name="a",reason="primary-silent",scope="batman"} 1"#.to_owned(),
         r#"clusterd_replay_lag_bytes{member="b",name="a",scope="batman"} 65536"#.to_owned(),

@@ -1,12 +1,11 @@
 //! Tests webhooks against a real HTTP endpoint: only the leader sends, no event is lost, and each
 //! event has its own id.
 
-mod edges;
-
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::edges::*;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -14,11 +13,11 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Command, StampedCommand, apply};
+use cluster_core::model::Cause;
 use clusterd::config::{WebhookConfig, WebhookFormat};
 use clusterd::notify::webhooks;
 use clusterd::notify::webhooks::payload::Severity;
 use clusterd::status::model::{Propose, WebhookStats};
-use edges::*;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -228,7 +227,7 @@ async fn rejected_events_are_not_retried_and_low_severity_is_skipped() {
     assert_eq!(indexes(&endpoint.arrived(2).await), [first, second]);
     eventually("both rejections", || stats.borrow()[0].dropped == 2).await;
     let epoch = world.now().state.epoch();
-    let reason = "primary-silent".to_owned();
+    let reason = Cause::PrimarySilent;
     let lost = apply_command(&world, Command::Revoke { epoch, reason });
     assert_eq!(indexes(&severe.arrived(1).await), [lost]);
     assert_eq!(severe.arrived(1).await[0].1["severity"], "critical");

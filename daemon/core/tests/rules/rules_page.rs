@@ -1,0 +1,78 @@
+//! Generates `docs/reference/reasons.md` from the core's decision rules and reasons. The test fails
+//! if the page is stale, and `UPDATE_DOCS=1` rewrites it.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use cluster_core::decide::RULES;
+use cluster_core::decide::reason::ALL;
+
+const HEAD: &str = "\
+# Rules and reasons
+
+This page is generated from the decision core (`daemon/core/src/decide`). Do not edit it. After a change, run:
+
+    UPDATE_DOCS=1 cargo test --test rules rules_page
+
+";
+
+const RULES_HEAD: &str = "\
+## Rules of the leader
+
+The Raft leader evaluates these rules in order and follows the first that can act. A waiting rule does not block later
+ones. If none applies, the cluster is `steady`. The name appears in logs as `rule` and in `clusterctl status`.
+
+";
+
+const REASONS_HEAD: &str = "\
+## Reasons
+
+Every action and every wait has one of these reasons. The code appears in logs as `reason` and in `clusterctl status`.
+Codes are stable between releases; the descriptions may change. Details such as a member, an epoch or an LSN follow the
+description in parentheses.
+
+";
+
+fn page() -> String {
+    let mut page = HEAD.to_owned() + RULES_HEAD;
+    for (rule, number) in RULES.iter().zip(1..) {
+        let _ = writeln!(page, "{number}. `{}`", rule.name);
+    }
+    page.push('\n');
+    page.push_str(REASONS_HEAD);
+    page.push_str("| code | meaning |\n|---|---|\n");
+    for (code, meaning) in ALL.iter() {
+        let _ = writeln!(page, "| `{code}` | {} |", meaning.replace('|', "\\|"));
+    }
+    page
+}
+
+fn file() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/reasons.md")
+}
+
+#[test]
+fn rules_page_matches_the_code() {
+    let wanted = page();
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(file(), &wanted).expect("docs/reference/reasons.md is writable");
+    }
+    let found = std::fs::read_to_string(file()).unwrap_or_default();
+    let first = wanted
+        .lines()
+        .zip(found.lines())
+        .find(|(wanted, found)| wanted != found);
+    assert!(
+        wanted == found,
+        "docs/reference/reasons.md is stale (first difference: {first:?}); \
+         run UPDATE_DOCS=1 cargo test --test rules rules_page"
+    );
+}
+
+#[test]
+fn decision_rule_names_are_unique() {
+    let mut names: Vec<&str> = RULES.iter().map(|rule| rule.name).collect();
+    names.sort_unstable();
+    names.dedup();
+    assert_eq!(names.len(), RULES.len());
+}
