@@ -8,7 +8,6 @@
 //! | `fencing` | The primary lease and the client for `clusterd-guard` |
 //! | `peer` | Messages between members, their encoding and the client |
 //! | `raft` | The replicated cluster state |
-//! | `postgres` | Operations on the local PostgreSQL server |
 //! | `notify` | Callbacks, webhooks and PgBouncer |
 //! | `reconcile` | The leader and member control loops |
 //! | `backup` | WAL archiving, base backups, restores and snapshots |
@@ -28,7 +27,6 @@ pub mod fencing;
 pub mod notify;
 pub mod ops;
 pub mod peer;
-pub mod postgres;
 pub mod raft;
 pub mod reconcile;
 pub mod runtime;

@@ -1,7 +1,8 @@
 //! Tests `pg_hba.conf` and `pg_ident.conf` lines from the settings: invalid lines are reported and
 //! never applied.
 
-use clusterd::postgres::AccessLines;
+
+use cluster_postgres::{AccessLines};
 
 use crate::place::{Server, on_every_major};
 

@@ -1,7 +1,7 @@
 //! ANALYZE after a promotion restores autovacuum's counts, and gives way to users.
 
+use cluster_postgres::{AnalyzePass, InheritedCounts};
 use anyhow::{Context, Result, ensure};
-use clusterd::postgres::{AnalyzePass, InheritedCounts};
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::place::{LIMIT, Server, on_every_major};

@@ -1,9 +1,9 @@
 //! Tests cloning: into an empty directory, over existing data, interrupted, and with a separate WAL
 //! directory and tablespaces.
 
+use cluster_postgres::{Error, ExpectedSource, Progress, Upstream};
 use anyhow::Result;
 use cluster_core::model::TimelineId;
-use clusterd::postgres::{Error, ExpectedSource, Progress, Upstream};
 use tokio::sync::watch;
 
 use crate::place::{LIMIT, Server, on_every_major};

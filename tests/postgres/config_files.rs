@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use clusterd::postgres::Probed;
-use clusterd::postgres::{ConfigInputs, Error};
+
+use cluster_postgres::{Probed, ConfigInputs, Error};
 
 use crate::place::{LIMIT, Server, on_every_major};
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{CommitOverrides, ConfigInputs, Error};
 use anyhow::{Result, ensure};
 use cluster_core::model::SyncQuorumId;
 use cluster_core::model::cluster::postgres::Sender;
-use clusterd::postgres::{CommitOverrides, ConfigInputs, Error};
 use tokio::time::{Instant, sleep};
 
 use crate::place::{LIMIT, Server, on_every_major};

@@ -1,10 +1,10 @@
 //! Tests lowering the parameters that recovery refuses to lower, by a separate run that records the
 //! new values in WAL.
 
+use cluster_postgres::{ConfigInputs};
 use anyhow::{Context, Result};
 use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::{Lsn, TimelineId};
-use clusterd::postgres::ConfigInputs;
 
 use crate::interrupted::HeldTool;
 use crate::place::{LIMIT, Server, on_every_major};
@@ -43,7 +43,7 @@ async fn pending_change(server: &Server, name: &str) -> Result<Option<PendingRes
 #[test]
 fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
     on_every_major(|bin| async move {
-        let timestamps = |options: &mut clusterd::postgres::PostgresOptions| {
+        let timestamps = |options: &mut cluster_postgres::PostgresOptions| {
             for (name, value) in [("track_commit_timestamp", "on"), ("wal_level", "logical")] {
                 options.parameters.insert(name.into(), value.into());
             }
@@ -120,7 +120,7 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
 #[test]
 fn crashed_standby_keeps_old_values_until_a_clean_shutdown() {
     on_every_major(|bin| async move {
-        let prepared = |options: &mut clusterd::postgres::PostgresOptions| {
+        let prepared = |options: &mut cluster_postgres::PostgresOptions| {
             let name = "max_prepared_transactions";
             options.parameters.insert(name.into(), "5".into());
         };

@@ -8,13 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
+use clusterd::fencing::supervisor::{GuardSupervisor};
+use cluster_postgres::{ConfigInputs, MemberAddress, Postgres, PostgresOptions, Promotion, Role, Secret, StopMode, Upstream};
 use anyhow::{Context, Result, bail, ensure};
 use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
-use clusterd::postgres::{
-    ConfigInputs, GuardSupervisor, MemberAddress, Postgres, PostgresOptions, Promotion, Role,
-    Secret, StopMode, Upstream,
-};
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{Answer, Arm, Request};
 use tempfile::TempDir;
@@ -372,14 +370,14 @@ impl Server {
             })
             .await?;
         let upstream = primary.upstream(self, epoch);
-        let wanted = clusterd::postgres::WantedSlot {
+        let wanted = cluster_postgres::WantedSlot {
             is_for_primary: false,
             name: upstream.slot.clone().expect("tests use slots"),
             reached: None,
         };
         primary.postgres.apply_slots(&[wanted]).await?;
         let (progress, _) = tokio::sync::watch::channel(Default::default());
-        let of = clusterd::postgres::ExpectedSource {
+        let of = cluster_postgres::ExpectedSource {
             database: primary.postgres.control_data().await?.system_identifier,
             timeline: primary.primary().await?.timeline,
         };

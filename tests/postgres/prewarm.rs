@@ -1,8 +1,8 @@
 //! The primary's hot blocks arrive in the shared buffers of a standby.
 
+use cluster_postgres::{PrewarmError, PrewarmOutcome};
 use anyhow::Result;
 use cluster_core::model::Lsn;
-use clusterd::postgres::{PrewarmError, PrewarmOutcome};
 
 use crate::place::{Server, on_every_major};
 

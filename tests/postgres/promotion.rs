@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{ConfigInputs, StopMode};
 use anyhow::{Result, ensure};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
-use clusterd::postgres::{ConfigInputs, StopMode};
 
 use crate::interrupted::kill_when;
 use crate::place::{LIMIT, Server, on_every_major};
@@ -83,7 +83,7 @@ fn x24_a_promotion_replays_what_an_apply_delay_held_back() {
 #[test]
 fn x23_standby_paused_by_low_limits_is_fixed_by_a_restart() {
     on_every_major(|bin| async move {
-        let few = |options: &mut clusterd::postgres::PostgresOptions| {
+        let few = |options: &mut cluster_postgres::PostgresOptions| {
             let name = "max_connections".to_owned();
             options.parameters.insert(name, "30".to_owned());
         };

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 #[cfg(target_arch = "x86_64")]
+use cluster_postgres::{Error};
 use anyhow::ensure;
 use cluster_core::model::{Epoch, PostgresStatus, SyncQuorumId, TimelineId};
-use clusterd::postgres::Error;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 #[cfg(target_arch = "x86_64")]
@@ -227,7 +227,7 @@ fn members_stream_and_rewind_over_tls_when_it_is_configured() {
         anyhow::ensure!(made.status.success(), "openssl: {made:?}");
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         crate::place::chown_to_server_user(&key)?;
-        let with_tls = |options: &mut clusterd::postgres::PostgresOptions| {
+        let with_tls = |options: &mut cluster_postgres::PostgresOptions| {
             options.parameters.insert("ssl".into(), "on".into());
             options
                 .parameters

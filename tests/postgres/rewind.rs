@@ -1,10 +1,10 @@
 //! Tests rejoining an old primary, and impossible or interrupted rewinds.
 
+use cluster_postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, WantedSlot};
 use anyhow::{Context, Result, ensure};
 use cluster_core::decide::sync::standby_names::{SetterStep, SetterView, next_step};
 use cluster_core::model::cluster::postgres::Primary;
 use cluster_core::model::{ClusterState, Epoch, PostgresStatus, SyncQuorumId, TimelineId};
-use clusterd::postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, WantedSlot};
 
 use tokio::time::Instant;
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
+use cluster_postgres::{ScrubControl, ScrubError};
 use anyhow::Result;
 use cluster_core::model::operations::integrity::Coverage;
-use clusterd::postgres::{ScrubControl, ScrubError};
 
 use crate::place::{Server, on_every_major};
 

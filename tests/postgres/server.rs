@@ -5,10 +5,10 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 use std::time::Duration;
 
+use cluster_postgres::{DataDirKind, Error, Gate, StopMode};
 use anyhow::Context as _;
 use cluster_core::model::cluster::member::SERVER_VERSION;
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
-use clusterd::postgres::{DataDirKind, Error, Gate, StopMode};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -322,11 +322,11 @@ fn the_end_of_wal_on_disk_is_where_recovery_ends_after_a_crash() {
 fn clients_connect_only_while_the_gate_is_open() {
     on_every_major(|bin| async move {
         let a = Server::with(&bin, "a", |options| {
-            options.app = Some(clusterd::postgres::AppDatabase {
+            options.app = Some(cluster_postgres::AppDatabase {
                 database: "app".into(),
-                owner: clusterd::postgres::Role {
+                owner: cluster_postgres::Role {
                     name: "app".into(),
-                    password: clusterd::postgres::Secret::new(CANARY),
+                    password: cluster_postgres::Secret::new(CANARY),
                 },
             });
         })

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use cluster_postgres::{WantedSlot};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use clusterd::postgres::WantedSlot;
 
 use crate::place::{Server, on_every_major};
 
@@ -113,7 +113,7 @@ fn active_slot_is_dropped_if_its_consumer_would_miss_changes() {
 #[test]
 fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
     on_every_major(|bin| async move {
-        let small_cap = |options: &mut clusterd::postgres::PostgresOptions| {
+        let small_cap = |options: &mut cluster_postgres::PostgresOptions| {
             for (name, value) in [("max_slot_wal_keep_size", "1MB"), ("wal_keep_size", "0")] {
                 options.parameters.insert(name.into(), value.into());
             }
@@ -144,7 +144,7 @@ fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
 #[test]
 fn only_complete_slot_copies_are_installed() {
     on_every_major(|bin| async move {
-        let logical = |options: &mut clusterd::postgres::PostgresOptions| {
+        let logical = |options: &mut cluster_postgres::PostgresOptions| {
             options
                 .parameters
                 .insert("wal_level".into(), "logical".into());

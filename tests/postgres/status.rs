@@ -1,9 +1,9 @@
 //! Tests that every `PostgresStatus` is observed on a real server.
 
+use cluster_postgres::{ConfigInputs, DataDirKind, FENCE};
 use anyhow::Result;
 use cluster_core::model::SyncQuorumId;
 use cluster_core::model::{PostgresStatus, TimelineId};
-use clusterd::postgres::{ConfigInputs, DataDirKind, FENCE};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -90,7 +90,7 @@ fn server_shutting_down_is_observed_as_stopping() {
             let postgres = a.postgres.clone();
             async move {
                 postgres
-                    .stop(clusterd::postgres::StopMode::Fast, crate::place::LIMIT)
+                    .stop(cluster_postgres::StopMode::Fast, crate::place::LIMIT)
                     .await
             }
         });
@@ -115,9 +115,9 @@ fn an_unreachable_guard_means_unknown() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         let elsewhere = a.path().join("no.socket");
-        let supervisor = std::sync::Arc::new(clusterd::postgres::GuardSupervisor::new(elsewhere));
+        let supervisor = std::sync::Arc::new(clusterd::fencing::supervisor::GuardSupervisor::new(elsewhere));
         let other =
-            clusterd::postgres::Postgres::open(a.postgres.options().clone(), supervisor).await?;
+            cluster_postgres::Postgres::open(a.postgres.options().clone(), supervisor).await?;
         assert!(matches!(
             other.observe().await,
             PostgresStatus::Unknown { .. }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{ConfigInputs, Error, StopMode};
 use anyhow::{Result, ensure};
 use cluster_core::model::PostgresStatus;
-use clusterd::postgres::{ConfigInputs, Error, StopMode};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
@@ -49,7 +49,7 @@ async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
 #[test]
 fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
     on_every_major(|bin| async move {
-        let no_timeout = |options: &mut clusterd::postgres::PostgresOptions| {
+        let no_timeout = |options: &mut cluster_postgres::PostgresOptions| {
             let conninfo = &mut options.replication_tls.extra;
             let unlimited = "-c wal_sender_timeout=0 -c tcp_user_timeout=0";
             conninfo.insert("options".into(), unlimited.into());

@@ -1,9 +1,9 @@
 //! Tests timeline allocation: a promotion uses exactly the requested number, leaves no stale
 //! history file, and never reuses a number.
 
+use cluster_postgres::{ConfigInputs, Error, StopMode};
 use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::{parse_switches, promotion_comment};
-use clusterd::postgres::{ConfigInputs, Error, StopMode};
 
 use crate::place::{LIMIT, Server, on_every_major};
 
@@ -170,7 +170,7 @@ fn x15_x16_successive_promotions_get_distinct_timelines() {
         a.wait_end_of_wal().await?;
         a.stop().await?;
         a.postgres.rewind(&upstream, &[TimelineId(3)], fork).await?;
-        let wanted = clusterd::postgres::WantedSlot {
+        let wanted = cluster_postgres::WantedSlot {
             is_for_primary: false,
             name: upstream.slot.clone().expect("tests use slots"),
             reached: None,

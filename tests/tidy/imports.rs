@@ -15,7 +15,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "daemon/src",
-        "sys peer status fencing raft postgres config notify reconcile backup takeover certificates audit ops api runtime",
+        "sys peer status fencing raft config notify reconcile backup takeover certificates audit ops api runtime",
     ),
     ("ctl/src", "terminal exit units cli client output commands"),
 ];
@@ -36,27 +36,29 @@ const FORBIDDEN: &[(&str, &str)] = &[
         "clusterd clusterd_guard cluster_proto openraft",
     ),
     ("proto/src", "cluster_core clusterd_guard"),
-    ("daemon/src/config", "cluster_proto"),
+    ("daemon/src/sys", "cluster_postgres"),
+("daemon/src/status", "cluster_postgres"),
+("daemon/src/config", "cluster_proto"),
     (
         "daemon/src/fencing",
         "cluster_proto openraft crate::raft crate::peer",
     ),
     (
         "daemon/src/fencing/guard_client",
-        "cluster_core crate::config",
+        "cluster_core cluster_postgres crate::config",
     ),
     (
-        "daemon/src/postgres",
-        "cluster_proto openraft crate::config crate::peer crate::raft",
+        "daemon/postgres/src",
+        "clusterd cluster_proto openraft",
     ),
-    ("daemon/src/raft", "crate::config crate::postgres"),
+    ("daemon/src/raft", "crate::config cluster_postgres"),
     (
         "daemon/src/peer",
-        "openraft crate::config crate::postgres crate::raft",
+        "openraft crate::config cluster_postgres crate::raft",
     ),
     (
         "daemon/src/notify",
-        "cluster_core::decide crate::fencing crate::peer crate::postgres crate::raft",
+        "cluster_core::decide crate::fencing crate::peer cluster_postgres crate::raft",
     ),
     ("daemon/src/reconcile", "openraft sled"),
     (
@@ -66,18 +68,18 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("daemon/src/takeover", "openraft crate::fencing"),
     (
         "daemon/src/api",
-        "openraft sled crate::postgres crate::reconcile",
+        "openraft sled cluster_postgres crate::reconcile",
     ),
     (
         "ctl/src",
-        "clusterd cluster_core::decide cluster_core::change",
+        "clusterd cluster_postgres cluster_core::decide cluster_core::change",
     ),
     (
         "tests/harness",
-        "clusterd cluster_core clusterd_guard openraft",
+        "clusterd cluster_core cluster_postgres clusterd_guard openraft",
     ),
-    ("tests/scenarios", "clusterd cluster_core clusterd_guard"),
-    ("jepsen/src", "clusterd cluster_core clusterd_guard"),
+    ("tests/scenarios", "clusterd cluster_core cluster_postgres clusterd_guard"),
+    ("jepsen/src", "clusterd cluster_core cluster_postgres clusterd_guard"),
 ];
 
 /// Returns the first one and the first two segments of every path in `source`, ignoring comments.

@@ -18,7 +18,7 @@ use super::{Error, Postgres, lock};
 const DEFAULT: &str = "postgres";
 const FALLBACK: &str = "clusterd";
 /// The databases that pg_hba.conf opens to other members, in order of preference.
-pub(super) const MAINTENANCE: [&str; 2] = [DEFAULT, FALLBACK];
+pub(crate) const MAINTENANCE: [&str; 2] = [DEFAULT, FALLBACK];
 
 /// PostgreSQL waits five seconds for other sessions to leave a database.
 const VACATE_FOR: Duration = Duration::from_secs(6);
@@ -45,7 +45,7 @@ SELECT CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE state = 'a
 
 /// What is known about the server's databases.
 #[derive(Default)]
-pub(super) struct Databases {
+pub(crate) struct Databases {
     /// The latest result of [`USABLE`].
     usable: Vec<String>,
     /// The database that was left for a user's command, and when.
@@ -81,7 +81,7 @@ impl Databases {
 
 impl Postgres {
     /// Opens a superuser session in the first database that accepts it.
-    pub(super) async fn connect_with(&self, statement_limit: Duration) -> Result<Session, Error> {
+    pub(crate) async fn connect_with(&self, statement_limit: Duration) -> Result<Session, Error> {
         let mut candidates = lock(&self.inner.databases).candidates();
         // A blocked login keeps its connection slot even after we disconnect.
         let blocked = self.databases_with_blocked_login();
@@ -111,7 +111,7 @@ impl Postgres {
     }
 
     /// Whether a long-lived session should reconnect to a better database.
-    pub(super) fn should_move(&self, session: &Session) -> bool {
+    pub(crate) fn should_move(&self, session: &Session) -> bool {
         let databases = lock(&self.inner.databases);
         let best = databases
             .usable
@@ -175,7 +175,7 @@ impl Postgres {
         session.batch(CREATE_LIMIT, &restrict).await
     }
 
-    pub(super) fn maintenance_database(&self) -> &'static str {
+    pub(crate) fn maintenance_database(&self) -> &'static str {
         lock(&self.inner.databases).maintenance().unwrap_or(DEFAULT)
     }
 

@@ -235,7 +235,7 @@ pub enum Error {
 
 impl Error {
     /// For `map_err`: names the failed operation and its file.
-    pub(super) fn file(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    pub(crate) fn file(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         move |source| Error::File {
             verb,
             path: path.to_owned(),
@@ -244,7 +244,7 @@ impl Error {
     }
 
     /// The server's error message if it sent one, otherwise this error's text.
-    pub(crate) fn short_message(&self) -> String {
+    pub fn short_message(&self) -> String {
         match self {
             Error::Sql { source } => source
                 .as_db_error()

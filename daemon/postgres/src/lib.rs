@@ -1,14 +1,14 @@
-//! [`Postgres`]: all operations on this member's server. No other module runs PostgreSQL's
+//! [`Postgres`]: all operations on this member's server. Nothing else in the daemon runs PostgreSQL's
 //! binaries, opens PGDATA or issues SQL.
 //!
-//! This module makes no cluster decisions, such as whether to promote, follow or rewind. It does
+//! This crate makes no cluster decisions, such as whether to promote, follow or rewind. It does
 //! enforce how a server starts (`docs/internals/design.md`, section 5): always with
 //! `standby.signal`, never with the marker of an interrupted operation, and it leaves recovery only
 //! through [`Postgres::promote`].
 
 mod analyze;
 mod backup;
-pub(crate) mod conf;
+mod conf;
 mod databases;
 pub mod datadir;
 mod durable_file;
@@ -18,19 +18,20 @@ mod marker;
 mod options;
 pub mod parameters;
 mod prewarm;
-pub(crate) mod provision;
-pub(crate) mod replication;
+mod provision;
+mod replication;
 mod scrub;
-pub(crate) mod server;
+mod server;
 mod session;
 mod slots;
 mod sql;
 mod sql_refusal;
 mod status;
 mod supervisor;
-pub(crate) mod unmanaged;
+mod tool;
+mod unmanaged;
 mod version;
-pub(crate) mod wal;
+mod wal;
 mod yielding;
 
 use std::path::Path;
@@ -62,7 +63,6 @@ pub use replication::drill::{CommitProbe, ProbeCommit};
 pub use replication::links::intact_links;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{ScrubControl, ScrubError};
-pub use server::guard::{GuardSupervisor, server_process};
 pub use server::priority::Examined;
 pub use server::probe::Probed;
 pub use server::promote::Promotion;
@@ -241,9 +241,7 @@ pub async fn binaries_major(bin_dir: &Path, os_user: &str) -> Result<Major, Erro
 
 async fn find_major(bin_dir: &Path, owner: Owner) -> Result<Major, Error> {
     let program = bin_dir.join("postgres");
-    let run = server::tool::command(&program, owner)
-        .arg("--version")
-        .output();
+    let run = tool::command(&program, owner).arg("--version").output();
     let limit = Duration::from_secs(10);
     let output = tokio::time::timeout(limit, run)
         .await
@@ -270,3 +268,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner)
 }
+
+#[cfg(test)]
+#[path = "../../../tests/fuzz/mutation.rs"]
+mod mutation;

@@ -12,9 +12,9 @@ pub enum Marker {
 }
 
 impl Marker {
-    pub(super) const ALL: [Marker; 3] = [Marker::Initdb, Marker::Rewind, Marker::Swap];
+    pub(crate) const ALL: [Marker; 3] = [Marker::Initdb, Marker::Rewind, Marker::Swap];
 
-    pub(super) fn file(self) -> &'static str {
+    pub(crate) fn file(self) -> &'static str {
         match self {
             Marker::Initdb => "unfinished-initdb",
             Marker::Rewind => "unfinished-rewind",

@@ -57,13 +57,13 @@ pub struct ReplicationTls {
 #[derive(Debug, Default)]
 pub struct BuiltInUse {
     /// The server's certificate.
-    pub(super) serves: AtomicBool,
+    pub(crate) serves: AtomicBool,
     /// The CAs against which other members are verified.
-    pub(super) verifies: AtomicBool,
+    pub(crate) verifies: AtomicBool,
 }
 
 impl BuiltInUse {
-    pub(super) fn set(&self, serves: bool, verifies: bool) {
+    pub(crate) fn set(&self, serves: bool, verifies: bool) {
         self.serves.store(serves, Ordering::Release);
         self.verifies.store(verifies, Ordering::Release);
     }
@@ -221,7 +221,7 @@ pub struct BootstrapOptions {
 }
 
 impl BootstrapOptions {
-    pub(super) fn has_steps(&self) -> bool {
+    pub(crate) fn has_steps(&self) -> bool {
         !self.post_sql.is_empty() || !self.post_command.is_empty()
     }
 }
@@ -252,7 +252,7 @@ pub struct Upstream {
 
 impl Upstream {
     /// This upstream as the decision core sees it.
-    pub(super) fn configured(&self) -> ConfiguredUpstream {
+    pub(crate) fn configured(&self) -> ConfiguredUpstream {
         if self.member.as_str() != standby_cluster::REMOTE {
             return ConfiguredUpstream::Member(self.member.clone());
         }
@@ -301,7 +301,7 @@ pub struct AccessLines {
 }
 
 impl AccessLines {
-    pub(super) fn all(&self) -> impl Iterator<Item = &(String, String)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &(String, String)> {
         self.hba.iter().chain(&self.ident)
     }
 }

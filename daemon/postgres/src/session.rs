@@ -17,14 +17,14 @@ use super::{Error, Major, Postgres, lock};
 
 /// Settings that any role may choose, in every supported version. Options in the startup packet
 /// take precedence over configuration files, `ALTER DATABASE` and `ALTER ROLE`.
-pub(super) const USER_OPTIONS: &str = "\
+pub(crate) const USER_OPTIONS: &str = "\
 -c role=none -c search_path=pg_catalog -c local_preload_libraries= \
 -c default_transaction_isolation=read\\ committed -c default_transaction_read_only=off \
 -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
 -c synchronous_commit=local -c standard_conforming_strings=on";
 
 /// The startup options of a superuser session.
-pub(super) fn superuser_options(major: Major, statement_limit: Duration) -> String {
+pub(crate) fn superuser_options(major: Major, statement_limit: Duration) -> String {
     let mut options = format!(
         "{USER_OPTIONS} -c statement_timeout={} -c lock_timeout=2000 \
          -c session_preload_libraries= -c exit_on_error=off -c lc_messages=C -c DateStyle=ISO \
@@ -42,7 +42,7 @@ pub(super) fn superuser_options(major: Major, statement_limit: Duration) -> Stri
 
 /// A text column that need not be UTF-8: the names of roles and databases are stored in the
 /// encoding of the database from which they were created.
-pub(super) struct Text(pub String);
+pub(crate) struct Text(pub String);
 
 impl FromSql<'_> for Text {
     fn from_sql(_: &Type, raw: &[u8]) -> Result<Self, Box<dyn std::error::Error + Sync + Send>> {
@@ -80,7 +80,7 @@ impl Drop for CancelOnDrop {
 }
 
 /// A database session. Dropping it disconnects.
-pub(super) struct Session {
+pub(crate) struct Session {
     client: Client,
     database: String,
     /// The `server_version_num` that the server announced. `None` for a beta version.
@@ -221,12 +221,12 @@ impl Postgres {
     }
 
     /// Opens a session as superuser.
-    pub(super) async fn connect(&self) -> Result<Session, Error> {
+    pub(crate) async fn connect(&self) -> Result<Session, Error> {
         self.connect_with(Duration::from_secs(10)).await
     }
 
     /// Opens a session in a database; `statement_limit` is enforced by the server as well.
-    pub(super) async fn connect_to(
+    pub(crate) async fn connect_to(
         &self,
         database: &str,
         statement_limit: Duration,
@@ -253,7 +253,7 @@ impl Postgres {
     }
 
     /// The shared session, reconnected if it was lost.
-    pub(super) async fn session(&self) -> Result<Arc<Session>, Error> {
+    pub(crate) async fn session(&self) -> Result<Arc<Session>, Error> {
         let mut shared = self.shared_session().lock().await;
         if let Some(session) = shared.as_ref()
             && !session.is_closed()
@@ -268,7 +268,7 @@ impl Postgres {
     }
 
     /// Replaces the shared session. The old one stays if no connection slot is free.
-    pub(super) async fn replace_session(&self) -> Result<(), Error> {
+    pub(crate) async fn replace_session(&self) -> Result<(), Error> {
         let session = Arc::new(self.connect().await?);
         self.set_up_shared_session(&session).await?;
         *self.shared_session().lock().await = Some(session);
@@ -286,7 +286,7 @@ impl Postgres {
     }
 
     /// A new session, or the shared one if the server refuses new connections.
-    pub(super) async fn new_or_shared_session(&self) -> Result<Arc<Session>, Error> {
+    pub(crate) async fn new_or_shared_session(&self) -> Result<Arc<Session>, Error> {
         match self.connect().await {
             Err(error) if error.is_refusal() => self.session().await,
             connected => connected.map(Arc::new),
@@ -294,7 +294,7 @@ impl Postgres {
     }
 
     /// Closes the shared session.
-    pub(super) async fn drop_session(&self) {
+    pub(crate) async fn drop_session(&self) {
         *self.shared_session().lock().await = None;
     }
 }

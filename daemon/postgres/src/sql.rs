@@ -3,7 +3,7 @@
 /// Everything that `observe` needs, in one row; see `status` for the columns. It runs several times
 /// per second, so it scans the backends once and avoids the joins of the `pg_stat_activity` view.
 /// `replayed_at` is read before `replayed`, so that the position includes that transaction.
-pub(super) const OBSERVE: &str = "\
+pub(crate) const OBSERVE: &str = "\
 SELECT r.recovering, \
   (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8 AS started, \
   (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::int8 AS replayed_at, \
@@ -34,52 +34,52 @@ FROM (SELECT pg_is_in_recovery() AS recovering) r LEFT JOIN pg_stat_wal_receiver
    FROM pg_stat_get_activity(NULL)) a";
 
 /// What the startup process waits for, and its position.
-pub(super) const STARTUP_WAIT: &str = "\
+pub(crate) const STARTUP_WAIT: &str = "\
 SELECT min(wait_event) AS startup_wait, min(wait_event_type) AS startup_wait_type, \
     (pg_last_wal_replay_lsn() - '0/0')::int8 AS replayed \
 FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup'";
 
 /// Ends the sessions that can hold a lock, a snapshot or a buffer pin. Cancelling would not be
 /// enough for one that is idle in a transaction.
-pub(super) const END_TRANSACTIONS: &str = "\
+pub(crate) const END_TRANSACTIONS: &str = "\
 SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) \
 WHERE datid IS NOT NULL AND pid <> pg_backend_pid() \
   AND (backend_xmin IS NOT NULL OR pid IN (SELECT pid FROM pg_locks WHERE locktype <> 'advisory'))";
 
 /// The end of the flushed WAL. Returns no row in recovery.
-pub(super) const FLUSHED: &str = "\
+pub(crate) const FLUSHED: &str = "\
 SELECT file_name AS segment, file_offset AS segment_offset \
 FROM pg_walfile_name_offset(CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END) \
 WHERE file_name IS NOT NULL";
 
 /// The current values of the parameters that recovery requires to be at least the primary's.
-pub(super) const RECOVERY_PARAMETERS_IN_FORCE: &str = "\
+pub(crate) const RECOVERY_PARAMETERS_IN_FORCE: &str = "\
 SELECT name, setting::int8 AS value FROM pg_settings WHERE name = ANY($1)";
 
 /// Resumes paused replay.
-pub(super) const RESUME_REPLAY: &str = "SELECT pg_wal_replay_resume()";
+pub(crate) const RESUME_REPLAY: &str = "SELECT pg_wal_replay_resume()";
 
 /// Whether the server is in recovery and has a WAL source, its replay position, and the timeline of
 /// its last restartpoint.
-pub(super) const IS_SEALED: &str = "SELECT pg_is_in_recovery() AS recovering, \
+pub(crate) const IS_SEALED: &str = "SELECT pg_is_in_recovery() AS recovering, \
   (SELECT timeline_id FROM pg_control_checkpoint()) AS timeline, \
   current_setting('primary_conninfo') <> '' OR current_setting('restore_command') <> '' AS follows, \
   coalesce((pg_last_wal_replay_lsn() - '0/0')::int8, 0) AS ended, \
   pg_size_bytes(current_setting('wal_segment_size')) AS segment";
 
 /// The current timeline as eight hexadecimal digits; null in recovery.
-pub(super) const PROMOTED_ONTO: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() \
+pub(crate) const PROMOTED_ONTO: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() \
   THEN substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END";
 
 /// When the configuration was read, in microseconds.
-pub(super) const CONFIG_LOADED: &str =
+pub(crate) const CONFIG_LOADED: &str =
     "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
 
 /// The PID of the session's backend.
-pub(super) const OWN_PID: &str = "SELECT pg_backend_pid()";
+pub(crate) const OWN_PID: &str = "SELECT pg_backend_pid()";
 
 /// The walsenders.
-pub(super) const SENDERS: &str = "\
+pub(crate) const SENDERS: &str = "\
 SELECT application_name, usename::text AS usename, coalesce(host(client_addr), '') AS client, state, \
   sync_state, sync_priority, coalesce((sent_lsn - '0/0')::int8, 0) AS sent, \
   coalesce((flush_lsn - '0/0')::int8, 0) AS flushed, \
@@ -89,7 +89,7 @@ FROM pg_stat_replication LEFT JOIN pg_replication_slots ON active_pid = pid";
 
 /// The permanent physical slots. `redo` is the start of the last checkpoint or restartpoint, from
 /// which a new slot retains WAL.
-pub(super) const SLOTS: &str = "\
+pub(crate) const SLOTS: &str = "\
 SELECT slot_name::text AS slot_name, active, (restart_lsn - '0/0')::int8 AS restart, wal_status, \
   pg_is_in_recovery() AND NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL AS has_stale_xmin, \
   (SELECT (redo_lsn - '0/0')::int8 FROM pg_control_checkpoint()) AS redo \
@@ -97,7 +97,7 @@ FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
 
 /// All slots, with the fields of `ObservedSlot`. Columns that older versions lack are read through
 /// `to_jsonb`.
-pub(super) const ALL_SLOTS: &str = "\
+pub(crate) const ALL_SLOTS: &str = "\
 SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text AS plugin, s.active, \
   (s.restart_lsn - '0/0')::int8 AS restart, s.temporary, \
   greatest(0, (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
@@ -112,56 +112,56 @@ SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text A
 FROM pg_replication_slots s CROSS JOIN LATERAL (SELECT to_jsonb(s)) AS more(of)";
 
 /// Creates a physical slot that reserves WAL immediately.
-pub(super) const CREATE_PHYSICAL_SLOT: &str =
+pub(crate) const CREATE_PHYSICAL_SLOT: &str =
     "SELECT pg_create_physical_replication_slot($1::text::name, true)";
 
 /// Creates a logical slot in the current database (before PostgreSQL 17).
-pub(super) const CREATE_LOCAL_LOGICAL_SLOT: &str =
+pub(crate) const CREATE_LOCAL_LOGICAL_SLOT: &str =
     "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name)";
 
 /// Creates a logical slot that PostgreSQL synchronizes to standbys (17 and later).
-pub(super) const CREATE_LOGICAL_SLOT: &str = "\
+pub(crate) const CREATE_LOGICAL_SLOT: &str = "\
 SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name, false, false, true)";
 
 /// Advances an inactive slot, at most to the end of the server's WAL.
-pub(super) const ADVANCE_SLOT: &str = "\
+pub(crate) const ADVANCE_SLOT: &str = "\
 SELECT pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, \
   CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END))";
 
 /// Drops an inactive slot.
-pub(super) const DROP_SLOT: &str = "SELECT pg_drop_replication_slot($1::text::name)";
+pub(crate) const DROP_SLOT: &str = "SELECT pg_drop_replication_slot($1::text::name)";
 
 /// Terminates the backend that is using a slot.
-pub(super) const TERMINATE_SLOT_USER: &str = "\
+pub(crate) const TERMINATE_SLOT_USER: &str = "\
 SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots \
 WHERE slot_name = $1::text::name AND active_pid IS NOT NULL";
 
 /// Like `DROP_SLOT`, but ignores a missing slot.
-pub(super) const DROP_SLOT_IF_EXISTS: &str = "\
+pub(crate) const DROP_SLOT_IF_EXISTS: &str = "\
 SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1::text::name";
 
 /// The errors in the `pg_hba.conf` on disk. Lines that cannot match because TLS or GSSAPI is
 /// disabled are not errors.
-pub(super) const HBA_PROBLEMS: &str = "\
+pub(crate) const HBA_PROBLEMS: &str = "\
 SELECT line_number, error FROM pg_hba_file_rules \
 WHERE error IS NOT NULL AND error NOT LIKE '%cannot match because%' ORDER BY line_number";
 
 /// Fails for an invalid regular expression.
-pub(super) const CHECK_REGEX: &str = "SELECT regexp_match('', $1::text) IS NULL";
+pub(crate) const CHECK_REGEX: &str = "SELECT regexp_match('', $1::text) IS NULL";
 
 /// Which of these parameters only a restart can change.
-pub(super) const REQUIRES_RESTART: &str = "\
+pub(crate) const REQUIRES_RESTART: &str = "\
 SELECT name FROM pg_settings WHERE name = ANY($1) AND context = 'postmaster'";
 
 /// Terminates all client sessions except walsenders and the daemon's.
-pub(super) const END_CLIENT_SESSIONS: &str = "\
+pub(crate) const END_CLIENT_SESSIONS: &str = "\
 SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
 WHERE backend_type = 'client backend' AND application_name <> 'clusterd' AND pid <> pg_backend_pid()";
 
 /// The number of client sessions, the flush LSN of the standby whose name starts with `$1`, and the
 /// primary's flush LSN. They are read in this order so that the standby never appears caught up too
 /// early.
-pub(super) const DRAIN: &str = "\
+pub(crate) const DRAIN: &str = "\
 SELECT (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' \
     AND application_name <> 'clusterd' AND pid <> pg_backend_pid()) AS clients, \
   coalesce((SELECT max(flush_lsn) - '0/0' FROM pg_stat_replication \
@@ -169,14 +169,14 @@ SELECT (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backe
   (pg_current_wal_flush_lsn() - '0/0')::int8 AS flushed";
 
 /// The parameters that PostgreSQL marks as pending a restart.
-pub(super) const PENDING_RESTART: &str = "\
+pub(crate) const PENDING_RESTART: &str = "\
 SELECT name, current_setting(name) AS value, boot_val AS default, \
   coalesce(setting = boot_val, false) AS is_default FROM pg_settings \
 WHERE pending_restart ORDER BY name";
 
 /// The default locale of each database whose sort order can change, and the collation version on
 /// this host. The ICU locale column was renamed in PostgreSQL 17.
-pub(super) const COLLATIONS: &str = "\
+pub(crate) const COLLATIONS: &str = "\
 SELECT DISTINCT locale, version FROM ( \
   SELECT CASE datlocprovider WHEN 'i' \
       THEN 'ICU ' || coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale') \
@@ -186,23 +186,23 @@ SELECT DISTINCT locale, version FROM ( \
 WHERE locale IS NOT NULL AND version IS NOT NULL";
 
 /// The server's version and start time.
-pub(super) const SERVER_START: &str = "\
+pub(crate) const SERVER_START: &str = "\
 SELECT current_setting('server_version') AS version, \
   (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8 AS started";
 
 /// Managed parameters whose value comes from a file that is not ours.
-pub(super) const FOREIGN_SETTINGS: &str = "\
+pub(crate) const FOREIGN_SETTINGS: &str = "\
 SELECT name FROM pg_settings WHERE name = ANY($1) AND sourcefile IS NOT NULL AND sourcefile <> $2";
 
 /// The id of the configured sync quorum, and when the configuration was loaded.
-pub(super) const LOADED_SYNC_QUORUM: &str = "\
+pub(crate) const LOADED_SYNC_QUORUM: &str = "\
 SELECT current_setting('clusterd.rule', true) AS rule, \
   ceil(extract(epoch FROM pg_conf_load_time()) * 1000)::int8 AS loaded";
 
 /// Finds where `synchronous_commit` is lowered: configuration files, roles, databases, functions of
 /// the current database, and the latest statement of each session. `is_momentary` marks the last
 /// kind.
-pub(super) const COMMIT_OVERRIDES: &str = "\
+pub(crate) const COMMIT_OVERRIDES: &str = "\
 WITH low AS (SELECT '^synchronous_commit=(off?|local|remote_write|f(a(lse?|l)?)?|no?|0)$' AS pattern) \
 SELECT 'every session (' || f.sourcefile || '): synchronous_commit=' || f.setting AS line, \
   false AS is_momentary \
@@ -230,35 +230,35 @@ WHERE m.found IS NOT NULL AND a.backend_type = 'client backend' AND a.pid <> pg_
 ORDER BY 1";
 
 /// Terminates walsenders by application name.
-pub(super) const END_WALSENDERS: &str = "\
+pub(crate) const END_WALSENDERS: &str = "\
 SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = ANY($1)";
 
 /// Terminates those of the given PIDs that are walsenders and do not hold the slot of the member
 /// they are named after. Returns their number.
-pub(super) const END_UNKNOWN_WALSENDERS: &str = "\
+pub(crate) const END_UNKNOWN_WALSENDERS: &str = "\
 SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication WHERE pid = ANY($1) \
 AND NOT EXISTS (SELECT FROM pg_replication_slots \
   WHERE active_pid = pid \
   AND slot_name = 'clusterd_' || replace(split_part(application_name, '~', 1), '-', '_'))";
 
 /// Terminates those of the walsenders `$1` that count as synchronous, and returns their clients.
-pub(super) const END_SYNCHRONOUS_WALSENDERS: &str = "\
+pub(crate) const END_SYNCHRONOUS_WALSENDERS: &str = "\
 SELECT host(client_addr), pg_terminate_backend(pid) FROM pg_stat_replication \
 WHERE pid = ANY($1) AND sync_priority > 0 AND client_addr IS NOT NULL";
 
 /// The end of the WAL that a standby has received or replayed.
-pub(super) const RECEIVED_POSITION: &str =
+pub(crate) const RECEIVED_POSITION: &str =
     "SELECT (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::int8";
 
 /// The wait event of one backend.
-pub(super) const WAIT_EVENT: &str =
+pub(crate) const WAIT_EVENT: &str =
     "SELECT (SELECT wait_event FROM pg_stat_activity WHERE pid = $1)";
 
 /// Commits a WAL record that is flushed on return and changes no table.
-pub(super) const COMMIT_PROBE: &str = "SELECT pg_logical_emit_message(true, 'clusterd', '')";
+pub(crate) const COMMIT_PROBE: &str = "SELECT pg_logical_emit_message(true, 'clusterd', '')";
 
 /// The statements on the critical path of a switchover or promotion.
-pub(super) const SWITCHOVER_STATEMENTS: &[&str] = &[
+pub(crate) const SWITCHOVER_STATEMENTS: &[&str] = &[
     COMMIT_PROBE,
     CONFIG_LOADED,
     DRAIN,

@@ -25,7 +25,7 @@ fn is_host_fault(state: &SqlState) -> bool {
 
 impl Error {
     /// The SQLSTATE, if the server sent this error.
-    pub(super) fn sql_state(&self) -> Option<&SqlState> {
+    pub(crate) fn sql_state(&self) -> Option<&SqlState> {
         match self {
             Error::Sql { source } => source.code(),
             _ => None,
@@ -48,7 +48,7 @@ impl Error {
     }
 
     /// Whether the session was terminated, so that a new one may succeed.
-    pub(super) fn is_disconnect(&self) -> bool {
+    pub(crate) fn is_disconnect(&self) -> bool {
         self.sql_state() == Some(&SqlState::ADMIN_SHUTDOWN)
             || matches!(self, Error::Sql { source } if source.is_closed())
     }
@@ -75,7 +75,7 @@ impl Postgres {
     }
 
     /// Recognizes a timeout that is caused by a lock. `lock_timeout` does not apply during login.
-    pub(super) fn explain_timeout(&self, postmaster: i32, error: Error) -> Error {
+    pub(crate) fn explain_timeout(&self, postmaster: i32, error: Error) -> Error {
         let is_blocked = matches!(error, Error::SqlTimedOut { .. })
             && !processes::blocked_logins(postmaster, &self.options().superuser).is_empty();
         if !is_blocked {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::postgres::options::StopMode;
+use crate::options::StopMode;
 
 /// A program to run as PostgreSQL's user.
 #[derive(Clone, Debug)]

@@ -11,8 +11,8 @@ use std::time::Duration;
 use cluster_host::user::Owner;
 use tokio::process::Command;
 
-use crate::postgres::supervisor::{Program, ToolExit};
-use crate::postgres::{Error, Postgres};
+use crate::supervisor::{Program, ToolExit};
+use crate::{Error, Postgres};
 
 /// The result of a short tool.
 #[derive(Clone, Debug)]
@@ -110,7 +110,7 @@ impl Postgres {
         limit: Option<Duration>,
     ) -> Result<String, Error> {
         let output = self.state_path(&format!("{name}.log"));
-        crate::postgres::durable_file::write(&output, b"", 0o600, self.owner())?;
+        crate::durable_file::write(&output, b"", 0o600, self.owner())?;
         let mut env = environment(&[]);
         if name == "initdb" {
             // initdb chooses the cluster's time zone, which should be the host's.
@@ -123,7 +123,7 @@ impl Postgres {
             output: output.clone(),
         };
         let exit = self.supervisor().run_tool(program, limit).await?;
-        let log = crate::postgres::durable_file::read_lossy(&output)?.unwrap_or_default();
+        let log = crate::durable_file::read_lossy(&output)?.unwrap_or_default();
         match exit {
             ToolExit::Code(0) => Ok(log),
             ToolExit::TimedOut => Err(Error::ToolTimedOut {

@@ -20,7 +20,7 @@ const YIELD_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// `datname` as bytes, without conversion to the client's encoding: a login must send these bytes.
 /// Our client library can send only UTF-8.
-pub(super) const RAW_DATABASE_NAME: &str = "\
+pub(crate) const RAW_DATABASE_NAME: &str = "\
 CASE WHEN getdatabaseencoding() = 'UTF8' THEN textsend(datname::text) \
   ELSE replace(datname::text, chr(92), repeat(chr(92), 2))::bytea END";
 
@@ -32,7 +32,7 @@ SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXI
 
 impl Postgres {
     /// The names of the databases that allow connections. They need not be UTF-8.
-    pub(super) async fn connectable_databases(&self) -> Result<Vec<Vec<u8>>, Error> {
+    pub(crate) async fn connectable_databases(&self) -> Result<Vec<Vec<u8>>, Error> {
         let query = format!(
             "SELECT {RAW_DATABASE_NAME} FROM pg_database \
              WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid"
@@ -44,7 +44,7 @@ impl Postgres {
 }
 
 /// Runs statements in one database, and reconnects as needed.
-pub(super) struct YieldingSession<'a> {
+pub(crate) struct YieldingSession<'a> {
     postgres: &'a Postgres,
     database: &'a str,
     /// Statements to run after each connect.
@@ -54,7 +54,7 @@ pub(super) struct YieldingSession<'a> {
 }
 
 impl<'a> YieldingSession<'a> {
-    pub(super) fn new(postgres: &'a Postgres, database: &'a str, setup: Option<&'a str>) -> Self {
+    pub(crate) fn new(postgres: &'a Postgres, database: &'a str, setup: Option<&'a str>) -> Self {
         YieldingSession {
             postgres,
             database,
@@ -64,13 +64,13 @@ impl<'a> YieldingSession<'a> {
     }
 
     /// Connects in advance, to tell an inaccessible database from a failed statement.
-    pub(super) async fn connect(&mut self) -> Result<(), Error> {
+    pub(crate) async fn connect(&mut self) -> Result<(), Error> {
         self.open = Some(self.take_or_open().await?);
         Ok(())
     }
 
     /// Runs one statement. It fails with a disconnect if it had to give way.
-    pub(super) async fn query(&mut self, query: &str) -> Result<Vec<Row>, Error> {
+    pub(crate) async fn query(&mut self, query: &str) -> Result<Vec<Row>, Error> {
         let (session, pid, opened) = self.take_or_open().await?;
         let rows = {
             let mut running = std::pin::pin!(session.query(STATEMENT_LIMIT, query, &[]));
@@ -89,7 +89,7 @@ impl<'a> YieldingSession<'a> {
     }
 
     /// Disconnects if the session would be too old at that time.
-    pub(super) fn expire(&mut self, at: Instant) {
+    pub(crate) fn expire(&mut self, at: Instant) {
         self.open
             .take_if(|(_, _, opened)| at > *opened + SESSION_LIFETIME);
     }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::format::names::WalName;
 use cluster_backup::verify::promotion::PromotedCopy;
@@ -21,7 +22,6 @@ use cluster_host::error_chain;
 use tokio::process::Command;
 use tokio::sync::watch;
 
-use crate::postgres::Postgres;
 use crate::reconcile::background::SOURCE_LOSS_DETECTION;
 use crate::status::model::LocalStatus;
 use crate::status::site;
@@ -41,7 +41,7 @@ enum DrillError {
     #[error(transparent)]
     Cli(#[from] CliError),
     #[error(transparent)]
-    Postgres(#[from] crate::postgres::Error),
+    Postgres(#[from] cluster_postgres::Error),
     #[error("a failover drill does not use a copy")]
     WrongKind,
     #[error("this member has no [backup] repository")]

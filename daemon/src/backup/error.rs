@@ -13,7 +13,7 @@ pub enum BackupError {
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
     #[error(transparent)]
-    Postgres(#[from] crate::postgres::Error),
+    Postgres(#[from] cluster_postgres::Error),
     /// Copying the data directory failed.
     #[error(transparent)]
     Capture(anyhow::Error),

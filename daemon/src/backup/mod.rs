@@ -22,13 +22,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_postgres::{FlushWatch, Postgres};
 use anyhow::Context;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::ArchiveReport;
 use cluster_core::model::{ClusterState, MemberName};
 use tokio::sync::watch;
 
-use crate::postgres::{FlushWatch, Postgres};
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres, RebuildTarget};
 use async_trait::async_trait;
 use cluster_backup::format::restore_messages::{Planned, Rebuilt, RestoreMessage, RunningSandbox};
 use cluster_core::change::Command;
@@ -23,7 +24,6 @@ use tokio::process::Child;
 use tokio::sync::watch;
 
 use crate::backup::control::RestoreControl;
-use crate::postgres::{Postgres, RebuildTarget};
 use crate::reconcile::actions::Repository;
 use crate::status::model::{LocalStatus, Propose};
 

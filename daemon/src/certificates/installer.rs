@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{BuiltInCertificates, Postgres};
 use anyhow::Context as _;
 use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::tls::TlsCommand;
@@ -18,7 +19,6 @@ use tokio::time::{sleep, timeout};
 
 use super::authority::{create_authority, missing_copies, secret_ids};
 use super::saved::{Saved, ServerCertificate};
-use crate::postgres::{BuiltInCertificates, Postgres};
 use crate::raft::AppliedState;
 use crate::status::model::Propose;
 use crate::sys::secret::ClusterSecret;

@@ -27,6 +27,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_postgres::{PostgresOptions};
 use axum::http::HeaderMap;
 use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::operations::callback::Kind;
@@ -40,7 +41,6 @@ pub use integrations::{
     Severity, WebhookConfig, WebhookFormat,
 };
 
-use crate::postgres::PostgresOptions;
 use crate::raft::ListedMember;
 use crate::sys::tls::Tls;
 

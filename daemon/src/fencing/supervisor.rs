@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_postgres::{StopMode, Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 use async_trait::async_trait;
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{
@@ -14,8 +15,6 @@ use clusterd_guard::protocol::{
 use tokio::time::{Instant, sleep};
 
 use crate::fencing::guard_client::{Error as GuardError, Guard};
-use crate::postgres::options::StopMode;
-use crate::postgres::supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 
 /// The timeout of requests other than status and kill. Only a guard without real-time priority on a
 /// very busy host comes close to it.

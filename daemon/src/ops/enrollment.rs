@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{PostgresOptions, Role};
 use cluster_core::model::cluster::address::Address;
 use cluster_proto::v1;
 use tokio::net::TcpStream;
@@ -9,7 +10,6 @@ use tokio::net::TcpStream;
 use super::OpError;
 use super::handle::ClusterHandle;
 use crate::config::{Config, Secret};
-use crate::postgres::{PostgresOptions, Role};
 
 /// Timeout for connecting back to the new host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::operations::request::Step;
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 use super::OpError;
 use super::local_control::{Diagnostics, LocalControl};
 use crate::notify::callbacks::Callbacks;
-use crate::postgres::Postgres;
 use crate::status::model::{LocalStatus, Propose, ProposeError};
 use crate::sys::secret::Redactor;
 use crate::sys::telemetry::Telemetry;
@@ -34,7 +34,7 @@ enum StepError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error(transparent)]
-    Postgres(#[from] crate::postgres::Error),
+    Postgres(#[from] cluster_postgres::Error),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
     #[error("{0} did not finish within {1:?}")]

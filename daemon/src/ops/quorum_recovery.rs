@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cluster_postgres::{ControlData, Postgres};
 use cluster_core::change::invariants;
 use cluster_core::decide::quorum_recovery::{
     self, ArchiveContents, ArchiveState, RecoveryPlan, RecoveryRequest, Refusal, Survivor,
@@ -21,7 +22,6 @@ use tokio::sync::{Mutex, Notify, watch};
 
 use super::OpError;
 use crate::backup::{RecoveryArchive, stopped_wal_end};
-use crate::postgres::{ControlData, Postgres};
 use crate::raft::recovery::{RaftDirectory, SurvivorClient};
 use crate::raft::{ClusterStore, Identity};
 use crate::reconcile::durable::DurableRecord;

@@ -8,12 +8,12 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use cluster_postgres::{UnmanagedServer};
 use anyhow::{Context, bail};
 use clusterd_guard::links;
 use jiff::Timestamp;
 
 use crate::config::Config;
-use crate::postgres::UnmanagedServer;
 
 /// Returns the path that the state directory would be renamed to. Changes nothing.
 ///

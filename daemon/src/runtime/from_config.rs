@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{DataDirKind, Postgres};
 use anyhow::Context;
 use tokio::sync::watch;
 
+use crate::fencing::supervisor::{GuardSupervisor};
 use crate::backup;
 use crate::config::{BackupConfig, Config, ReadRepository};
 use crate::fencing::guard_client::Guard;
 use crate::fencing::lease::now;
 use crate::notify::callbacks;
 use crate::notify::callbacks::Callbacks;
-use crate::postgres::{DataDirKind, GuardSupervisor, Postgres};
 use crate::raft::{self, DataDir, RaftOptions};
 use crate::reconcile::durable::DurableRecord;
 use crate::sys::tls::Tls;

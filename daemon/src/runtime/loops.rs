@@ -3,11 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::member::ArchiveReport;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::fencing::supervisor::{GuardSupervisor};
 use crate::backup;
 use crate::backup::snapshot;
 use crate::config::Config;
@@ -15,7 +17,6 @@ use crate::fencing::guard_client::Guard;
 use crate::notify::callbacks::Callbacks;
 use crate::notify::pgbouncer::PgBouncers;
 use crate::peer::client::Peers;
-use crate::postgres::{GuardSupervisor, Postgres};
 use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::backend::{Backend, LeaderStatus, Reports};
 use crate::reconcile::background::Findings;

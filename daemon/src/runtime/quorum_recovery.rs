@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use anyhow::Context;
 use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
@@ -20,7 +21,6 @@ use crate::backup::{ArchiveLocation, RecoveryArchive};
 use crate::config::Config;
 use crate::fencing::lease::now;
 use crate::ops::quorum_recovery::Recoverer;
-use crate::postgres::Postgres;
 use crate::raft::ClusterStore;
 use crate::raft::recovery::RaftDirectory;
 use crate::reconcile::durable::DurableRecord;

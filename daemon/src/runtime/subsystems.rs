@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use cluster_core::model::cluster::view::ReceivedReport;
 use cluster_core::model::{
     ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
@@ -11,6 +12,7 @@ use cluster_core::model::{
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::fencing::supervisor::{GuardSupervisor};
 use super::from_config::{backup_programs, followed_programs};
 use super::publisher::StatusPublisher;
 use crate::backup::{self, snapshot};
@@ -24,7 +26,6 @@ use crate::ops::drills::runner::DrillTask;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::handoff::runner::StepRunner;
 use crate::peer::messages::MergedView;
-use crate::postgres::{GuardSupervisor, Postgres};
 use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::actions::{ActionExecutor, Repository};
 use crate::reconcile::backend::{Backend, Reporter};

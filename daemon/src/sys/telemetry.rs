@@ -31,6 +31,11 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 /// as an error; the `raft` module logs the ones that matter.
 const QUIET: &str = "openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,tower=warn,rustls=warn";
 
+/// The target that `tracing` gives to the events of the `cluster-postgres` crate.
+const POSTGRES_CRATE: &str = "cluster_postgres";
+/// Their target in filters and log lines.
+const POSTGRES_TARGET: &str = "clusterd::postgres";
+
 /// Bytes of recent log lines kept in memory for `clusterctl bundle`.
 const RECENT_BYTES: usize = 512 * 1024;
 
@@ -230,10 +235,24 @@ fn parse_level(level: &str) -> Result<EnvFilter, Error> {
     let is_bare = matches!(level, "error" | "warn" | "info" | "debug");
     let directives = if is_bare {
         format!("{level},{QUIET}")
-    } else {
-        level.to_owned()
-    };
+    } else { with_postgres_directives(level) };
     EnvFilter::builder().parse(directives).map_err(|_| bad())
+}
+
+/// Repeats for [`POSTGRES_CRATE`] each directive that covers [`POSTGRES_TARGET`] or a part of it.
+fn with_postgres_directives(directives: &str) -> String {
+let mut added = Vec::new();
+for directive in directives.split(',').map(str::trim) {
+let end = directive.find(['[', '=']).unwrap_or(directive.len());
+let (target, rest) = directive.split_at(end);
+let whole = (end > 0 && POSTGRES_TARGET.starts_with(target)).then_some("");
+if let Some(module) = target.strip_prefix(POSTGRES_TARGET).or(whole) {
+added.push((end, format!("{POSTGRES_CRATE}{module}{rest},")));
+}
+}
+// Of two directives with the same target the later wins, so the more specific must come last.
+added.sort_by_key(|(length, _)| *length);
+added.into_iter().map(|(_, text)| text).collect::<String>() + directives
 }
 
 /// Prints an error to stderr without the logging system, which may not be set up.
@@ -388,6 +407,11 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
+fn target(&self) -> String {
+let target = self.event.metadata().target();
+target.replacen(POSTGRES_CRATE, POSTGRES_TARGET, 1)
+}
+
     fn all(&self) -> impl Iterator<Item = (&str, &serde_json::Value)> {
         let own = self
             .fields
@@ -404,7 +428,7 @@ impl Line<'_> {
             "{} {:>5} {}: ",
             self.time,
             meta.level(),
-            meta.target()
+            self.target()
         )?;
         // Keep each event on one line, even if it contains a subprocess's output.
         write!(writer, "{}", self.fields.message.replace('\n', "\\n"))?;
@@ -424,7 +448,7 @@ impl Line<'_> {
         let mut object = serde_json::Map::new();
         object.insert("time".to_owned(), self.time.into());
         object.insert("level".to_owned(), meta.level().as_str().into());
-        object.insert("target".to_owned(), meta.target().into());
+        object.insert("target".to_owned(), self.target().into());
         object.insert("message".to_owned(), self.fields.message.as_str().into());
         for (name, value) in self.all() {
             object.insert(name.to_owned(), value.clone());
@@ -519,6 +543,29 @@ mod tests {
     }
 
     #[test]
+fn the_postgres_crate_logs_as_a_module_of_the_daemon() {
+for (filter, is_shown) in [
+("debug", true),
+("clusterd=debug", true),
+("info,clusterd", true),
+("info,clusterd::postgres=debug", true),
+("clusterd::postgres::wal=debug", true),
+("clusterd::postgres=debug,clusterd=off", true),
+("clusterd::postgres=info,clusterd=debug", false),
+("debug,clusterd=info", false),
+("clusterd::postgres::conf=debug", false),
+("clusterd::raft=debug", false),
+] {
+let text = logged(Style::Text, |telemetry| {
+telemetry.set_level(filter).expect("a filter");
+tracing::debug!(target: "cluster_postgres::wal", "read");
+});
+let found = text.contains(" clusterd::postgres::wal: read");
+assert_eq!(found, is_shown, "{filter}: {text}");
+}
+}
+
+#[test]
     fn log_level_changes_at_runtime() {
         let text = logged(Style::Text, |telemetry| {
             tracing::debug!("before");

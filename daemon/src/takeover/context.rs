@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use cluster_postgres::{Postgres};
 use cluster_core::model::{MemberReport, PostgresStatus};
 use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::peer::messages::MergedView;
-use crate::postgres::Postgres;
 use crate::raft::ClusterStore;
 use crate::reconcile::durable::DurableRecord;
 

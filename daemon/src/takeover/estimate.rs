@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{ServerActivity};
 use cluster_host::clock::millis;
 
-use crate::postgres::ServerActivity;
 
 /// The time to shut down a server that has nothing to write.
 ///

@@ -7,6 +7,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_postgres::{Error, Postgres};
 use anyhow::{Context, ensure};
 use cluster_host::files::if_exists;
 use cluster_host::{atomic_file, error_chain};
@@ -14,7 +15,6 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::postgres::{Error, Postgres};
 use crate::reconcile::background::parameters::start_inputs;
 
 use super::Inspection;

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{StopMode};
 use anyhow::{Context, bail};
 use cluster_core::model::{Incarnation, MemberReport, NodeId, PostgresStatus};
 use cluster_host::clock::millis;
@@ -14,7 +15,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::config::Config;
-use crate::postgres::StopMode;
 use crate::raft::{ClusterStore, DataDir};
 
 use super::context::{RuntimeHold, TakeoverContext};

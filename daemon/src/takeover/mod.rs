@@ -21,11 +21,11 @@ mod standby;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
 
+use cluster_postgres::{PostgresOptions, ServerFacts, UnmanagedServer};
 use anyhow::{Context, bail};
 use cluster_host::error_chain;
 
 use crate::config::Config;
-use crate::postgres::{self, PostgresOptions, ServerFacts, UnmanagedServer};
 use crate::reconcile::durable::DurableRecord;
 
 use checks::{AssessmentInput, Blocker, Findings};
@@ -210,7 +210,7 @@ async fn inspect_assuming(config: &Config, is_prepared: bool) -> anyhow::Result<
         bail!("nothing to take over: this member's data directory already belongs to the cluster");
     }
     let old = find(config)?;
-    let major = postgres::binaries_major(&own.bin_dir, &own.os_user).await?;
+    let major = cluster_postgres::binaries_major(&own.bin_dir, &own.os_user).await?;
     let (mut facts, unreadable) = match old.facts(&own.superuser).await {
         Ok(facts) => (facts, None),
         Err(error) => (
@@ -253,7 +253,7 @@ async fn inspect_assuming(config: &Config, is_prepared: bool) -> anyhow::Result<
 fn unreadable_blocker(
     own: &PostgresOptions,
     old: &UnmanagedServer,
-    error: &postgres::Error,
+    error: &cluster_postgres::Error,
 ) -> Blocker {
     let socket = old
         .socket_dir

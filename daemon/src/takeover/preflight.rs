@@ -5,15 +5,14 @@ use std::fs::{self, DirBuilder};
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 
+use cluster_postgres::parameters::{StartCheck, unmanaged_auto_conf};
+use cluster_postgres::{PostgresOptions, binaries_major};
 use anyhow::Context;
 use cluster_core::model::Settings;
 use cluster_core::model::settings::Role;
 use cluster_core::model::settings::access;
 
 use crate::config::Config;
-use crate::postgres::PostgresOptions;
-use crate::postgres::binaries_major;
-use crate::postgres::parameters::{StartCheck, unmanaged_auto_conf};
 
 use super::checks::add_blocker;
 use super::{Inspection, inspect_server, own_postgres};

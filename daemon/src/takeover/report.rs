@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
+use cluster_postgres::{ServerFacts, UnmanagedServer, UnmanagedStandby};
 use cluster_core::model::MemberKind;
 
 use crate::config::Config;
-use crate::postgres::{ServerFacts, UnmanagedServer, UnmanagedStandby};
 
 use super::checks::Findings;
 use super::estimate;

@@ -3,11 +3,10 @@
 
 use std::path::Path;
 
+use cluster_postgres::{PostgresOptions, UnmanagedServer};
 use cluster_host::shell::quote;
 
 use crate::config::{Config, GuardStarter};
-use crate::postgres::PostgresOptions;
-use crate::postgres::UnmanagedServer;
 
 /// The subdirectory of `state_dir` with the files needed for a rollback.
 pub const ROLLBACK_DIR: &str = "taken-over";

@@ -12,12 +12,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cluster_postgres::{UnmanagedStandby};
 use anyhow::{Context, bail};
 use cluster_core::model::{ClusterState, Incarnation, Ledger, Lsn, MemberReport, PostgresStatus};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::Config;
-use crate::postgres::UnmanagedStandby;
 use crate::raft::ClusterStore;
 
 use super::checks::standby::NOT_STREAMING;

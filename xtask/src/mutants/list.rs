@@ -521,7 +521,7 @@ mod tests {
     /// The compiler does not report an unused variant of a public enum.
     #[test]
     fn every_mutant_of_the_programs_disables_some_code() {
-        let directories = ["daemon/src", "daemon/guard/src"];
+        let directories = ["daemon/postgres/src", "daemon/src", "daemon/guard/src"];
         let source = directories.map(|path| sources(&repository().join(path)));
         for row in ROWS {
             let path = format!("Mutant::{}", row.mutant);

@@ -142,7 +142,7 @@ impl Postgres {
     /// `newest` is the timeline of the WAL, which ends at `end`. The existing status files cannot
     /// be trusted: a standby also marks the incomplete last segment of a timeline it has left as
     /// done, and a segment that ends exactly at `end` has no status file yet.
-    pub(super) fn resubmit_wal_for_archiving(
+    pub(crate) fn resubmit_wal_for_archiving(
         &self,
         newest: TimelineId,
         end: Lsn,

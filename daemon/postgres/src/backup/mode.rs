@@ -5,8 +5,8 @@ use std::time::Duration;
 use cluster_core::model::{Lsn, TimelineId};
 use tokio_postgres::Row;
 
-use crate::postgres::session::Session;
-use crate::postgres::{Error, Postgres};
+use crate::session::Session;
+use crate::{Error, Postgres};
 
 /// Starting includes a checkpoint.
 const LIMIT: Duration = Duration::from_secs(3600);

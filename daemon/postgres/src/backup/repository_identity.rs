@@ -2,7 +2,7 @@
 
 use cluster_core::model::cluster::member::RepositoryIdentity;
 
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::{Error, Postgres, durable_file};
 
 const FILE: &str = "repository-identity.json";
 

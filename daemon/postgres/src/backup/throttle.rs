@@ -10,8 +10,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::watch;
 
-use crate::postgres::Postgres;
-use crate::postgres::server::processes::{self, parent};
+use crate::Postgres;
+use crate::server::processes::{self, parent};
 
 /// A process stopped with SIGSTOP. Dropping this resumes it.
 struct PausedProcess(Pid);
@@ -75,7 +75,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
-    use crate::postgres::server::processes::is_frozen;
+    use crate::server::processes::is_frozen;
 
     #[test]
     fn basebackup_parent_process_is_found_paused_and_resumed() {

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::config_files::HBA;
 use super::hba_order::COPY_MARK;
-use crate::postgres::options::{AccessLines, ConfigInputs, Gate};
-use crate::postgres::{Error, Postgres, durable_file, lock, sql};
+use crate::options::{AccessLines, ConfigInputs, Gate};
+use crate::{Error, Postgres, durable_file, lock, sql};
 
 /// Stores [`AccessValidation`] in the state directory.
 const FILE: &str = "access-trials.json";

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::conf_file;
 use super::conninfo::TRUSTED_FILE;
-use crate::postgres::datadir::state::AUTO_CONF;
-use crate::postgres::options::{BuiltInUse, ConfigInputs};
-use crate::postgres::supervisor::ServerProcess;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::datadir::state::AUTO_CONF;
+use crate::options::{BuiltInUse, ConfigInputs};
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres, durable_file};
 
 /// The certificate and its key share a file, so that a renewal replaces both at once.
 const SERVER_FILE: &str = "builtin-server.pem";

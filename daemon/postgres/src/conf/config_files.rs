@@ -18,10 +18,10 @@ use clusterd_guard::mutants::{self, Mutant};
 
 use super::conf_file::{name_of, quote_setting};
 use super::conninfo::{self, PASSFILE};
-use crate::postgres::datadir::control_data::RecoveryParameters;
-use crate::postgres::datadir::state::AUTO_CONF;
-use crate::postgres::options::{ConfigInputs, FENCE, Gate};
-use crate::postgres::{Error, Postgres, durable_file, logging};
+use crate::datadir::control_data::RecoveryParameters;
+use crate::datadir::state::AUTO_CONF;
+use crate::options::{ConfigInputs, FENCE, Gate};
+use crate::{Error, Postgres, durable_file, logging};
 
 const CONFIG: &str = "postgresql.conf";
 pub(crate) const HBA: &str = "pg_hba.conf";

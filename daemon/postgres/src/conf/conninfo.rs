@@ -9,8 +9,8 @@ pub use postgres_protocol::escape::{
     escape_identifier as quote_identifier, escape_literal as quote_literal,
 };
 
-use crate::postgres::options::{PostgresOptions, Upstream};
-use crate::postgres::session::USER_OPTIONS;
+use crate::options::{PostgresOptions, Upstream};
+use crate::session::USER_OPTIONS;
 
 /// The passfile's name in the state directory.
 pub const PASSFILE: &str = "passfile";
@@ -208,8 +208,8 @@ pub fn passfile(options: &PostgresOptions) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::conf::conf_file::quote_setting;
-    use crate::postgres::{Role, Secret};
+    use crate::conf::conf_file::quote_setting;
+    use crate::{Role, Secret};
     use cluster_core::model::Incarnation;
 
     fn options() -> PostgresOptions {

@@ -11,8 +11,8 @@ use ipnet::IpNet;
 use super::config_files::HBA;
 use super::conninfo;
 use super::hba_order::{self, ShadowedLine};
-use crate::postgres::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
-use crate::postgres::{Error, Postgres, durable_file, sql};
+use crate::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
+use crate::{Error, Postgres, durable_file, sql};
 
 const GATE_OPEN: &str = "# gate: open";
 const GATE_CLOSED: &str = "# gate: closed";

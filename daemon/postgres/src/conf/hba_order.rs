@@ -9,7 +9,7 @@ use std::fmt::{self, Write as _};
 
 use super::conninfo::quote_identifier;
 use super::hba_rule::{Name, Rule, Transport};
-use crate::postgres::options::Gate;
+use crate::options::Gate;
 
 /// Ends each copied line.
 pub(super) const COPY_MARK: &str = "# copy for the cluster's roles";

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::conf_file;
 use super::config_files::MANUAL_START_CONF;
-use crate::postgres::datadir::state::{AUTO_CONF, STANDBY_SIGNAL};
-use crate::postgres::{Error, Postgres, UnmanagedServer, durable_file};
+use crate::datadir::state::{AUTO_CONF, STANDBY_SIGNAL};
+use crate::{Error, Postgres, UnmanagedServer, durable_file};
 
 /// The file's name in both directories.
 const FILE: &str = "clusterd-imported.json";

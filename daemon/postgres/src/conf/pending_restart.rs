@@ -7,8 +7,8 @@
 use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport, SERVER_VERSION};
 use cluster_core::model::settings::secrets::mask_value;
 
-use crate::postgres::datadir::control_data::{RECOVERY_PARAMETERS, RecoveryParameters};
-use crate::postgres::{Error, Postgres, lock, sql, version};
+use crate::datadir::control_data::{RECOVERY_PARAMETERS, RecoveryParameters};
+use crate::{Error, Postgres, lock, sql, version};
 
 impl Postgres {
     /// The parameters that wait for a restart, and a minor version that is installed but not yet

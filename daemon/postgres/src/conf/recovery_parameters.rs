@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::postgres::datadir::control_data::{ControlData, RecoveryParameters, recovery_default};
-use crate::postgres::datadir::state::STANDBY_SIGNAL;
-use crate::postgres::options::{ConfigInputs, Gate};
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::datadir::control_data::{ControlData, RecoveryParameters, recovery_default};
+use crate::datadir::state::STANDBY_SIGNAL;
+use crate::options::{ConfigInputs, Gate};
+use crate::{Error, Postgres, durable_file};
 
 /// A cleanly stopped server has nothing to recover; this allows for a slow disk.
 const LIMIT: Duration = Duration::from_secs(300);

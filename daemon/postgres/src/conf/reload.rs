@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::access_rules::write_blocking;
-use crate::postgres::options::{ConfigInputs, Gate};
-use crate::postgres::server::processes;
-use crate::postgres::supervisor::ServerProcess;
-use crate::postgres::{Error, Postgres, lock, sql};
+use crate::options::{ConfigInputs, Gate};
+use crate::server::processes;
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres, lock, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 

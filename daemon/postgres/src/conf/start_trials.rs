@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use cluster_core::model::cluster::member::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 
-use crate::postgres::datadir::control_data::RecoveryParameters;
-use crate::postgres::options::ConfigInputs;
-use crate::postgres::{Error, Postgres, durable_file, lock};
+use crate::datadir::control_data::RecoveryParameters;
+use crate::options::ConfigInputs;
+use crate::{Error, Postgres, durable_file, lock};
 
 /// Stores [`StartTrials`] in the state directory.
 const FILE: &str = "parameter-trials.json";

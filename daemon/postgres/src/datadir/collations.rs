@@ -2,7 +2,7 @@
 
 use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
 
-use crate::postgres::{Error, Postgres, durable_file, sql};
+use crate::{Error, Postgres, durable_file, sql};
 
 /// Stores the last versions reported by a primary, for a daemon that starts while there is no
 /// primary.

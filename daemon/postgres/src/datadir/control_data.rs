@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use cluster_core::model::cluster::postgres::Stopped;
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::postgres::Error;
+use crate::Error;
 
 /// The WAL segment sizes that PostgreSQL supports.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (1 << 20)..=(1 << 30);

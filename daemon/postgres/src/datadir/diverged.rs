@@ -24,9 +24,9 @@ use super::control_data::ControlData;
 use super::slot::DataDirSlot;
 use super::state::{AUTO_CONF, STANDBY_SIGNAL};
 use super::tree::{is_fixed, remove_tree, with_suffix};
-use crate::postgres::durable_file::{self, sync};
-use crate::postgres::options::Progress;
-use crate::postgres::{Error, Postgres};
+use crate::durable_file::{self, sync};
+use crate::options::Progress;
+use crate::{Error, Postgres};
 
 /// The file in a copy that identifies the data it was made from.
 const ORIGIN_FILE: &str = "clusterd-diverged-copy";

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use cluster_backup::local::layout::{Layout, Obstacle, link_target, nested_path};
 
 use super::slot::DataDirSlot;
-use crate::postgres::{Error, Postgres, durable_file, lock};
+use crate::{Error, Postgres, durable_file, lock};
 
 impl Postgres {
     /// Where the database's files are now. Blocks.

@@ -1,15 +1,15 @@
 //! Inspects, moves and swaps the data, WAL and tablespace directories.
 
-pub(super) mod collations;
-pub(super) mod control_data;
-pub(super) mod diverged;
+pub(crate) mod collations;
+pub(crate) mod control_data;
+pub(crate) mod diverged;
 mod layout;
 pub mod mounts;
-pub(super) mod restore;
-pub(super) mod slot;
+pub(crate) mod restore;
+pub(crate) mod slot;
 mod start_barrier;
-pub(super) mod state;
-pub(super) mod swap;
-pub(super) mod tablespaces;
-pub(super) mod tree;
-pub(super) mod volumes;
+pub(crate) mod state;
+pub(crate) mod swap;
+pub(crate) mod tablespaces;
+pub(crate) mod tree;
+pub(crate) mod volumes;

@@ -14,7 +14,7 @@ use cluster_host::files::if_exists;
 use cluster_host::user::Owner;
 
 use super::tree::has_no_data;
-use crate::postgres::{Error, Postgres};
+use crate::{Error, Postgres};
 
 const LOST_AND_FOUND: &str = "lost+found";
 

@@ -16,8 +16,8 @@ use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
 use super::state::AUTO_CONF;
 use super::tablespaces;
 use super::tree::{copy_tree, has_no_data, move_directory, relink, remove_tree};
-use crate::postgres::marker::Marker;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::marker::Marker;
+use crate::{Error, Postgres, durable_file};
 
 /// Files that the restore tool leaves in a restored data directory.
 pub(crate) const RESTORE_ARTIFACTS: &[&str] = &[READY_FILE, "restore.log", "backup_manifest"];

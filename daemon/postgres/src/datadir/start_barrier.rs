@@ -14,7 +14,7 @@ use std::os::unix::fs::FileTypeExt;
 use cluster_host::files;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use crate::postgres::{Error, Postgres};
+use crate::{Error, Postgres};
 
 const OPTIONS: &str = "postmaster.opts";
 /// Holds the real file meanwhile, which `pg_ctl status` and `pg_ctl restart` read.

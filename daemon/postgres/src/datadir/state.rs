@@ -19,10 +19,10 @@ use clusterd_guard::mutants::{self, Mutant};
 
 use super::control_data::ControlData;
 use super::tree::has_no_data;
-use crate::postgres::marker::Marker;
-pub use crate::postgres::marker::STANDBY_SIGNAL;
-use crate::postgres::version::Major;
-use crate::postgres::{Error, Postgres, durable_file, lock};
+use crate::marker::Marker;
+pub use crate::marker::STANDBY_SIGNAL;
+use crate::version::Major;
+use crate::{Error, Postgres, durable_file, lock};
 
 /// What the data directory contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -248,7 +248,7 @@ impl Postgres {
     }
 
     /// The history files in `pg_wal`, by timeline.
-    pub(crate) fn histories(&self) -> Result<Vec<(TimelineId, String)>, Error> {
+    pub fn histories(&self) -> Result<Vec<(TimelineId, String)>, Error> {
         let wal = self.data_path("pg_wal");
         let mut found = Vec::new();
         for name in files::names(&wal).map_err(Error::file("list", &wal))? {

@@ -14,7 +14,7 @@ use cluster_core::model::backup::tablespace::work_dir;
 
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
 use super::tree::{has_no_data, is_fixed, move_contents, relink, remove_tree, with_suffix};
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::{Error, Postgres, durable_file};
 
 /// The name suffix of a staged clone.
 pub(crate) const CLONE: &str = "clone";

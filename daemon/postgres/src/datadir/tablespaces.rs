@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::slot::DataDirSlot;
 use super::swap::SwapDir;
 use super::tree::{has_no_data, move_directory, relink, remove_tree};
-use crate::postgres::{Error, Postgres};
+use crate::{Error, Postgres};
 
 /// Whether every tablespace already existed at the checkpoint where a backup would start, judging
 /// by the transactions that created them.
@@ -93,7 +93,7 @@ impl Postgres {
     /// A backup of a standby starts at a replayed checkpoint. If a tablespace was created after it,
     /// recovery recreates the tablespace at its original path, which works only on a host without
     /// data.
-    pub(crate) async fn wait_for_new_tablespaces(&self) -> Result<(), Error> {
+    pub async fn wait_for_new_tablespaces(&self) -> Result<(), Error> {
         let deadline = Instant::now() + CHECKPOINT_LIMIT;
         while !self.has_older_tablespaces().await? {
             if Instant::now() >= deadline {

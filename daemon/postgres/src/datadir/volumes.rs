@@ -17,7 +17,7 @@ use cluster_core::model::cluster::volumes::{MissingVolume, REPORTED_WITHIN};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use crate::postgres::{Error, Postgres, durable_file, lock};
+use crate::{Error, Postgres, durable_file, lock};
 
 const FILE: &str = "volumes.json";
 /// `DROP TABLESPACE` empties the location just before it removes the link.

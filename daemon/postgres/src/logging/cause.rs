@@ -46,7 +46,7 @@ pub(super) fn of_receiver(entries: &[Entry]) -> Option<String> {
 }
 
 /// The cause of a failure in the stderr output of one `postgres` process.
-pub(in crate::postgres) fn cause_in_stderr(text: &str) -> Option<String> {
+pub(crate) fn cause_in_stderr(text: &str) -> Option<String> {
     find(&Format::Stderr.entries(text))
 }
 

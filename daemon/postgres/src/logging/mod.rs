@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Error, Postgres};
 
-pub(super) use cause::cause_in_stderr;
+pub(crate) use cause::cause_in_stderr;
 use entry::{Entry, Format};
 pub use monitor::LogMonitor;
 
@@ -34,7 +34,7 @@ const WARNINGS_ARE_READABLE: &str = "SELECT (current_setting('log_destination') 
 
 impl Postgres {
     /// Marks the beginning of a new server's output.
-    pub(super) fn prepare_log(&self) -> Result<(), Error> {
+    pub(crate) fn prepare_log(&self) -> Result<(), Error> {
         let path = self.output_file();
         let mut file = OpenOptions::new()
             .append(true)
@@ -61,7 +61,7 @@ impl Postgres {
     }
 
     /// Like [`Postgres::failure_cause`], but only for a server that failed before recovery began.
-    pub(super) fn failure_before_recovery(&self) -> Option<String> {
+    pub(crate) fn failure_before_recovery(&self) -> Option<String> {
         let entries = self.latest_entries();
         let began_recovery = |entry: &Entry| entry.message.starts_with("database system was ");
         cause::find(&entries).filter(|_| !entries.iter().any(began_recovery))
@@ -78,7 +78,7 @@ impl Postgres {
     }
 
     /// The file that holds the newest messages.
-    pub(super) fn log_file(&self) -> PathBuf {
+    pub(crate) fn log_file(&self) -> PathBuf {
         collector_file(&self.options().data_dir)
             .map_or_else(|| self.output_file(), |(_, path)| path)
     }
@@ -109,7 +109,7 @@ fn collector_file(data_dir: &Path) -> Option<(Format, PathBuf)> {
 }
 
 /// Whether a value of `log_destination` includes a file.
-pub(super) fn includes_file(log_destination: &str) -> bool {
+pub(crate) fn includes_file(log_destination: &str) -> bool {
     let mut destinations = log_destination.split(',');
     destinations.any(|name| Format::of_destination(name).is_some())
 }

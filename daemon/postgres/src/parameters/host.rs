@@ -70,7 +70,7 @@ fn is_on(parameters: &Parameters, name: &str) -> bool {
 }
 
 /// Whether PostgreSQL reads a Boolean value as true. It accepts any unambiguous prefix.
-pub(in crate::postgres) fn is_true(value: &str) -> bool {
+pub(crate) fn is_true(value: &str) -> bool {
     cluster_core::model::units::boolean(value) == Some(true)
 }
 

@@ -1,6 +1,6 @@
 //! Validates parameters with PostgreSQL's own parser before they are applied.
 
-pub(super) mod host;
+pub(crate) mod host;
 mod start_check;
 mod startable;
 
@@ -88,7 +88,7 @@ impl Postgres {
     }
 
     /// The errors that PostgreSQL's parser reports for a file with these parameters.
-    pub(super) async fn parser_errors(
+    pub(crate) async fn parser_errors(
         &self,
         wanted: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, Error> {
@@ -115,7 +115,7 @@ impl Postgres {
         let output = self.read_tool("postgres", &args).await?;
         let mut problems: Vec<String> = output.stderr.lines().filter_map(problem).collect();
         if !output.success && problems.is_empty() {
-            problems.push(super::server::tool::tail(&output.stderr));
+            problems.push(super::tool::tail(&output.stderr));
         }
         Ok(problems)
     }

@@ -10,11 +10,11 @@ use cluster_host::installation::VERSION_FILE;
 use cluster_host::pid_file::PID_FILE;
 use cluster_host::user::Owner;
 
-use crate::postgres::conf::conf_file;
-use crate::postgres::durable_file::{self, blocking};
-use crate::postgres::logging::cause_in_stderr;
-use crate::postgres::server::tool;
-use crate::postgres::{Error, Major};
+use crate::conf::conf_file;
+use crate::durable_file::{self, blocking};
+use crate::logging::cause_in_stderr;
+use crate::tool;
+use crate::{Error, Major};
 
 use super::host;
 

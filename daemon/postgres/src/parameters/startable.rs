@@ -7,9 +7,9 @@ use std::time::Duration;
 use cluster_host::error_chain;
 use tokio::time::Instant;
 
-use crate::postgres::conf::config_files::unmanaged_auto_conf;
-use crate::postgres::durable_file::blocking;
-use crate::postgres::{ConfigInputs, Error, Postgres, sql};
+use crate::conf::config_files::unmanaged_auto_conf;
+use crate::durable_file::blocking;
+use crate::{ConfigInputs, Error, Postgres, sql};
 
 use super::host;
 use super::start_check::StartCheck;

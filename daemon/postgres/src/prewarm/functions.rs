@@ -4,9 +4,9 @@
 //! installing the extensions in a schema of their choice, and would add more objects.
 
 use super::PrewarmError;
-use crate::postgres::Postgres;
-use crate::postgres::conf::conninfo::{quote_identifier, quote_literal};
-use crate::postgres::session::Session;
+use crate::Postgres;
+use crate::conf::conninfo::{quote_identifier, quote_literal};
+use crate::session::Session;
 
 const SCHEMA: &str = "clusterd_prewarm";
 

@@ -5,10 +5,10 @@ use std::process::Stdio;
 
 use super::functions::{BUFFERS, Function};
 use super::{FIRST_USER_OID, PrewarmError, SCAN_LIMIT};
-use crate::postgres::conf::conninfo;
-use crate::postgres::options::Upstream;
-use crate::postgres::server::tool;
-use crate::postgres::{Postgres, durable_file};
+use crate::conf::conninfo;
+use crate::options::Upstream;
+use crate::tool;
+use crate::{Postgres, durable_file};
 
 /// A row of the list has a bitmap of this many consecutive blocks.
 const EXTENT_BLOCKS: u32 = 64;

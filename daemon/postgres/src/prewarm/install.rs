@@ -4,8 +4,8 @@ use tokio::time::sleep;
 
 use super::functions::{BUFFERS, Function};
 use super::{FIRST_USER_OID, PrewarmError, RETRY_AFTER, SCAN_LIMIT};
-use crate::postgres::session::Session;
-use crate::postgres::{Error, Postgres};
+use crate::session::Session;
+use crate::{Error, Postgres};
 
 /// Keeps users' DDL event triggers from running as a superuser.
 const BEGIN: &str = "BEGIN; SET LOCAL session_replication_role = replica;";

@@ -8,9 +8,9 @@ use tokio_postgres::error::SqlState;
 use super::functions::Function;
 use super::hot_blocks::{Files, RelationFile};
 use super::{PrewarmError, PrewarmOutcome, RETRY_AFTER};
-use crate::postgres::Postgres;
-use crate::postgres::options::Upstream;
-use crate::postgres::session::Session;
+use crate::Postgres;
+use crate::options::Upstream;
+use crate::session::Session;
 
 /// The most blocks that one statement reads. It holds a snapshot and a lock meanwhile.
 const BATCH_BLOCKS: usize = 32;

@@ -13,13 +13,13 @@ use cluster_core::model::backup::tablespace::mapping;
 use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 
-use crate::postgres::conf::conninfo;
-use crate::postgres::datadir::control_data::RecoveryParameters;
-use crate::postgres::datadir::swap::{SwapDir, SwapDirs};
-use crate::postgres::datadir::tree::remove_tree;
-use crate::postgres::marker::{Marker, STANDBY_SIGNAL};
-use crate::postgres::options::{Progress, Upstream};
-use crate::postgres::{Error, Lineage, Postgres, durable_file};
+use crate::conf::conninfo;
+use crate::datadir::control_data::RecoveryParameters;
+use crate::datadir::swap::{SwapDir, SwapDirs};
+use crate::datadir::tree::remove_tree;
+use crate::marker::{Marker, STANDBY_SIGNAL};
+use crate::options::{Progress, Upstream};
+use crate::{Error, Lineage, Postgres, durable_file};
 
 /// The C library's message for `ENOSPC`. Tools run in the C locale.
 const NO_SPACE: &str = "No space left on device";

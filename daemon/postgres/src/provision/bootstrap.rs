@@ -4,12 +4,12 @@
 //! Pending post-bootstrap steps are recorded as a comment on the replication role. The comment is
 //! replicated, so a member that is promoted midway sees it and runs the steps again from the start.
 
-use crate::postgres::conf::conninfo::{quote_identifier, quote_literal};
-use crate::postgres::datadir::restore::RESTORE_ARTIFACTS;
-use crate::postgres::datadir::slot::DataDirSlot;
-use crate::postgres::datadir::tablespaces;
-use crate::postgres::datadir::tree::remove_tree;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::conf::conninfo::{quote_identifier, quote_literal};
+use crate::datadir::restore::RESTORE_ARTIFACTS;
+use crate::datadir::slot::DataDirSlot;
+use crate::datadir::tablespaces;
+use crate::datadir::tree::remove_tree;
+use crate::{Error, Postgres, durable_file};
 
 /// The role comment while post-bootstrap steps are pending. It is stored in the database and
 /// compared, so it must not change.

@@ -10,10 +10,10 @@ use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 
 use super::basebackup::ExpectedSource;
-use crate::postgres::datadir::swap::{SwapDir, empty_directory};
-use crate::postgres::marker::Marker;
-use crate::postgres::options::{Progress, Upstream};
-use crate::postgres::{Error, Postgres};
+use crate::datadir::swap::{SwapDir, empty_directory};
+use crate::marker::Marker;
+use crate::options::{Progress, Upstream};
+use crate::{Error, Postgres};
 
 impl Postgres {
     /// Checks that a copy of `upstream`, of at least this size, fits once the old data is deleted.
@@ -57,7 +57,7 @@ impl Postgres {
         self.set_marker(Marker::Swap, "")?;
         for dir in dirs.all() {
             for old in dir.old_paths() {
-                crate::postgres::datadir::tree::remove_tree(&old)?;
+                crate::datadir::tree::remove_tree(&old)?;
             }
             empty_directory(&dir.current)?;
         }

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use crate::postgres::datadir::state::DataDirKind;
-use crate::postgres::marker::Marker;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::datadir::state::DataDirKind;
+use crate::marker::Marker;
+use crate::{Error, Postgres, durable_file};
 
 /// Long enough for initdb on a slow disk.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -80,8 +80,8 @@ impl Postgres {
             .into_iter()
             .flatten()
         {
-            crate::postgres::datadir::swap::empty_directory(directory)?;
-            crate::postgres::datadir::mounts::remove_if_empty(directory)?;
+            crate::datadir::swap::empty_directory(directory)?;
+            crate::datadir::mounts::remove_if_empty(directory)?;
             durable_file::make_directory(directory, self.owner())?;
         }
         Ok(())
@@ -93,7 +93,7 @@ impl Postgres {
         let mut text = durable_file::read(&path)?.unwrap_or_default();
         text += &format!(
             "include_if_exists = '{}'\n",
-            crate::postgres::conf::config_files::MANUAL_START_CONF
+            crate::conf::config_files::MANUAL_START_CONF
         );
         durable_file::write(&path, text.as_bytes(), 0o600, self.owner())
     }
@@ -152,7 +152,7 @@ impl Postgres {
         let mut args = vec!["--single".to_owned()];
         args.push("-D".to_owned());
         args.push(self.options().data_dir.display().to_string());
-        for (name, _) in crate::postgres::datadir::control_data::RECOVERY_PARAMETERS {
+        for (name, _) in crate::datadir::control_data::RECOVERY_PARAMETERS {
             if let Some(value) = parameters.get(name) {
                 args.push("-c".to_owned());
                 args.push(format!("{name}={value}"));

@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use cluster_core::model::TimelineId;
 use cluster_core::model::backup::tablespace::tablespace_of;
 
-use crate::postgres::conf::conninfo;
-use crate::postgres::datadir::restore::RESTORE_ARTIFACTS;
-use crate::postgres::datadir::state::AUTO_CONF;
-use crate::postgres::datadir::swap::{CLONE, SwapDir};
-use crate::postgres::datadir::tablespaces;
-use crate::postgres::datadir::tree::remove_tree;
-use crate::postgres::options::Upstream;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::conf::conninfo;
+use crate::datadir::restore::RESTORE_ARTIFACTS;
+use crate::datadir::state::AUTO_CONF;
+use crate::datadir::swap::{CLONE, SwapDir};
+use crate::datadir::tablespaces;
+use crate::datadir::tree::remove_tree;
+use crate::options::Upstream;
+use crate::{Error, Postgres, durable_file};
 
 /// Where a copy from the repository is staged.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,9 +17,9 @@ use cluster_host::files;
 use cluster_host::wal::{SegmentName, segments_in};
 use clusterd_guard::mutants::{self, Mutant};
 
-use crate::postgres::marker::Marker;
-use crate::postgres::options::Upstream;
-use crate::postgres::{Error, Postgres, ToolExit, durable_file};
+use crate::marker::Marker;
+use crate::options::Upstream;
+use crate::{Error, Postgres, ToolExit, durable_file};
 
 /// The result of a rewind.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 use cluster_core::model::wal::timeline::HistoryLine;
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::postgres::options::Upstream;
-use crate::postgres::server::tool;
-use crate::postgres::{Error, Postgres};
+use crate::options::Upstream;
+use crate::tool;
+use crate::{Error, Postgres};
 
 /// The timeline that pg_rewind takes for the source's, before PostgreSQL 16.
 const CHECKPOINT_TIMELINE: &str = "SELECT timeline_id FROM pg_control_checkpoint()";

@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 
 use cluster_core::model::Epoch;
 
-use crate::postgres::datadir::control_data::ControlData;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::datadir::control_data::ControlData;
+use crate::{Error, Postgres, durable_file};
 
 /// The flag file in the state directory.
 const FLAG_FILE: &str = "rewound";

@@ -8,11 +8,11 @@ use cluster_host::disk_space::{self, Demand};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::postgres::datadir::swap::{SwapDir, SwapDirs};
-use crate::postgres::datadir::tree::has_no_data;
-use crate::postgres::options::Upstream;
-use crate::postgres::server::tool;
-use crate::postgres::{Error, Postgres};
+use crate::datadir::swap::{SwapDir, SwapDirs};
+use crate::datadir::tree::has_no_data;
+use crate::options::Upstream;
+use crate::tool;
+use crate::{Error, Postgres};
 
 /// Each tablespace with the directory of its databases.
 const TABLESPACES: &str = "\

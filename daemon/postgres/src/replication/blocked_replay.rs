@@ -7,10 +7,10 @@ use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use tokio_postgres::Row;
 
-use crate::postgres::conf::config_files::APPLY_DELAY;
-use crate::postgres::datadir::state::is_placeholder;
-use crate::postgres::options::Gate;
-use crate::postgres::{Error, Postgres, sql};
+use crate::conf::config_files::APPLY_DELAY;
+use crate::datadir::state::is_placeholder;
+use crate::options::Gate;
+use crate::{Error, Postgres, sql};
 
 /// Whether the startup process waits for a session, according to the columns `startup_wait` and
 /// `startup_wait_type`. Source: the manual's tables of wait events.

@@ -10,10 +10,10 @@ use clusterd_guard::mutants::{self, Mutant};
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
-use crate::postgres::options::ConfigInputs;
-use crate::postgres::server::processes;
-use crate::postgres::supervisor::ServerProcess;
-use crate::postgres::{Error, Postgres, sql};
+use crate::options::ConfigInputs;
+use crate::server::processes;
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres, sql};
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);

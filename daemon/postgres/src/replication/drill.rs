@@ -6,10 +6,11 @@ use std::time::Duration;
 use cluster_core::model::Lsn;
 use nix::sys::signal::Signal;
 
-use crate::postgres::conf::conninfo;
-use crate::postgres::server::{processes, tool};
-use crate::postgres::session::Session;
-use crate::postgres::{Error, Postgres, ServerProcess, Upstream};
+use crate::conf::conninfo;
+use crate::server::processes;
+use crate::session::Session;
+use crate::tool;
+use crate::{Error, Postgres, ServerProcess, Upstream};
 
 /// Longer than any fault of a drill blocks a commit.
 const COMMIT_LIMIT: Duration = Duration::from_secs(60);

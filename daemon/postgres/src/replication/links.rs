@@ -10,7 +10,7 @@ use cluster_core::model::MemberName;
 use cluster_core::model::cluster::postgres::Primary;
 use procfs::process::{FDTarget, Process};
 
-use crate::postgres::server::processes;
+use crate::server::processes;
 
 /// One retransmission is ordinary packet loss, and Linux limits how often it answers window probes.
 const UNANSWERED_LIMIT: u32 = 2;

@@ -1,10 +1,10 @@
 //! Tests this member's logins to another member, with the libpq settings that the real clients use.
 
-use crate::postgres::conf::conninfo;
-use crate::postgres::databases::MAINTENANCE;
-use crate::postgres::options::Upstream;
-use crate::postgres::server::tool;
-use crate::postgres::{Error, Postgres};
+use crate::conf::conninfo;
+use crate::databases::MAINTENANCE;
+use crate::options::Upstream;
+use crate::tool;
+use crate::{Error, Postgres};
 
 /// Fails unless the role may call each function that pg_rewind needs.
 const REWIND_PROBE: &str = "\

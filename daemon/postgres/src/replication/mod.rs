@@ -1,9 +1,9 @@
 //! Streaming replication: the sync quorum, detaching standbys, and the members' roles.
 
-pub(super) mod blocked_replay;
-pub(super) mod detach;
-pub(super) mod drill;
-pub(super) mod links;
-pub(super) mod logins;
-pub(super) mod roles;
-pub(super) mod sync_quorum;
+pub(crate) mod blocked_replay;
+pub(crate) mod detach;
+pub(crate) mod drill;
+pub(crate) mod links;
+pub(crate) mod logins;
+pub(crate) mod roles;
+pub(crate) mod sync_quorum;

@@ -5,11 +5,11 @@
 
 use postgres_protocol::password::scram_sha_256;
 
-use crate::postgres::conf::conninfo::{quote_identifier, quote_literal};
-use crate::postgres::databases::MAINTENANCE;
-use crate::postgres::options::Role;
-use crate::postgres::session::Session;
-use crate::postgres::{Error, Postgres};
+use crate::conf::conninfo::{quote_identifier, quote_literal};
+use crate::databases::MAINTENANCE;
+use crate::options::Role;
+use crate::session::Session;
+use crate::{Error, Postgres};
 
 /// Settings that the members' roles copy from the daemon's session. A role's default overrides
 /// those of the database and the cluster, even for superuser-only settings.

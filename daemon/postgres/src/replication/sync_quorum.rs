@@ -10,8 +10,8 @@ use std::time::Duration;
 use cluster_core::model::SyncQuorumId;
 use tokio::time::{Instant, sleep};
 
-use crate::postgres::session::{Session, Text};
-use crate::postgres::{Error, Postgres, sql};
+use crate::session::{Session, Text};
+use crate::{Error, Postgres, sql};
 
 /// How often the canary commit is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
@@ -60,7 +60,7 @@ impl Postgres {
     /// Sets `synchronous_standby_names` to a name that no standby has, so that no commit is
     /// acknowledged until a sync quorum is set. The quorum id is unchanged.
     pub async fn set_fence(&self) -> Result<(), Error> {
-        self.edit_config(|inputs| inputs.sync_names = crate::postgres::FENCE.to_owned())
+        self.edit_config(|inputs| inputs.sync_names = crate::FENCE.to_owned())
             .await
     }
 

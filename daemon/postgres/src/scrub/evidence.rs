@@ -3,7 +3,7 @@
 use cluster_core::model::operations::integrity::IntegrityReport;
 
 use super::is_corruption;
-use crate::postgres::{Error, Postgres, durable_file, lock};
+use crate::{Error, Postgres, durable_file, lock};
 
 const FILE: &str = "integrity.json";
 

@@ -9,8 +9,8 @@ use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 
 use super::{Error, ScrubError, ScrubRun};
-use crate::postgres::session::Text;
-use crate::postgres::yielding::YieldingSession;
+use crate::session::Text;
+use crate::yielding::YieldingSession;
 
 /// The part of a table that one statement checks.
 const HEAP_BLOCKS: u64 = 1024;

@@ -11,11 +11,11 @@ use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::processes;
-use super::tool::environment;
-use crate::postgres::datadir::state::DataDirKind;
-use crate::postgres::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
-use crate::postgres::supervisor::{Program, ServerProcess};
-use crate::postgres::{Error, Postgres, lock, sql};
+use crate::datadir::state::DataDirKind;
+use crate::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
+use crate::supervisor::{Program, ServerProcess};
+use crate::tool::environment;
+use crate::{Error, Postgres, lock, sql};
 
 /// The file the guard appends PostgreSQL's output to.
 const OUTPUT: &str = "postgresql.log";
@@ -71,8 +71,8 @@ impl Postgres {
         self.fill_skipped_timelines()?;
         self.write_standby_signal()?;
         self.install_staged_import()?;
-        crate::postgres::durable_file::remove(&self.data_path("recovery.signal"))?;
-        crate::postgres::durable_file::remove(&self.data_path("promote"))?;
+        crate::durable_file::remove(&self.data_path("recovery.signal"))?;
+        crate::durable_file::remove(&self.data_path("promote"))?;
         let removed = self.remove_managed_from_auto_conf()?;
         if !removed.is_empty() {
             tracing::warn!(names = %removed.join(", "), "removed managed parameters from postgresql.auto.conf");

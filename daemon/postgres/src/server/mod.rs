@@ -1,11 +1,9 @@
-//! Starts, stops, promotes and probes the PostgreSQL server, and runs its tools.
+//! Starts, stops, promotes and probes the PostgreSQL server.
 
-pub(super) mod guard;
-pub(super) mod lifecycle;
-pub(super) mod priority;
-pub(super) mod probe;
-pub(super) mod processes;
-pub(super) mod promote;
+pub(crate) mod lifecycle;
+pub(crate) mod priority;
+pub(crate) mod probe;
+pub(crate) mod processes;
+pub(crate) mod promote;
 mod reachability;
-pub(super) mod start_repairs;
-pub(super) mod tool;
+pub(crate) mod start_repairs;

@@ -8,8 +8,8 @@ use clusterd_guard::priority;
 use tokio::time::sleep;
 
 use super::processes;
-use crate::postgres::supervisor::ServerProcess;
-use crate::postgres::{Error, Postgres};
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres};
 
 /// Without privileges, the kernel allows one change of an autogroup in this time, for the whole
 /// host.

@@ -13,8 +13,8 @@ use cluster_backup::local::layout::Part;
 use cluster_host::installation::VERSION_FILE;
 use tokio::time::{Instant, timeout};
 
-use crate::postgres::session::Session;
-use crate::postgres::{Error, Postgres, durable_file, lock, sql};
+use crate::session::Session;
+use crate::{Error, Postgres, durable_file, lock, sql};
 
 /// The volumes that one probe writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +159,7 @@ impl Postgres {
     }
 
     /// The session of the commit probe, if it is open and in a suitable database.
-    pub(in crate::postgres) fn commit_session(&self) -> Option<Arc<Session>> {
+    pub(crate) fn commit_session(&self) -> Option<Arc<Session>> {
         let mut session = lock(&self.inner.probes.commits);
         session.take_if(|session| session.is_closed() || self.should_move(session));
         session.clone()

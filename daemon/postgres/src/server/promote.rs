@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
 use super::{priority, processes};
-use crate::postgres::datadir::state::{is_placeholder, placeholder};
-use crate::postgres::options::{ConfigInputs, Gate};
-use crate::postgres::supervisor::ServerProcess;
-use crate::postgres::{Error, Postgres, durable_file, sql};
+use crate::datadir::state::{is_placeholder, placeholder};
+use crate::options::{ConfigInputs, Gate};
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres, durable_file, sql};
 
 /// How often the end of recovery is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

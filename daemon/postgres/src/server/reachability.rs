@@ -1,7 +1,7 @@
 //! Refuses TCP connections to a standby that is closed to clients.
 
-use crate::postgres::options::Gate;
-use crate::postgres::{Error, Postgres, lock};
+use crate::options::Gate;
+use crate::{Error, Postgres, lock};
 
 impl Postgres {
     /// Whether the configuration that was last written rejects clients.

@@ -10,7 +10,7 @@ use cluster_host::files::{self, if_exists};
 use cluster_host::pid_file::{PID_FILE, PidFile};
 use cluster_host::process;
 
-use crate::postgres::Postgres;
+use crate::Postgres;
 
 /// A starting server creates its lock file before it writes its PID; this is how long that may take.
 const WRITE_GRACE: Duration = Duration::from_secs(2);

@@ -29,7 +29,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Postgres {
     /// The slot's state file, in Base64. PostgreSQL replaces the file atomically.
-    pub(in crate::postgres) fn state_of_slot(&self, name: &str) -> Option<String> {
+    pub(crate) fn state_of_slot(&self, name: &str) -> Option<String> {
         if self.has_native_slot_sync() {
             return None;
         }
@@ -90,7 +90,7 @@ impl Postgres {
     }
 
     /// The staged slots, as changes that wait for a restart.
-    pub(in crate::postgres) fn slots_pending_restart(&self) -> Vec<PendingRestart> {
+    pub(crate) fn slots_pending_restart(&self) -> Vec<PendingRestart> {
         let waiting = self.staged_slots().into_iter().map(|name| PendingRestart {
             name: format!("slots.{name}"),
             from: "missing".to_owned(),
@@ -101,7 +101,7 @@ impl Postgres {
     }
 
     /// Installs the staged slots in `pg_replslot` before a start. Existing slots are kept.
-    pub(in crate::postgres) fn install_logical_slots(&self) -> Result<(), Error> {
+    pub(crate) fn install_logical_slots(&self) -> Result<(), Error> {
         let parameters = self.user_parameters(&self.inputs());
         for name in self.staged_slots() {
             let directory = self.slot_directory(&name);

@@ -189,7 +189,7 @@ impl Postgres {
         self.logical_slot_problem_with(&self.wanted_parameters(wanted))
     }
 
-    pub(super) fn logical_slot_problem_with(
+    pub(crate) fn logical_slot_problem_with(
         &self,
         parameters: &BTreeMap<String, String>,
     ) -> Option<String> {
@@ -204,7 +204,7 @@ impl Postgres {
     }
 
     /// Whether PostgreSQL's slot synchronization is enabled for a standby that starts now.
-    pub(super) fn copies_logical_slots(&self) -> bool {
+    pub(crate) fn copies_logical_slots(&self) -> bool {
         let parameters = self.user_parameters(&self.inputs());
         self.has_native_slot_sync() && self.logical_slot_problem_with(&parameters).is_none()
     }

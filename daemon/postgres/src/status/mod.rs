@@ -31,7 +31,7 @@ const SLOW_REPLAY: Duration = Duration::from_millis(500);
 
 /// State carried from one observation to the next.
 #[derive(Default)]
-pub(super) struct Observer {
+pub(crate) struct Observer {
     /// The postmaster PID and time of the last response, and whether it was a primary.
     last_answer: Option<(i32, Instant, bool)>,
     /// The `primary_conninfo` with which the server is not streaming, and since when.
@@ -52,9 +52,9 @@ pub(super) struct Observer {
     /// The fork LSN of each timeline.
     forks: Vec<(TimelineId, Lsn)>,
     /// The WAL segment size in bytes.
-    pub(super) segment_bytes: Option<u64>,
+    pub(crate) segment_bytes: Option<u64>,
     /// The start of the oldest retained WAL, and when it was determined.
-    pub(super) oldest_wal: Option<(Lsn, Instant)>,
+    pub(crate) oldest_wal: Option<(Lsn, Instant)>,
     /// The postmaster PID and position at which a detached standby is stuck before its end of WAL,
     /// and since when.
     stalled: Option<((i32, Lsn), Instant)>,
@@ -68,7 +68,7 @@ pub(super) struct Observer {
 
 impl Observer {
     /// Forgets where WAL ended, after it was extended without a WAL receiver.
-    pub(super) fn forget_end_of_wal(&mut self) {
+    pub(crate) fn forget_end_of_wal(&mut self) {
         (self.last_record, self.retry_seen) = (None, None);
         self.evidence.forget_scan();
     }
@@ -268,7 +268,7 @@ impl Postgres {
 
     /// Runs `read` on a blocking thread, with a timeout. Only one runs at a time, because it may
     /// hang on the disk.
-    pub(super) async fn on_disk<T: Send + 'static>(
+    pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Postgres) -> T + Send + 'static,
     ) -> Result<T, Error> {

@@ -10,11 +10,11 @@ use tokio::time::timeout;
 use tokio_postgres::Row;
 
 use super::{Observer, unchanged_for};
-use crate::postgres::conf::conninfo;
-use crate::postgres::replication::blocked_replay::is_in_conflict;
-use crate::postgres::server::processes;
-use crate::postgres::session::Text;
-use crate::postgres::{Error, Postgres};
+use crate::conf::conninfo;
+use crate::replication::blocked_replay::is_in_conflict;
+use crate::server::processes;
+use crate::session::Text;
+use crate::{Error, Postgres};
 
 /// A detached standby whose replay makes no progress for this long is blocked, whatever the cause.
 const STALLED_AFTER: Duration = Duration::from_secs(1);

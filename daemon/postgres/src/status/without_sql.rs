@@ -18,11 +18,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Observer;
-use crate::postgres::datadir::control_data::ControlData;
-use crate::postgres::datadir::state::is_placeholder;
-use crate::postgres::server::processes;
-use crate::postgres::server::processes::Replay;
-use crate::postgres::{Error, Postgres};
+use crate::datadir::control_data::ControlData;
+use crate::datadir::state::is_placeholder;
+use crate::server::processes;
+use crate::server::processes::Replay;
+use crate::{Error, Postgres};
 
 /// An ordinary start opens hot standby within this time after replay has caught up.
 const HOT_STANDBY_GRACE: Duration = Duration::from_secs(1);

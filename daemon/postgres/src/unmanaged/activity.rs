@@ -6,9 +6,9 @@ use cluster_host::clock::millis;
 use tokio::time::{Instant, sleep};
 
 use super::server::QUERY_LIMIT;
-use crate::postgres::Error;
-use crate::postgres::session::Session;
-use crate::postgres::version::Major;
+use crate::Error;
+use crate::session::Session;
+use crate::version::Major;
 
 /// The load that determines how long a shutdown takes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

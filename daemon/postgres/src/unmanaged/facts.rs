@@ -10,9 +10,9 @@ use super::activity::ServerActivity;
 use super::server::{QUERY_LIMIT, UnmanagedServer};
 use super::standby;
 use super::standby::UnmanagedStandby;
-use crate::postgres::session::Session;
-use crate::postgres::version::Major;
-use crate::postgres::{Error, durable_file};
+use crate::session::Session;
+use crate::version::Major;
+use crate::{Error, durable_file};
 
 /// A parameter with an explicitly set value.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,9 +16,10 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Config;
 
-use crate::postgres::server::{processes, tool};
-use crate::postgres::session::{Session, superuser_options};
-use crate::postgres::{Error, Major, durable_file, logging, version};
+use crate::server::processes;
+use crate::session::{Session, superuser_options};
+use crate::tool;
+use crate::{Error, Major, durable_file, logging, version};
 
 /// The polling interval. It adds to the downtime that clients see.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -87,7 +88,7 @@ impl UnmanagedServer {
     }
 
     /// Opens a superuser session over the server's socket, with no statement timeout.
-    pub(in crate::postgres) async fn connect(&self, superuser: &str) -> Result<Session, Error> {
+    pub(crate) async fn connect(&self, superuser: &str) -> Result<Session, Error> {
         match self.connect_to(superuser, "postgres").await {
             // The database `postgres` may have been dropped or closed.
             Err(error) => self.connect_to(superuser, "template1").await.or(Err(error)),
@@ -96,7 +97,7 @@ impl UnmanagedServer {
     }
 
     /// Opens a superuser session in `database`.
-    pub(in crate::postgres) async fn connect_to(
+    pub(crate) async fn connect_to(
         &self,
         superuser: &str,
         database: &str,

@@ -9,9 +9,9 @@ use cluster_core::model::cluster::address::Address;
 use cluster_core::model::{Lsn, TimelineId};
 
 use super::server::QUERY_LIMIT;
-use crate::postgres::Error;
-use crate::postgres::datadir::state::STANDBY_SIGNAL;
-use crate::postgres::session::Session;
+use crate::Error;
+use crate::datadir::state::STANDBY_SIGNAL;
+use crate::session::Session;
 
 /// The replication state of an unmanaged standby.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The state of PostgreSQL's WAL archiver.
 
-use crate::postgres::{Error, Postgres};
+use crate::{Error, Postgres};
 
 const FAILING_FILE: &str = "\
 SELECT last_failed_wal FROM pg_stat_archiver \

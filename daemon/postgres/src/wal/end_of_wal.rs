@@ -6,7 +6,7 @@ use cluster_backup::wal::wal_reader;
 use cluster_backup::wal::wal_reader::Segments;
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::postgres::{Error, Postgres, ServerProcess};
+use crate::{Error, Postgres, ServerProcess};
 
 /// Long enough to read all WAL since the last checkpoint.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -61,7 +61,7 @@ impl Postgres {
 
     /// Whether the segment of `timeline` that contains `at` may exist. If that cannot be determined,
     /// reading it reports the error.
-    pub(crate) fn has_segment(&self, timeline: TimelineId, at: Lsn, segment: u64) -> bool {
+    pub fn has_segment(&self, timeline: TimelineId, at: Lsn, segment: u64) -> bool {
         let path = self.wal_segments(timeline, segment).path(at);
         path.try_exists().unwrap_or(true)
     }

@@ -1,8 +1,8 @@
 //! Polls the server's WAL flush position. Uses its own session, so that it never delays the member
 //! loop on the shared one.
 
-use crate::postgres::session::Session;
-use crate::postgres::{Error, Postgres, sql};
+use crate::session::Session;
+use crate::{Error, Postgres, sql};
 
 /// The end of the flushed WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]

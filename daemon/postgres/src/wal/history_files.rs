@@ -17,8 +17,8 @@ use cluster_core::model::wal::timeline::{
 };
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::postgres::datadir::state::is_placeholder;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::datadir::state::is_placeholder;
+use crate::{Error, Postgres, durable_file};
 
 fn invalid_history(timeline: TimelineId) -> Error {
     Error::Unusable {

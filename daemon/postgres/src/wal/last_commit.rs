@@ -5,12 +5,12 @@ use cluster_backup::restore::target::LocalWal;
 use cluster_core::model::Lsn;
 use cluster_core::model::site::WalEnd;
 
-use crate::postgres::{Error, Postgres};
+use crate::{Error, Postgres};
 
 impl Postgres {
     /// The time of the last commit up to `until`, in Unix milliseconds. `None` if none is found
     /// after `since`. `segment` is `wal_segment_size` in bytes.
-    pub(crate) async fn last_commit(
+    pub async fn last_commit(
         &self,
         since: Lsn,
         until: WalEnd,

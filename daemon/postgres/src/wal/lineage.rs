@@ -10,11 +10,11 @@ use cluster_core::model::replication::standby_cluster;
 use cluster_core::model::wal::timeline::{TimelineSwitch, parse_switches};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 
-use crate::postgres::conf::conninfo;
-use crate::postgres::datadir::state::is_placeholder;
-use crate::postgres::options::Upstream;
-use crate::postgres::server::tool;
-use crate::postgres::{Error, Postgres, durable_file};
+use crate::conf::conninfo;
+use crate::datadir::state::is_placeholder;
+use crate::options::Upstream;
+use crate::tool;
+use crate::{Error, Postgres, durable_file};
 
 /// How the local WAL relates to an upstream server's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,18 +6,15 @@ use cluster_core::model::Lsn;
 use cluster_host::wal::segments_in;
 use tokio::time::Instant;
 
-use crate::postgres::status::Observer;
-use crate::postgres::{Error, Postgres};
+use crate::status::Observer;
+use crate::{Error, Postgres};
 
 /// How often `pg_wal` is listed. WAL is removed at checkpoints, which are less frequent.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Postgres {
     /// The start of the oldest segment in `pg_wal`, cached for [`REFRESH_INTERVAL`].
-    pub(in crate::postgres) async fn oldest_wal(
-        &self,
-        observer: &mut Observer,
-    ) -> Result<Option<Lsn>, Error> {
+    pub(crate) async fn oldest_wal(&self, observer: &mut Observer) -> Result<Option<Lsn>, Error> {
         if let Some((oldest, checked_at)) = observer.oldest_wal
             && checked_at.elapsed() < REFRESH_INTERVAL
         {

@@ -12,9 +12,9 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::time::timeout;
 
 use super::lineage::Lineage;
-use crate::postgres::conf::conninfo;
-use crate::postgres::server::tool;
-use crate::postgres::{Error, Postgres, sql};
+use crate::conf::conninfo;
+use crate::tool;
+use crate::{Error, Postgres, sql};
 
 /// The timeout of the first query, which includes libpq's `connect_timeout`.
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);

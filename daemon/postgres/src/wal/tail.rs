@@ -11,9 +11,9 @@ use cluster_core::model::{Lsn, TimelineId};
 use cluster_host::wal::SegmentName;
 use nix::sys::signal::Signal;
 
-use crate::postgres::server::processes;
-use crate::postgres::supervisor::ServerProcess;
-use crate::postgres::{Error, Postgres, durable_file, lock};
+use crate::server::processes;
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres, durable_file, lock};
 
 /// The most WAL in one reply to another member, in bytes. It divides every segment size.
 const CHUNK_BYTES: u64 = 1 << 20;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{FlushPosition, FlushWatch};
 use cluster_backup::Repository;
 use cluster_backup::format::names::WalName;
 use cluster_backup::wal::partial;
@@ -17,7 +18,6 @@ use cluster_host::error_chain;
 use tokio::sync::watch;
 
 use crate::backup::error::BackupError;
-use crate::postgres::{FlushPosition, FlushWatch};
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 

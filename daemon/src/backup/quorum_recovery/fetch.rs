@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use cluster_postgres::{ControlData, Postgres};
 use anyhow::{Context, Result, bail, ensure};
 use cluster_backup::format::lineage::{self, Segment, SegmentSize, TimelineSpan};
 use cluster_backup::format::names::WalName;
@@ -13,7 +14,6 @@ use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, TimelineId};
 
 use super::source::{Fetched, Source};
-use crate::postgres::{ControlData, Postgres};
 
 /// The WAL between the end of a data directory and a later position in the same history.
 pub(super) struct MissingWal {

@@ -8,6 +8,7 @@ mod source;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use anyhow::{Context, Result, bail};
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::identity;
@@ -17,7 +18,6 @@ use cluster_core::model::site::WalEnd;
 use cluster_core::model::{ClusterState, Ledger};
 
 use super::require_own_repository;
-use crate::postgres::Postgres;
 pub use fetch::stopped_wal_end;
 use source::Source;
 

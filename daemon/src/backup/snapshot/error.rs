@@ -12,7 +12,7 @@ use crate::status::model::ProposeError;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SnapshotError {
     #[error(transparent)]
-    Postgres(#[from] crate::postgres::Error),
+    Postgres(#[from] cluster_postgres::Error),
     #[error(transparent)]
     Pack(#[from] cluster_backup::Error),
     #[error(transparent)]

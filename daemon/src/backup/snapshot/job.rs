@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres, Progress};
 use cluster_backup::Recipient;
 use cluster_backup::snapshot::{self, SnapshotMetadata};
 use cluster_core::change::Command;
@@ -14,7 +15,6 @@ use cluster_host::clock::now_signed_ms;
 use cluster_host::{disk_space, error_chain};
 use tokio::sync::watch;
 
-use crate::postgres::{Postgres, Progress};
 use crate::status::model::ProposeError;
 
 use super::error::SnapshotError;
@@ -204,7 +204,7 @@ impl SnapshotJob {
         &self,
         postgres: &Postgres,
         spool: &Path,
-    ) -> Result<crate::postgres::BaseBackup, SnapshotError> {
+    ) -> Result<cluster_postgres::BaseBackup, SnapshotError> {
         let (progress, _) = watch::channel(Progress::default());
         let label = format!("snapshot {}", self.id);
         let copying = postgres.base_backup_into(spool, &label, progress);

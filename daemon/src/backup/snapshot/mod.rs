@@ -12,11 +12,11 @@ mod steps;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cluster_postgres::{Postgres};
 use anyhow::Context;
 use cluster_core::model::MemberName;
 use tokio::sync::{Mutex, watch};
 
-use crate::postgres::Postgres;
 use crate::status::model::{LocalStatus, Propose};
 
 use runner::SnapshotRunner;

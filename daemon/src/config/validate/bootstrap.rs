@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{BootstrapOptions};
 use cluster_core::model::{Lsn, MemberKind};
 
 use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable, ConfigFile};
 use super::Validator;
 use super::backup::{backup_binary, is_same_location};
-use crate::postgres::BootstrapOptions;
 
 /// The allowed `initdb` options (PostgreSQL 13 to 18). clusterd itself controls paths, names,
 /// passwords, authentication, checksums and parameters. Options that only write to

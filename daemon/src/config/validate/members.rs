@@ -1,11 +1,11 @@
 //! Validates the member list and this member's addresses.
 
+use cluster_postgres::{PostgresOptions};
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::{Addresses, MemberKind, MemberName};
 
 use crate::config::Listen;
 use crate::config::file::ConfigFile;
-use crate::postgres::PostgresOptions;
 use crate::raft::ListedMember;
 
 use super::Validator;

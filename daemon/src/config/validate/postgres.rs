@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use cluster_postgres::{AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role, Secret};
 use cluster_core::model::cluster::address::without_brackets;
 use cluster_core::model::settings::parameters;
 use cluster_core::model::{MemberKind, MemberName, units};
@@ -13,9 +14,6 @@ use super::super::archiving::Archives;
 use super::super::file::{ConfigFile, PostgresTable};
 use super::security::SecretSource;
 use super::{Validator, Values};
-use crate::postgres::{
-    AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role, Secret,
-};
 
 /// The binaries that must be in `bin_dir`.
 pub(crate) const PROGRAMS: [&str; 6] = [

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{CommitProbe, Postgres, ProbeCommit, Upstream};
 use cluster_core::decide::leader::drills::failed_checks;
 use cluster_core::model::backup::drill::{
     Drill, DrillFault, DrillOutcome, DrillResult, FAULT_LEASES,
@@ -20,7 +21,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::fencing::lease::{LeaseKeeper, now};
 use crate::ops::handle::ClusterHandle;
-use crate::postgres::{self, CommitProbe, Postgres, ProbeCommit, Upstream};
 use crate::status::model::LocalStatus;
 
 /// The pause between two probe commits, and so the resolution of the measurements.
@@ -38,11 +38,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error("no fault was injected, because a commit failed beforehand")]
-    NoBaseline(#[source] postgres::Error),
+    NoBaseline(#[source] cluster_postgres::Error),
     #[error("no fault was injected, because the primary or its standbys changed beforehand")]
     Changed,
     #[error("could not inject the fault")]
-    Injection(#[source] postgres::Error),
+    Injection(#[source] cluster_postgres::Error),
     #[error("{0} has none of the commits that were acknowledged just before the fault")]
     AllLost(MemberName),
     #[error("{0} lacks acknowledged commits")]

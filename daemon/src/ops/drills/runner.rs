@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use cluster_core::change::Command;
 use cluster_core::change::command::DrillCommand;
 use cluster_core::model::backup::drill::{Drill, DrillResult};
@@ -17,7 +18,6 @@ use super::failover::FailoverDrill;
 use crate::backup::CopyDrills;
 use crate::fencing::lease::LeaseKeeper;
 use crate::ops::handle::ClusterHandle;
-use crate::postgres::Postgres;
 use crate::status::model::LocalStatus;
 
 /// The delay before a result is proposed again.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{ExpectedSource, Upstream};
 use cluster_core::change::Command;
 use cluster_core::model::cluster::view::{InsufficientSpace, Marker};
 use cluster_core::model::replication::standby_cluster;
@@ -11,7 +12,6 @@ use cluster_core::model::{
     ClusterState, Epoch, MemberName, RequestId, RequestKind, RequestOutcome,
 };
 
-use crate::postgres::{self, ExpectedSource, Upstream};
 
 use super::copy::CopyMethod;
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
@@ -90,7 +90,7 @@ impl ActionExecutor {
     ) -> Result<ActionOutcome, Error> {
         context.cancellable(self.wait_for_authority()).await?;
         match (self.postgres.require_replaceable().await, request.clone()) {
-            (Err(postgres::Error::Layout { why }), Some(id)) => {
+            (Err(cluster_postgres::Error::Layout { why }), Some(id)) => {
                 let outcome = RequestOutcome::Failed { why };
                 return self.propose_command(Command::End { id, outcome }).await;
             }
@@ -201,7 +201,7 @@ impl ActionExecutor {
                 context.cancellable(cloning).await?
             }
         };
-        if let Err(postgres::Error::SourceUnreachable { why }) = &cloned
+        if let Err(cluster_postgres::Error::SourceUnreachable { why }) = &cloned
             && is_remote
             && repository.is_some()
             && source == CloneSource::Any
@@ -255,7 +255,7 @@ pub(crate) fn space_shortage_as_outcome(
     match cloned {
         Err(Error::Postgres {
             source:
-                postgres::Error::NoSpace {
+                cluster_postgres::Error::NoSpace {
                     needs_bytes,
                     has_bytes,
                 },

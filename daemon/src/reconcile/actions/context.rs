@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use cluster_postgres::{Progress};
 use cluster_core::decide::member::cancel::Cancellation;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_core::model::cluster::view::Divergence;
 use cluster_core::model::{ClusterState, Lsn, TimelineId};
 use tokio::sync::watch;
 
-use crate::postgres::Progress;
 
 use super::Error;
 

@@ -1,10 +1,10 @@
 //! Builds a new data directory from the repository or with `clone_command`, while the old server
 //! keeps running.
 
+use cluster_postgres::{Upstream};
 use cluster_core::model::{Epoch, RequestId};
 use cluster_host::error_chain;
 
-use crate::postgres::{self, Upstream};
 
 use super::{
     ActionContext, ActionExecutor, ActionOutcome, Error, Repository, STOP_BUDGET, failed_to,
@@ -61,7 +61,7 @@ impl ActionExecutor {
         // action.
         let wanted = context.state.ledger.highest();
         if found > wanted && context.state.settings.standby_cluster.is_none() {
-            let source = postgres::Error::CopyOfAnotherTimeline { found, wanted };
+            let source = cluster_postgres::Error::CopyOfAnotherTimeline { found, wanted };
             return Err(failed_to("use the copy")(source));
         }
         let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{ConfigInputs};
 use cluster_core::change::Command;
 use cluster_core::decide::Reason;
 use cluster_core::decide::sync::standby_names::first_value;
@@ -12,7 +13,6 @@ use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
 use tokio::time::{sleep, timeout};
 
 use crate::fencing::lease::now;
-use crate::postgres::ConfigInputs;
 use crate::raft::AppliedState;
 use crate::status::model::LeaseView;
 
@@ -166,7 +166,7 @@ impl ActionExecutor {
     /// Kills the server, whose state is unknown after a failed promotion.
     async fn kill_after_failure(
         &self,
-        source: crate::postgres::Error,
+        source: cluster_postgres::Error,
     ) -> Result<ActionOutcome, Error> {
         tracing::warn!(error = %source, "promotion failed; killing PostgreSQL");
         let _ = self.postgres.kill("the promotion failed").await;

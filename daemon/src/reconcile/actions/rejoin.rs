@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{ConfigInputs, Gate, Upstream};
 use cluster_backup::wal::wal_reader::Next;
 use cluster_core::decide::WalFrom;
 use cluster_core::model::cluster::address::Address;
@@ -13,7 +14,6 @@ use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, Tim
 use cluster_host::error_chain;
 use tokio::time::timeout;
 
-use crate::postgres::{self, ConfigInputs, Gate, Upstream};
 
 use super::{
     ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, STOP_BUDGET, failed_to,
@@ -326,7 +326,7 @@ impl ActionExecutor {
                 Box::pin(self.start_rewound(&source.member, source.epoch, context)).await?;
                 Ok(ActionOutcome::Rejoined { request: None })
             }
-            Err(postgres::Error::NeedsClone { why }) => {
+            Err(cluster_postgres::Error::NeedsClone { why }) => {
                 tracing::warn!(why, "pg_rewind is not possible; a clone is needed");
                 Ok(ActionOutcome::RewindImpossible)
             }

@@ -1,10 +1,10 @@
 //! The `reload` request: rereads the member's files and regenerates PostgreSQL's configuration.
 
+use cluster_postgres::{ConfigInputs};
 use cluster_core::change::Command;
 use cluster_core::model::settings::Role;
 use cluster_core::model::{RequestId, RequestOutcome};
 
-use crate::postgres::ConfigInputs;
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
 use crate::reconcile::background::parameters;

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{StopMode};
 use cluster_core::model::{ClusterState, Epoch, Lsn, RequestKind, TimelineId};
 use tokio::time::Instant;
 
-use crate::postgres::StopMode;
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
 

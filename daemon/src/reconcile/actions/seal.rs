@@ -6,13 +6,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cluster_postgres::{Upstream};
 use cluster_core::change::feature::WAL_COPY;
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
 use tokio::time::{sleep, timeout};
 
-use crate::postgres::Upstream;
 
 use super::{
     ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, POLL_INTERVAL, failed_to,

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{LineageRelation, Upstream};
 use cluster_core::model::cluster::view::{ConflictKind, CopyState, Divergence, InsufficientSpace};
 use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::site::WalEnd;
@@ -12,7 +13,6 @@ use cluster_core::model::{Epoch, MemberName, PostgresStatus, TimelineId};
 use cluster_host::clock::now_unix_ms;
 use tokio::time::{Instant, sleep};
 
-use crate::postgres::{self, LineageRelation, Upstream};
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
@@ -115,7 +115,7 @@ impl ActionExecutor {
             Ok(()) => Ok(ActionOutcome::Copied(CopyState::Kept)),
             Err(Error::Postgres {
                 source:
-                    postgres::Error::NoSpace {
+                    cluster_postgres::Error::NoSpace {
                         needs_bytes,
                         has_bytes,
                     },
@@ -205,6 +205,6 @@ impl ActionExecutor {
                 Err(error) => break format!("the rewind role cannot read the source: {error}"),
             }
         };
-        Err(failed_to("rewind")(postgres::Error::NeedsClone { why }))
+        Err(failed_to("rewind")(cluster_postgres::Error::NeedsClone { why }))
     }
 }

@@ -1,5 +1,6 @@
 //! Handles requests from other members.
 
+use cluster_postgres::{ConfigInputs, Postgres};
 use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::replication::slots::PermanentSlot;
@@ -8,7 +9,6 @@ use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 
 use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
-use crate::postgres::{ConfigInputs, Postgres};
 use crate::raft::RenewRefused;
 use crate::reconcile::background::parameters;
 use crate::status::model::ProposeError;

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use async_trait::async_trait;
 use cluster_core::change::{Command, feature};
 use cluster_core::model::cluster::lease::BootTime;
@@ -26,7 +27,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::fencing::lease::now;
 use crate::peer::client::{Error as PeerError, Peers, Target};
 use crate::peer::messages::{AgedVerdict, MergedView};
-use crate::postgres::Postgres;
 use crate::raft::{ClusterStore, ProposeError as RaftProposeError};
 use crate::status::model::{Propose, ProposeError, VerdictLine};
 use crate::status::other_site::OtherSite;

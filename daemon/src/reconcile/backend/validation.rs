@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{AccessLines};
 use async_trait::async_trait;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
@@ -14,7 +15,6 @@ use futures_util::future::join_all;
 
 use crate::peer::client::{self, Target};
 use crate::peer::messages::PeerBackend;
-use crate::postgres::AccessLines;
 use crate::reconcile::background::remote::probe_once;
 use crate::status::model::{SettingsValidation, ValidateSettings};
 

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{ShadowedLine};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::{CheckResult, HBA_ORDER};
 use cluster_core::model::cluster::postgres::Sender;
 
-use crate::postgres::ShadowedLine;
 use crate::reconcile::other_members::member_addresses;
 use crate::sys::timers::interval;
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{AnalyzePass, InheritedCounts};
 use cluster_core::model::cluster::check::{CheckResult, TABLE_STATISTICS};
 use cluster_core::model::operations::request::RequestKind;
 use cluster_core::model::wal::ledger::LedgerEntry;
 use cluster_core::model::{Epoch, PostgresStatus};
 use tokio::time::sleep;
 
-use crate::postgres::{AnalyzePass, InheritedCounts};
 
 use super::BackgroundTasks;
 

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_postgres::logging::{LogMonitor};
+use cluster_postgres::{CommitOverrides};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::lease::BootTime;
 use tokio::sync::watch;
 
 use crate::fencing::lease::now;
-use crate::postgres::CommitOverrides;
-use crate::postgres::logging::LogMonitor;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;

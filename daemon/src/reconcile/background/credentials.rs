@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{Error, Upstream};
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::{Epoch, PostgresStatus};
 use cluster_host::error_chain;
 use tokio::time::Instant;
 
-use crate::postgres::{Error, Upstream};
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;

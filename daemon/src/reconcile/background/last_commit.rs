@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{Error};
 use cluster_core::model::site::{SurvivingWal, WalEnd};
 use cluster_core::model::{Lsn, PostgresStatus};
 use cluster_host::error_chain;
 
-use crate::postgres::Error;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;

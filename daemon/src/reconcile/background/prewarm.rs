@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{PrewarmError, Upstream};
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::check::{CheckResult, PREWARM};
 use cluster_core::model::{Incarnation, PostgresStatus};
@@ -9,7 +10,6 @@ use tokio::time::sleep;
 
 use super::BackgroundTasks;
 use crate::config::PrewarmConfig;
-use crate::postgres::{PrewarmError, Upstream};
 
 /// The delay before a primary's first pass, so that reconnecting clients come first. A standby waits
 /// twice as long, so that it finds the functions.

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Examined};
 use cluster_core::model::ClusterState;
 use tokio::time::{Instant, sleep};
 
 use super::BackgroundTasks;
-use crate::postgres::Examined;
 
 /// How often new WAL receivers and senders are looked for while the standbys attach.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);

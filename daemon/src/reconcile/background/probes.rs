@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{Probed};
 use cluster_core::model::Lsn;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::Probe;
 use cluster_host::clock::millis;
 
 use crate::fencing::lease::now;
-use crate::postgres::Probed;
 
 use super::{PROBE_INTERVAL, PROBE_STUCK_AFTER};
 

@@ -67,7 +67,7 @@ impl BackgroundTasks {
     }
 }
 
-fn log_unsupported(error: &crate::postgres::Error) {
+fn log_unsupported(error: &cluster_postgres::Error) {
     tracing::info!(
         error = error_chain(error),
         "could not refuse TCP connections while closed to clients; libpq will not try the next \

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_postgres::{ScrubControl, ScrubError};
 use cluster_core::decide::leader::schedules::started;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
@@ -11,7 +12,6 @@ use cluster_host::clock::now_unix_ms;
 use cluster_host::error_chain;
 use tokio::sync::watch;
 
-use crate::postgres::{ScrubControl, ScrubError};
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{ConfigInputs};
 use cluster_core::decide::member::slots::WalVolumeSpace;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
@@ -21,7 +22,6 @@ use cluster_host::atomic_file::{self, Options};
 use cluster_host::disk_space::FreeSpace;
 use tokio::time::{Instant, timeout};
 
-use crate::postgres::{self, ConfigInputs};
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
@@ -166,7 +166,7 @@ impl BackgroundTasks {
         role: Role,
         state: &ClusterState,
         known: &SlotRecords,
-    ) -> Result<SlotPlan, postgres::Error> {
+    ) -> Result<SlotPlan, cluster_postgres::Error> {
         let found = self.postgres.list_slots().await?;
         self.free_wal_space(state, &found).await;
         let primary = self.slots_of_primary(state);

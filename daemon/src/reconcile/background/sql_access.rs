@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{Error};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_host::clock::millis;
 
-use crate::postgres::Error;
 use crate::sys::timers::interval;
 
 use super::probes::ProbeHistory;

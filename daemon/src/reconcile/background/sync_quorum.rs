@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use cluster_core::decide::sync::standby_names::{SetterStep, SetterView, next_step};
 use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::replication::sync_standbys::VerifiedQuorum;
@@ -16,7 +17,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::fencing::lease::LeaseKeeper;
-use crate::postgres::{self, Postgres};
 use crate::raft::ClusterStore;
 
 use super::Findings;
@@ -135,7 +135,7 @@ impl QuorumApplier {
     async fn iterate(
         &mut self,
         memory: &mut Option<ServerState>,
-    ) -> Result<Duration, postgres::Error> {
+    ) -> Result<Duration, cluster_postgres::Error> {
         let Some((report, primary)) = self.observed_primary() else {
             self.forget(memory);
             return Ok(IDLE_INTERVAL);
@@ -193,7 +193,7 @@ impl QuorumApplier {
     }
 
     /// Starts tracking a server process that is new to this daemon, by reading back its quorum.
-    async fn begin(&self, epoch: Epoch, primary: &Primary) -> Result<ServerState, postgres::Error> {
+    async fn begin(&self, epoch: Epoch, primary: &Primary) -> Result<ServerState, cluster_postgres::Error> {
         if !self.is_waited_for() {
             sleep(RECONNECT_GRACE).await;
         }
@@ -242,7 +242,7 @@ impl QuorumApplier {
         server: &mut ServerState,
         step: SetterStep,
         primary: &Primary,
-    ) -> Result<Duration, postgres::Error> {
+    ) -> Result<Duration, cluster_postgres::Error> {
         server.log_step(&step);
         if !matches!(step, SetterStep::Foreign { .. }) {
             server.suspects.clear();
@@ -320,7 +320,7 @@ impl QuorumApplier {
         server: &mut ServerState,
         names: &[String],
         pids: Vec<i32>,
-    ) -> Result<(), postgres::Error> {
+    ) -> Result<(), cluster_postgres::Error> {
         if server.suspects != pids {
             server.suspects = pids;
             server.suspected_at = Instant::now();
@@ -349,7 +349,7 @@ impl QuorumApplier {
         server: &mut ServerState,
         names: &[String],
         primary: &Primary,
-    ) -> Result<(), postgres::Error> {
+    ) -> Result<(), cluster_postgres::Error> {
         let is_old = |sender: &&Sender| {
             names.contains(&sender.application_name)
                 && Some(sender.started_unix_ms) <= server.reloaded_unix_ms

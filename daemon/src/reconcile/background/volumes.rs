@@ -1,10 +1,10 @@
 //! Write probes and free space of the data and WAL volumes.
 
+use cluster_postgres::{Probed};
 use cluster_host::disk_space::FreeSpace;
 use cluster_host::error_chain;
 use tokio::time::timeout;
 
-use crate::postgres::Probed;
 use crate::sys::timers::interval;
 
 use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER};

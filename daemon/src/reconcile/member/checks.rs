@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use cluster_core::decide::Reason;
 use cluster_core::decide::member::rejoin::REJOIN_CHECK;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::{CheckResult, LAST_ACTION};
 
 use crate::fencing::lease::now;
-use crate::postgres::Postgres;
 
 use super::MemberLoop;
 use super::memory::MemberMemory;

@@ -4,13 +4,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use cluster_core::model::site::DivergedCopy;
 use cluster_core::model::{MemberName, PostgresStatus};
 use cluster_host::error_chain;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use crate::postgres::{self, Postgres};
 use crate::raft::AppliedState;
 
 /// The delay before a failed listing or removal is repeated, and between listings while a copy
@@ -73,7 +73,7 @@ impl DivergedCopies {
         }
     }
 
-    fn update(&self, postgres: &Postgres, before: u64) -> Result<(), postgres::Error> {
+    fn update(&self, postgres: &Postgres, before: u64) -> Result<(), cluster_postgres::Error> {
         let removed = postgres.discard_diverged(before);
         let listed = postgres.diverged_copies()?;
         *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = listed;

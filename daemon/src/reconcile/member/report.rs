@@ -1,6 +1,7 @@
 //! Publishes each iteration's results: the report to the leader, the local status, and the input
 //! for callbacks.
 
+use cluster_postgres::{intact_links};
 use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
 
@@ -13,7 +14,6 @@ use cluster_host::clock::millis;
 
 use crate::fencing::lease::now;
 use crate::notify::callbacks::{ServerObservation, ServerState};
-use crate::postgres::intact_links;
 use crate::raft::AppliedState;
 use crate::status::model::LeaseView;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cluster_postgres::{Progress};
 use cluster_core::decide::Action;
 use cluster_core::decide::member::cancel::{Cancellation, cancellation};
 use cluster_core::model::ClusterState;
@@ -13,7 +14,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::postgres::Progress;
 
 /// The action name of a requested restart.
 pub(crate) const RESTARTING: &str = "restart";

@@ -1,6 +1,7 @@
 //! The takeover checks that apply only to a standby.
 
-use crate::postgres::UnmanagedStandby;
+
+use cluster_postgres::{UnmanagedStandby};
 
 use super::{AssessmentInput, Findings, add_blocker};
 

@@ -1,7 +1,8 @@
 //! Tests of the takeover assessment.
 
+use cluster_postgres::{ExistingRole, ExistingSlot, UnmanagedStandby};
+
 use super::*;
-use crate::postgres::{ExistingRole, ExistingSlot, UnmanagedStandby};
 use cluster_core::model::{Lsn, TimelineId};
 
 /// A config that loads without PostgreSQL being installed.

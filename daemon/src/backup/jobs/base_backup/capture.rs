@@ -4,6 +4,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cluster_postgres::{Progress};
 use anyhow::{Context, Result, ensure};
 use cluster_backup::blocks::{self, FullIndexer, Scan, Source, Stamps, Stopped};
 use cluster_backup::format::lineage::SegmentSize;
@@ -16,7 +17,6 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::backup::control::RequestedBackupType;
-use crate::postgres::Progress;
 
 use super::parent::Parent;
 use super::{Backups, SPOOL, policy};

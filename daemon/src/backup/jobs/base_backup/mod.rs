@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use cluster_postgres::{Postgres};
 use async_trait::async_trait;
 use cluster_backup::storage::chain::BackupType;
 use cluster_backup::storage::chunks;
@@ -26,7 +27,6 @@ use crate::backup::control::{
     BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType,
 };
 use crate::backup::error::BackupError;
-use crate::postgres::Postgres;
 use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;

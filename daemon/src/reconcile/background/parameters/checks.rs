@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use cluster_postgres::parameters::{LastPassed};
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_host::error_chain;
 
-use crate::postgres::parameters::LastPassed;
 use crate::reconcile::background::BackgroundTasks;
 use crate::sys::timers::interval;
 

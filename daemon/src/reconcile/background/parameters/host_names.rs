@@ -7,12 +7,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Error};
 use cluster_core::model::cluster::check::{CheckResult, PAIRED_ADDRESSES};
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use tokio::time::timeout;
 
-use crate::postgres::Error;
 use crate::reconcile::background::BackgroundTasks;
 use crate::reconcile::other_members::member_addresses;
 

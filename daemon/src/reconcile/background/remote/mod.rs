@@ -6,6 +6,7 @@ mod tracker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_postgres::{Error, Lineage, Postgres, RemoteSession, RemoteStatus};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::RemoteProbe;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
@@ -16,7 +17,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::postgres::{Error, Lineage, Postgres, RemoteSession, RemoteStatus};
 use crate::raft::AppliedState;
 
 use super::BackgroundTasks;
