@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use cluster_postgres::datadir::{mounts};
 use clap::{CommandFactory as _, Parser};
 use cluster_host::{error_chain, manual};
+use cluster_postgres::datadir::mounts;
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::runtime;
 use clusterd::runtime::{forget, pid1, startup};

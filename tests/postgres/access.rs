@@ -1,8 +1,7 @@
 //! Tests `pg_hba.conf` and `pg_ident.conf` lines from the settings: invalid lines are reported and
 //! never applied.
 
-
-use cluster_postgres::{AccessLines};
+use cluster_postgres::AccessLines;
 
 use crate::place::{Server, on_every_major};
 
@@ -41,7 +40,10 @@ fn invalid_access_rules_never_replace_valid_ones() {
         };
         set(&good).await?;
         assert_eq!(a.number(mallory).await?, 1);
-        assert_eq!(a.postgres.refusal(&a.postgres.inputs()), None);
+        assert_eq!(
+            a.postgres.config().refusal(&a.postgres.config().inputs()),
+            None
+        );
         set(&bad).await?;
         assert_eq!(
             a.number(mallory).await?,
@@ -50,7 +52,8 @@ fn invalid_access_rules_never_replace_valid_ones() {
         );
         let refusal = a
             .postgres
-            .refusal(&a.postgres.inputs())
+            .config()
+            .refusal(&a.postgres.config().inputs())
             .expect("the rejection is reported");
         assert_eq!(refusal.parameters[0].name, "hba.10");
         assert_eq!(

@@ -1,7 +1,7 @@
 //! ANALYZE after a promotion restores autovacuum's counts, and gives way to users.
 
-use cluster_postgres::{AnalyzePass, InheritedCounts};
 use anyhow::{Context, Result, ensure};
+use cluster_postgres::{AnalyzePass, InheritedCounts, analyze_tables, stop_analyze};
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::place::{LIMIT, Server, on_every_major};
@@ -9,7 +9,7 @@ use crate::place::{LIMIT, Server, on_every_major};
 const ODD: &str = r#""a b"."x""; DROP TABLE t; --""#;
 
 async fn analyze(server: &Server, counts: InheritedCounts) -> Result<AnalyzePass> {
-    let pass = Box::pin(server.postgres.analyze_tables(counts)).await?;
+    let pass = Box::pin(analyze_tables(server.postgres.sessions(), counts)).await?;
     pass.context("autovacuum is on")
 }
 
@@ -110,8 +110,8 @@ fn a_running_analyze_gives_way_to_ddl_a_drain_and_a_stop() {
                 wait_number(&server, sleeping, 1).await?;
                 match interruption {
                     "ddl" => server.run("ALTER TABLE t ADD j int").await?,
-                    "drain" => ensure!(server.postgres.end_client_sessions().await? > 0),
-                    _ => server.postgres.stop_analyze().await?,
+                    "drain" => ensure!(server.postgres.sessions().end_client_sessions().await? > 0),
+                    _ => stop_analyze(server.postgres.sessions()).await?,
                 }
                 anyhow::Ok(())
             });

@@ -1,9 +1,9 @@
 //! Tests cloning: into an empty directory, over existing data, interrupted, and with a separate WAL
 //! directory and tablespaces.
 
-use cluster_postgres::{Error, ExpectedSource, Progress, Upstream};
 use anyhow::Result;
 use cluster_core::model::TimelineId;
+use cluster_postgres::{Error, ExpectedSource, Progress, Upstream};
 use tokio::sync::watch;
 
 use crate::place::{LIMIT, Server, on_every_major};
@@ -15,7 +15,7 @@ fn a_clone_replaces_a_directory_and_keeps_the_old_one_until_it_is_discarded() {
         a.bootstrap().await?;
         a.run("CREATE TABLE t AS SELECT 1 AS i").await?;
         b.postgres.initdb().await?;
-        let before = b.postgres.control_data().await?.system_identifier;
+        let before = b.postgres.control().read().await?.system_identifier;
         a.postgres.apply_config(&a.inputs()).await?;
         let (progress, seen) = watch::channel(Progress::default());
         b.postgres
@@ -25,9 +25,9 @@ fn a_clone_replaces_a_directory_and_keeps_the_old_one_until_it_is_discarded() {
             seen.borrow().done_bytes > 0,
             "progress must be reported in bytes"
         );
-        assert_ne!(b.postgres.control_data().await?.system_identifier, before);
+        assert_ne!(b.postgres.control().read().await?.system_identifier, before);
         assert!(b.path().join("data.old-1/PG_VERSION").is_file());
-        assert!(b.postgres.has_standby_signal());
+        assert!(b.postgres.data().has_standby_signal());
         b.start().await?;
         b.wait_end_of_wal().await?;
         assert_eq!(b.number("SELECT count(*) FROM t").await?, 1);
@@ -48,7 +48,7 @@ fn interrupted_clone_keeps_the_existing_directory() {
         a.bootstrap().await?;
         a.postgres.apply_config(&a.inputs()).await?;
         b.postgres.initdb().await?;
-        let before = b.postgres.control_data().await?.system_identifier;
+        let before = b.postgres.control().read().await?.system_identifier;
         let (progress, mut seen) = watch::channel(Progress::default());
         let clone = tokio::spawn({
             let (postgres, upstream) = (b.postgres.clone(), a.upstream(&b, 1));
@@ -64,7 +64,7 @@ fn interrupted_clone_keeps_the_existing_directory() {
             ),
             "{result:?}"
         );
-        assert_eq!(b.postgres.control_data().await?.system_identifier, before);
+        assert_eq!(b.postgres.control().read().await?.system_identifier, before);
         b.start().await?;
         Ok(())
     });
@@ -101,10 +101,11 @@ fn a_clone_from_another_database_is_refused_before_anything_is_touched() {
             .await?;
         b.follow_by_clone(&a, 1).await?;
         b.stop().await?;
-        let wanted = b.postgres.control_data().await?.system_identifier;
+        let wanted = b.postgres.control().read().await?.system_identifier;
         let found = other_cluster
             .postgres
-            .control_data()
+            .control()
+            .read()
             .await?
             .system_identifier;
         let before = fingerprint(b.path())?;
@@ -149,7 +150,7 @@ fn clone_on_a_timeline_other_than_the_epochs_is_not_installed() {
         b.follow_by_clone(&a, 1).await?;
         b.stop().await?;
         let (progress, _) = watch::channel(Progress::default());
-        let database = b.postgres.control_data().await?.system_identifier;
+        let database = b.postgres.control().read().await?.system_identifier;
         let before = fingerprint(&b.data_dir())?;
         let upstream = a.upstream(&b, 1);
         let result = b
@@ -207,7 +208,7 @@ fn clone_without_disk_space_reports_shortfall_and_keeps_data() {
         let mounted = Mounted::new(&b.data_dir(), 90)?;
         b.make_ours(&b.data_dir())?;
         b.postgres.initdb().await?;
-        let before = b.postgres.control_data().await?.system_identifier;
+        let before = b.postgres.control().read().await?.system_identifier;
         let (progress, _) = watch::channel(Progress::default());
         let result = b
             .postgres
@@ -216,7 +217,7 @@ fn clone_without_disk_space_reports_shortfall_and_keeps_data() {
         let Err(Error::NoSpace { .. }) = &result else {
             panic!("{result:?}");
         };
-        assert_eq!(b.postgres.control_data().await?.system_identifier, before);
+        assert_eq!(b.postgres.control().read().await?.system_identifier, before);
         b.start().await?;
         b.wait_end_of_wal().await?;
         b.stop().await?;
@@ -263,7 +264,7 @@ fn in_place_clone_needs_disk_space_for_only_one_copy() {
             ..upstream.clone()
         };
         let of = ExpectedSource {
-            database: a.postgres.control_data().await?.system_identifier,
+            database: a.postgres.control().read().await?.system_identifier,
             timeline: a.primary().await?.timeline,
         };
         let result = b

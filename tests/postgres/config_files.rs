@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-
-use cluster_postgres::{Probed, ConfigInputs, Error};
+use cluster_postgres::{ConfigInputs, Error, Probed};
 
 use crate::place::{LIMIT, Server, on_every_major};
 
@@ -114,7 +113,7 @@ fn bad_parameters_are_all_found_before_anything_is_applied() {
             parameters: ours,
             ..a.inputs()
         };
-        let refused = a.postgres.write_config(&inputs);
+        let refused = a.postgres.config().write(&inputs);
         assert!(
             matches!(refused, Err(Error::Parameters { .. })),
             "{refused:?}"
@@ -127,20 +126,20 @@ fn bad_parameters_are_all_found_before_anything_is_applied() {
 fn volume_and_commit_probes_perform_writes() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
-        a.postgres.probe_volumes(Probed::Data, || ()).await?;
+        a.postgres.volumes().probe(Probed::Data, || ()).await?;
         a.bootstrap().await?;
         let before = a.flushed().await?;
-        let took = a.postgres.probe_volumes(Probed::Data, || ()).await?;
+        let took = a.postgres.volumes().probe(Probed::Data, || ()).await?;
         assert!(took.is_some());
-        let wal = a.postgres.probe_volumes(Probed::Wal, || ()).await?;
+        let wal = a.postgres.volumes().probe(Probed::Wal, || ()).await?;
         assert_eq!(wal, None, "WAL is on the data volume");
-        a.postgres.probe_commit(LIMIT).await?;
+        a.postgres.sessions().probe_commit(LIMIT).await?;
         assert!(
             a.flushed().await? > before,
             "the commit probe must flush WAL"
         );
         a.stop().await?;
-        assert!(a.postgres.probe_commit(LIMIT).await.is_err());
+        assert!(a.postgres.sessions().probe_commit(LIMIT).await.is_err());
         Ok(())
     });
 }

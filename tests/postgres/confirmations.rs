@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{CommitOverrides, ConfigInputs, Error};
 use anyhow::{Result, ensure};
 use cluster_core::model::SyncQuorumId;
 use cluster_core::model::cluster::postgres::Sender;
+use cluster_postgres::{CommitOverrides, ConfigInputs, Error};
 use tokio::time::{Instant, sleep};
 
 use crate::place::{LIMIT, Server, on_every_major};
@@ -18,9 +18,15 @@ fn sync_quorums_apply_in_order_and_the_loaded_one_is_reported() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
-        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(0));
+        assert_eq!(
+            a.postgres.sessions().loaded_sync_quorum().await?.rule,
+            SyncQuorumId(0)
+        );
         a.postgres.set_sync_quorum(SyncQuorumId(3), "").await?;
-        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(3));
+        assert_eq!(
+            a.postgres.sessions().loaded_sync_quorum().await?.rule,
+            SyncQuorumId(3)
+        );
         a.postgres.set_sync_quorum(SyncQuorumId(3), "").await?;
         for (rule, names) in [(SyncQuorumId(2), ""), (SyncQuorumId(3), NAMES)] {
             match a.postgres.set_sync_quorum(rule, names).await {
@@ -31,14 +37,20 @@ fn sync_quorums_apply_in_order_and_the_loaded_one_is_reported() {
         // A quorum that is written but not reloaded does not count as applied.
         let ahead = ConfigInputs {
             rule: SyncQuorumId(9),
-            ..a.postgres.inputs()
+            ..a.postgres.config().inputs()
         };
-        a.postgres.write_config(&ahead)?;
-        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(3));
+        a.postgres.config().write(&ahead)?;
+        assert_eq!(
+            a.postgres.sessions().loaded_sync_quorum().await?.rule,
+            SyncQuorumId(3)
+        );
         // A new postmaster starts without a quorum.
         a.crash().await?;
         a.start().await?;
-        assert_eq!(a.postgres.loaded_sync_quorum().await?.rule, SyncQuorumId(0));
+        assert_eq!(
+            a.postgres.sessions().loaded_sync_quorum().await?.rule,
+            SyncQuorumId(0)
+        );
         Ok(())
     });
 }
@@ -50,16 +62,21 @@ fn commit_is_observed_waiting_only_while_fenced() {
         a.bootstrap().await?;
         a.postgres.set_sync_quorum(SyncQuorumId(1), "").await?;
         ensure!(
-            !a.postgres.canary_waits(LIMIT).await?,
+            !a.postgres.sessions().canary_waits(LIMIT).await?,
             "the canary commit must not wait without a quorum"
         );
         a.postgres.set_fence().await?;
         let begin = Instant::now();
-        while !a.postgres.canary_waits(Duration::from_millis(500)).await? {
+        while !a
+            .postgres
+            .sessions()
+            .canary_waits(Duration::from_millis(500))
+            .await?
+        {
             ensure!(begin.elapsed() < LIMIT, "commits pass the fence");
         }
         // The daemon's own commits do not wait, and no canary session remains.
-        a.postgres.emit_empty_commit().await?;
+        a.postgres.sessions().emit_empty_commit().await?;
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         while a.number(waiting).await? > 0 {
             ensure!(
@@ -78,10 +95,16 @@ fn walsenders_load_a_new_sync_quorum_and_keep_it_on_reconnect() {
         a.bootstrap().await?;
         b.follow_by_clone(&a, 1).await?;
         a.postgres.set_sync_quorum(SyncQuorumId(1), NAMES).await?;
-        let loaded = a.postgres.loaded_sync_quorum().await?.loaded_unix_ms;
+        let loaded = a
+            .postgres
+            .sessions()
+            .loaded_sync_quorum()
+            .await?
+            .loaded_unix_ms;
         let before = sender(&a, |walsender| walsender.sync_priority > 0).await?;
         assert!(before.started_unix_ms <= loaded);
         a.postgres
+            .sessions()
             .end_walsenders(&["b~00000001~1".to_owned()])
             .await?;
         let is_back =
@@ -122,7 +145,7 @@ fn role_and_database_synchronous_commit_overrides_are_reported() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
-        assert_eq!(a.postgres.commit_overrides().await?, none());
+        assert_eq!(a.postgres.sessions().commit_overrides().await?, none());
         a.run("CREATE ROLE quick").await?;
         a.run("ALTER ROLE quick SET synchronous_commit = off")
             .await?;
@@ -138,7 +161,7 @@ fn role_and_database_synchronous_commit_overrides_are_reported() {
             "CREATE FUNCTION patient() RETURNS void LANGUAGE sql AS '' SET synchronous_commit = on",
         )
         .await?;
-        let found = a.postgres.commit_overrides().await?;
+        let found = a.postgres.sessions().commit_overrides().await?;
         assert_eq!(
             found.persistent,
             [
@@ -166,21 +189,21 @@ fn server_and_session_commit_overrides_are_reported() {
         // Edit the file as ALTER SYSTEM would, which is disabled on newer major versions.
         let file = a.data_dir().join("postgresql.auto.conf");
         std::fs::write(&file, "synchronous_commit = remote_write\n")?;
-        let found = a.postgres.commit_overrides().await?;
+        let found = a.postgres.sessions().commit_overrides().await?;
         assert_eq!(found.persistent.len(), 1, "{found:?}");
         let line = &found.persistent[0];
         assert!(line.starts_with("every session (") && line.contains("postgresql.auto.conf"));
         assert!(line.ends_with("synchronous_commit=remote_write"), "{line}");
         std::fs::write(&file, "synchronous_commit = on\n")?;
-        assert_eq!(a.postgres.commit_overrides().await?, none());
+        assert_eq!(a.postgres.sessions().commit_overrides().await?, none());
 
         let session = a.client().await?;
         session.batch_execute("SET synchronous_commit = on").await?;
-        assert_eq!(a.postgres.commit_overrides().await?, none());
+        assert_eq!(a.postgres.sessions().commit_overrides().await?, none());
         session
             .batch_execute("set local synchronous_commit TO 'OFF'; SELECT 1")
             .await?;
-        let found = a.postgres.commit_overrides().await?;
+        let found = a.postgres.sessions().commit_overrides().await?;
         assert_eq!(
             found.transient,
             ["a session of postgres in postgres: synchronous_commit=off"]
@@ -189,7 +212,7 @@ fn server_and_session_commit_overrides_are_reported() {
         session
             .batch_execute("SELECT set_config('synchronous_commit', 'local', false)")
             .await?;
-        let found = a.postgres.commit_overrides().await?;
+        let found = a.postgres.sessions().commit_overrides().await?;
         assert_eq!(
             found.transient,
             ["a session of postgres in postgres: synchronous_commit=local"]

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{Error};
 use anyhow::{Result, ensure};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_postgres::Error;
 use tokio::time::Instant;
 
 use crate::place::{LIMIT, Server, chown_to_server_user, on_every_major};

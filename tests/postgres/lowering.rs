@@ -1,10 +1,10 @@
 //! Tests lowering the parameters that recovery refuses to lower, by a separate run that records the
 //! new values in WAL.
 
-use cluster_postgres::{ConfigInputs};
 use anyhow::{Context, Result};
 use cluster_core::model::cluster::member::PendingRestart;
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_postgres::ConfigInputs;
 
 use crate::interrupted::HeldTool;
 use crate::place::{LIMIT, Server, on_every_major};
@@ -25,7 +25,7 @@ async fn start_sealed(server: &Server, inputs: &ConfigInputs) -> Result<Lsn> {
 /// Stops a primary cleanly and returns its end of WAL.
 async fn stop_cleanly(server: &Server, timeline: TimelineId) -> Result<Lsn> {
     server.stop().await?;
-    let control = server.postgres.control_data().await?;
+    let control = server.postgres.control().read().await?;
     let end = server
         .postgres
         .end_of_wal_on_disk(control.checkpoint, timeline);
@@ -83,7 +83,7 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
             start < end && end.0 - start.0 < 64 << 10,
             "{start} to {end}"
         );
-        assert!(a.postgres.has_standby_signal());
+        assert!(a.postgres.data().has_standby_signal());
         assert_eq!(start_sealed(&a, &lower).await?, end);
         assert_eq!(a.text("SHOW max_connections").await?, "40");
         let promotion = a.promote(2, 3).await?;
@@ -155,7 +155,7 @@ fn crashed_standby_keeps_old_values_until_a_clean_shutdown() {
         b.postgres.apply_config(&follows).await?;
         b.wait_replayed(a.flushed().await?).await?;
         b.crash().await?;
-        let recorded = b.postgres.control_data().await?.recovery_parameters;
+        let recorded = b.postgres.control().read().await?.recovery_parameters;
         assert_eq!(recorded["max_prepared_transactions"], 0);
         for expected in ["5", "0"] {
             b.postgres.start_standby(&follows).await?;
@@ -193,7 +193,7 @@ fn server_still_starts_after_a_killed_lowering_run() {
         let _ = std::fs::remove_file(a.data_dir().join("standby.signal"));
         assert!(start_sealed(&a, &lower).await? >= start);
         assert_eq!(
-            a.postgres.refusal(&a.postgres.inputs()),
+            a.postgres.config().refusal(&a.postgres.config().inputs()),
             None,
             "no parameter must be reported as rejected"
         );
@@ -234,7 +234,8 @@ fn value_rejected_by_the_lowering_run_is_reverted() {
         assert_eq!(a.text("SHOW max_prepared_transactions").await?, "5");
         let refusal = a
             .postgres
-            .refusal(&a.postgres.inputs())
+            .config()
+            .refusal(&a.postgres.config().inputs())
             .context("the rejection is reported")?;
         assert!(refusal.to_string().contains("prepared"), "{refusal}");
         Ok(())

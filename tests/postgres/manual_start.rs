@@ -78,7 +78,7 @@ fn interrupted_single_user_run_blocks_a_manual_start() {
         let a = Server::new(tool.bin(), "a").await?;
         a.bootstrap().await?;
         a.stop().await?;
-        let checkpoint = a.postgres.control_data().await?.checkpoint;
+        let checkpoint = a.postgres.control().read().await?.checkpoint;
         let end = a
             .postgres
             .end_of_wal_on_disk(checkpoint, TimelineId(2))

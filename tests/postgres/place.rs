@@ -8,11 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use clusterd::fencing::supervisor::{GuardSupervisor};
-use cluster_postgres::{ConfigInputs, MemberAddress, Postgres, PostgresOptions, Promotion, Role, Secret, StopMode, Upstream};
 use anyhow::{Context, Result, bail, ensure};
 use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
+use cluster_postgres::{
+    ConfigInputs, MemberAddress, Postgres, PostgresOptions, Promotion, Role, Secret, StopMode,
+    Upstream,
+};
+use clusterd::fencing::supervisor::GuardSupervisor;
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{Answer, Arm, Request};
 use tempfile::TempDir;
@@ -120,7 +123,8 @@ impl Drop for Server {
             std::thread::sleep(Duration::from_millis(10));
         }
         if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.postgres.output_file()).unwrap_or_default();
+            let log =
+                std::fs::read_to_string(self.postgres.log().output_file()).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             eprintln!("--- log of {}", self.name);
             eprintln!("{}", lines[lines.len().saturating_sub(30)..].join("\n"));
@@ -350,7 +354,7 @@ impl Server {
         self.start().await?;
         self.wait_end_of_wal().await?;
         let promotion = self.promote(1, 2).await?;
-        self.postgres.create_roles().await?;
+        self.postgres.roles().create().await?;
         Ok(promotion)
     }
 
@@ -365,7 +369,7 @@ impl Server {
         primary
             .postgres
             .apply_config(&ConfigInputs {
-                gate: primary.postgres.inputs().gate,
+                gate: primary.postgres.config().inputs().gate,
                 ..primary.inputs()
             })
             .await?;
@@ -375,10 +379,10 @@ impl Server {
             name: upstream.slot.clone().expect("tests use slots"),
             reached: None,
         };
-        primary.postgres.apply_slots(&[wanted]).await?;
+        primary.postgres.slots().apply(&[wanted]).await?;
         let (progress, _) = tokio::sync::watch::channel(Default::default());
         let of = cluster_postgres::ExpectedSource {
-            database: primary.postgres.control_data().await?.system_identifier,
+            database: primary.postgres.control().read().await?.system_identifier,
             timeline: primary.primary().await?.timeline,
         };
         self.postgres
@@ -486,6 +490,6 @@ impl Server {
     }
 
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.postgres.output_file()).unwrap_or_default()
+        std::fs::read_to_string(self.postgres.log().output_file()).unwrap_or_default()
     }
 }

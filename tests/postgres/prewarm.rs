@@ -1,8 +1,8 @@
 //! The primary's hot blocks arrive in the shared buffers of a standby.
 
-use cluster_postgres::{PrewarmError, PrewarmOutcome};
 use anyhow::Result;
 use cluster_core::model::Lsn;
+use cluster_postgres::{PrewarmError, PrewarmOutcome};
 
 use crate::place::{Server, on_every_major};
 
@@ -28,11 +28,11 @@ async fn catch_up(primary: &Server, standby: &Server) -> Result<()> {
 
 async fn prewarm(primary: &Server, standby: &Server) -> Result<PrewarmOutcome, PrewarmError> {
     let upstream = primary.upstream(standby, 1);
-    Box::pin(standby.postgres.prewarm_from(&upstream, RATE)).await
+    Box::pin(standby.postgres.prewarmer().load_from(&upstream, RATE)).await
 }
 
 async fn install(primary: &Server) -> Result<Vec<PrewarmError>, PrewarmError> {
-    Box::pin(primary.postgres.install_prewarm_functions()).await
+    Box::pin(primary.postgres.prewarmer().install_functions()).await
 }
 
 async fn fill(primary: &Server) -> Result<()> {

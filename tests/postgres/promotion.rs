@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{ConfigInputs, StopMode};
 use anyhow::{Result, ensure};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_postgres::{ConfigInputs, StopMode};
 
 use crate::interrupted::kill_when;
 use crate::place::{LIMIT, Server, on_every_major};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-#[cfg(target_arch = "x86_64")]
-use cluster_postgres::{Error};
 use anyhow::ensure;
 use cluster_core::model::{Epoch, PostgresStatus, SyncQuorumId, TimelineId};
+#[cfg(target_arch = "x86_64")]
+use cluster_postgres::Error;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 #[cfg(target_arch = "x86_64")]

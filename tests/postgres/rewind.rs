@@ -1,10 +1,10 @@
 //! Tests rejoining an old primary, and impossible or interrupted rewinds.
 
-use cluster_postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, WantedSlot};
 use anyhow::{Context, Result, ensure};
 use cluster_core::decide::sync::standby_names::{SetterStep, SetterView, next_step};
 use cluster_core::model::cluster::postgres::Primary;
 use cluster_core::model::{ClusterState, Epoch, PostgresStatus, SyncQuorumId, TimelineId};
+use cluster_postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, WantedSlot};
 
 use tokio::time::Instant;
 
@@ -36,7 +36,7 @@ async fn diverged_after(
     let promotion = b.promote(2, 3).await?;
     b.postgres.apply_config(&b.inputs()).await?;
     b.run("INSERT INTO t VALUES (2)").await?;
-    b.postgres.checkpoint(LIMIT).await?;
+    b.postgres.sessions().checkpoint(LIMIT).await?;
     Ok((a, b, promotion))
 }
 
@@ -77,10 +77,13 @@ fn crashed_primary_with_standby_signal_is_recovered_and_rewound() {
             saved.read_dir()?.count() >= 1,
             "the divergent WAL must be saved"
         );
-        assert!(a.postgres.has_standby_signal() && a.postgres.any_marker().is_none());
+        assert!(
+            a.postgres.data().has_standby_signal() && a.postgres.state_dir().any_marker().is_none()
+        );
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
-            .apply_slots(&[WantedSlot {
+            .slots()
+            .apply(&[WantedSlot {
                 is_for_primary: false,
                 name: slot,
                 reached: None,
@@ -118,7 +121,8 @@ fn x28_diverged_old_primary_under_a_sync_name_is_detected() {
         let upstream = b.upstream(&a, 2);
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
-            .apply_slots(&[WantedSlot {
+            .slots()
+            .apply(&[WantedSlot {
                 is_for_primary: false,
                 name: slot,
                 reached: None,
@@ -198,7 +202,7 @@ fn inconsistent_rewind_is_distinguished_from_start_or_stop() {
         }
         // B's base backup started at the same checkpoint, so replaying its end-of-backup record
         // clears the rewind's flag in the control file.
-        while a.postgres.control_data().await?.backup_end_required {
+        while a.postgres.control().read().await?.backup_end_required {
             assert!(
                 begin.elapsed() < LIMIT,
                 "the end of the backup was not replayed"
@@ -220,7 +224,8 @@ fn inconsistent_rewind_is_distinguished_from_start_or_stop() {
         // Streaming from its source, the server becomes consistent and is then an ordinary standby.
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
-            .apply_slots(&[WantedSlot {
+            .slots()
+            .apply(&[WantedSlot {
                 is_for_primary: false,
                 name: slot,
                 reached: None,
@@ -257,7 +262,9 @@ fn a_source_that_cannot_be_reached_changes_nothing() {
             matches!(error, Err(Error::SourceUnreachable { .. })),
             "{error:?}"
         );
-        assert!(a.postgres.any_marker().is_none() && a.postgres.has_standby_signal());
+        assert!(
+            a.postgres.state_dir().any_marker().is_none() && a.postgres.data().has_standby_signal()
+        );
         a.start().await?;
         Ok(())
     });
@@ -356,7 +363,8 @@ fn x19_a_rewound_directory_has_its_signal_and_starts_read_only() {
         assert!(a.data_dir().join("standby.signal").is_file());
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
-            .apply_slots(&[WantedSlot {
+            .slots()
+            .apply(&[WantedSlot {
                 is_for_primary: false,
                 name: slot,
                 reached: None,
@@ -394,13 +402,16 @@ fn x15_no_rewind_required_result_is_not_trusted() {
         a.wait_end_of_wal().await?;
         a.promote(2, 3).await?;
         a.postgres.apply_config(&a.inputs()).await?;
-        a.postgres.checkpoint(LIMIT).await?;
+        a.postgres.sessions().checkpoint(LIMIT).await?;
         let error = b.postgres.rewind(&upstream, &[TimelineId(2)], fork).await;
         assert!(
             matches!(&error, Err(Error::NeedsClone { why }) if why.contains("found no divergence")),
             "{error:?}"
         );
-        assert!(b.postgres.any_marker().is_none(), "nothing was changed");
+        assert!(
+            b.postgres.state_dir().any_marker().is_none(),
+            "nothing was changed"
+        );
         Ok(())
     });
 }

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use cluster_postgres::{ScrubControl, ScrubError};
 use anyhow::Result;
 use cluster_core::model::operations::integrity::Coverage;
+use cluster_postgres::{ScrubControl, ScrubError};
 
 use crate::place::{Server, on_every_major};
 
@@ -25,7 +25,11 @@ impl ScrubControl for Unlimited {
 
 async fn scrub(server: &Server) -> Result<Coverage, ScrubError> {
     let mut coverage = Coverage::default();
-    server.postgres.scrub(&Unlimited, &mut coverage).await?;
+    server
+        .postgres
+        .scrubber()
+        .scrub(&Unlimited, &mut coverage)
+        .await?;
     Ok(coverage)
 }
 

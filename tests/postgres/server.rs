@@ -5,10 +5,10 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_postgres::{DataDirKind, Error, Gate, StopMode};
 use anyhow::Context as _;
 use cluster_core::model::cluster::member::SERVER_VERSION;
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_postgres::{DataDirKind, Error, Gate, StopMode};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -19,7 +19,7 @@ fn a_new_database_boots_read_only_and_is_promoted_onto_timeline_two() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.postgres.initdb().await?;
-        let control = a.postgres.control_data().await?;
+        let control = a.postgres.control().read().await?;
         assert!(control.has_checksums);
         assert_eq!(control.wal_segment_bytes, 4 << 20);
         a.start().await?;
@@ -116,7 +116,7 @@ fn failed_start_reports_the_cause_and_log_location() {
         let _port_holder = std::net::TcpListener::bind(("127.0.0.1", port))?;
         let ended = b.start().await.expect_err("its port is in use");
         let text = format!("{ended:#}");
-        let log = b.postgres.output_file().display().to_string();
+        let log = b.postgres.log().output_file().display().to_string();
         assert!(
             text.contains("could not create any TCP/IP sockets") && text.contains(&log),
             "{text}"
@@ -264,7 +264,7 @@ fn control_file_distinguishes_clean_and_immediate_stops() {
         };
         assert!(stopped.clean && !stopped.was_in_recovery);
         assert_eq!(stopped.checkpoint_timeline, TimelineId(2));
-        let control = a.postgres.control_data().await?;
+        let control = a.postgres.control().read().await?;
         let end = a
             .postgres
             .end_of_wal_on_disk(control.redo, TimelineId(2))
@@ -298,7 +298,7 @@ fn the_end_of_wal_on_disk_is_where_recovery_ends_after_a_crash() {
             .await?;
         let flushed = a.flushed().await?;
         a.crash().await?;
-        let control = a.postgres.control_data().await?;
+        let control = a.postgres.control().read().await?;
         let on_disk = a
             .postgres
             .end_of_wal_on_disk(control.redo, TimelineId(2))
@@ -344,7 +344,7 @@ fn clients_connect_only_while_the_gate_is_open() {
         a.postgres.close_gate().await?;
         assert!(try_app().await.is_err());
         client.batch_execute("INSERT INTO mine VALUES (1)").await?;
-        assert!(a.postgres.end_client_sessions().await? >= 1);
+        assert!(a.postgres.sessions().end_client_sessions().await? >= 1);
         assert!(
             client.batch_execute("SELECT 1").await.is_err(),
             "the session was ended"
@@ -398,7 +398,7 @@ fn passwords_stay_out_of_logs_arguments_and_readable_files() {
             a.postgres.data_dir_kind().await?,
             DataDirKind::Adoptable { .. }
         ));
-        assert_eq!(a.postgres.inputs().gate, Gate::Closed);
+        assert_eq!(a.postgres.config().inputs().gate, Gate::Closed);
         Ok(())
     });
 }

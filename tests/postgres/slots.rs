@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_postgres::{WantedSlot};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use cluster_postgres::WantedSlot;
 
 use crate::place::{Server, on_every_major};
 
@@ -25,8 +25,8 @@ fn member_slots_are_created_advanced_and_dropped() {
         for server in [&a, &b] {
             server.run("SELECT 1").await?;
             let mut slots = vec![wanted("clusterd_b"), wanted("clusterd_c")];
-            server.postgres.apply_slots(&slots).await?;
-            server.postgres.apply_slots(&slots).await?;
+            server.postgres.slots().apply(&slots).await?;
+            server.postgres.slots().apply(&slots).await?;
             let query = "SELECT (restart_lsn - '0/0')::int8 FROM pg_replication_slots \
                          WHERE slot_name = 'clusterd_c'";
             let before = server.number(query).await?;
@@ -35,13 +35,13 @@ fn member_slots_are_created_advanced_and_dropped() {
             let reached = a.flushed().await?;
             b.wait_replayed(reached).await?;
             slots[1].reached = Some(reached);
-            server.postgres.apply_slots(&slots).await?;
+            server.postgres.slots().apply(&slots).await?;
             let after = server.number(query).await?;
             assert!(after > before, "{after} {before} on {}", server.name);
             server
                 .run("SELECT pg_create_physical_replication_slot('somebody_elses')")
                 .await?;
-            server.postgres.apply_slots(&slots[..1]).await?;
+            server.postgres.slots().apply(&slots[..1]).await?;
             let names =
                 "SELECT string_agg(slot_name, ',' ORDER BY slot_name) FROM pg_replication_slots";
             assert_eq!(server.text(names).await?, "clusterd_b,somebody_elses");
@@ -61,14 +61,14 @@ fn slot_for_the_primary_stops_at_the_last_restartpoint() {
             is_for_primary: true,
             ..wanted("clusterd_a")
         }];
-        b.postgres.apply_slots(&slots).await?;
+        b.postgres.slots().apply(&slots).await?;
         a.run("CREATE TABLE before_checkpoint ()").await?;
         a.run("CHECKPOINT").await?;
         a.run("CREATE TABLE after_checkpoint ()").await?;
         b.wait_replayed(a.flushed().await?).await?;
         b.run("CHECKPOINT").await?;
         slots[0].reached = Some(a.flushed().await?);
-        b.postgres.apply_slots(&slots).await?;
+        b.postgres.slots().apply(&slots).await?;
         let retained = "SELECT restart_lsn::text FROM pg_replication_slots";
         let redo = "SELECT redo_lsn::text FROM pg_control_checkpoint()";
         assert_eq!(b.text(retained).await?, a.text(redo).await?);
@@ -101,8 +101,9 @@ fn active_slot_is_dropped_if_its_consumer_would_miss_changes() {
         let noted = ["feed".to_owned(), "never_made".to_owned()];
         server
             .postgres
-            .stage_logical_slots(&BTreeMap::new(), &noted)?;
-        server.postgres.drop_unfinished_slots().await?;
+            .slots()
+            .stage_copies(&BTreeMap::new(), &noted)?;
+        server.postgres.slots().drop_unfinished().await?;
         let left = "SELECT count(*) FROM pg_replication_slots";
         assert_eq!(server.number(left).await?, 0);
         user.wait()?;
@@ -121,7 +122,7 @@ fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
         let server = Server::with(&bin, "a", small_cap).await?;
         server.bootstrap().await?;
         let slots = [wanted("clusterd_b")];
-        server.postgres.apply_slots(&slots).await?;
+        server.postgres.slots().apply(&slots).await?;
         let status = "SELECT coalesce(wal_status, 'none') FROM pg_replication_slots";
         while server.text(status).await? != "lost" {
             server
@@ -134,7 +135,7 @@ fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
             server.run("CHECKPOINT").await?;
         }
         // `max_slot_wal_keep_size` has invalidated the slot, so it is recreated.
-        server.postgres.apply_slots(&slots).await?;
+        server.postgres.slots().apply(&slots).await?;
         assert_eq!(server.text(status).await?, "reserved");
         Ok(())
     });
@@ -172,7 +173,7 @@ fn only_complete_slot_copies_are_installed() {
             ("cdc.unfinished.new", &[]),
         ];
         let copies = copies.map(|(name, bytes)| (name.to_owned(), BASE64_STANDARD.encode(bytes)));
-        server.postgres.stage_logical_slots(&copies.into(), &[])?;
+        server.postgres.slots().stage_copies(&copies.into(), &[])?;
         server.start().await?;
 
         let names = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots";

@@ -1,9 +1,9 @@
 //! Tests that every `PostgresStatus` is observed on a real server.
 
-use cluster_postgres::{ConfigInputs, DataDirKind, FENCE};
 use anyhow::Result;
 use cluster_core::model::SyncQuorumId;
 use cluster_core::model::{PostgresStatus, TimelineId};
+use cluster_postgres::{ConfigInputs, DataDirKind, FENCE};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -115,7 +115,9 @@ fn an_unreachable_guard_means_unknown() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         let elsewhere = a.path().join("no.socket");
-        let supervisor = std::sync::Arc::new(clusterd::fencing::supervisor::GuardSupervisor::new(elsewhere));
+        let supervisor = std::sync::Arc::new(clusterd::fencing::supervisor::GuardSupervisor::new(
+            elsewhere,
+        ));
         let other =
             cluster_postgres::Postgres::open(a.postgres.options().clone(), supervisor).await?;
         assert!(matches!(
@@ -142,8 +144,11 @@ fn x21_a_fence_set_on_a_standby_holds_the_first_commit_after_its_promotion() {
         a.wait_end_of_wal().await?;
         a.promote(1, 2).await?;
         // The daemon's own sessions do not wait for standbys.
-        a.postgres.create_roles().await?;
-        a.postgres.probe_commit(crate::place::LIMIT).await?;
+        a.postgres.roles().create().await?;
+        a.postgres
+            .sessions()
+            .probe_commit(crate::place::LIMIT)
+            .await?;
         assert_eq!(a.primary().await?.sync_names, FENCE);
         let waiting = tokio::spawn({
             let client = a.client().await?;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{ConfigInputs, Error, StopMode};
 use anyhow::{Result, ensure};
 use cluster_core::model::PostgresStatus;
+use cluster_postgres::{ConfigInputs, Error, StopMode};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;

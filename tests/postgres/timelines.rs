@@ -1,9 +1,9 @@
 //! Tests timeline allocation: a promotion uses exactly the requested number, leaves no stale
 //! history file, and never reuses a number.
 
-use cluster_postgres::{ConfigInputs, Error, StopMode};
 use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::{parse_switches, promotion_comment};
+use cluster_postgres::{ConfigInputs, Error, StopMode};
 
 use crate::place::{LIMIT, Server, on_every_major};
 
@@ -152,12 +152,12 @@ fn x15_x16_successive_promotions_get_distinct_timelines() {
         a.wait_end_of_wal().await?;
         a.promote(2, 3).await?;
         a.run("INSERT INTO t VALUES (1, 'from-a')").await?;
-        a.postgres.checkpoint(LIMIT).await?;
+        a.postgres.sessions().checkpoint(LIMIT).await?;
         a.postgres.stop(StopMode::Immediate, LIMIT).await?;
         let fork = b.promote(3, 4).await?.fork;
         b.run("INSERT INTO t VALUES (1, 'from-b'), (2, 'from-b')")
             .await?;
-        b.postgres.checkpoint(LIMIT).await?;
+        b.postgres.sessions().checkpoint(LIMIT).await?;
         // B's history never had timeline 3: A cannot stream, and a rewind sees the divergence.
         let upstream = b.upstream(&a, 3);
         b.postgres
@@ -175,7 +175,7 @@ fn x15_x16_successive_promotions_get_distinct_timelines() {
             name: upstream.slot.clone().expect("tests use slots"),
             reached: None,
         };
-        b.postgres.apply_slots(&[wanted]).await?;
+        b.postgres.slots().apply(&[wanted]).await?;
         let inputs = ConfigInputs {
             upstream: Some(upstream),
             ..a.inputs()
@@ -232,7 +232,7 @@ fn a_standby_that_missed_two_promotions_within_one_segment_still_follows() {
             a.wait_end_of_wal().await?;
             forks.push(a.promote(epoch, u32::try_from(epoch)? + 1).await?.fork);
         }
-        let segment = a.postgres.control_data().await?.wal_segment_bytes;
+        let segment = a.postgres.control().read().await?.wal_segment_bytes;
         let (first, second) = (forks[0].0 / segment, forks[1].0 / segment);
         assert_eq!(
             first, second,
@@ -245,7 +245,10 @@ fn a_standby_that_missed_two_promotions_within_one_segment_still_follows() {
             names.any(is_renamed),
             "test setup failed: no segment was renamed"
         );
-        a.postgres.spawn_parent_segment_copy(TimelineId(4)).await?;
+        a.postgres
+            .wal()
+            .spawn_parent_segment_copy(TimelineId(4))
+            .await?;
         b.postgres.attach(a.upstream(&b, 3)).await?;
         a.run("CREATE TABLE after_both (i int)").await?;
         b.wait_replayed(a.flushed().await?).await?;

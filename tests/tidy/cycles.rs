@@ -13,7 +13,8 @@ const CRATES: &[&str] = &[
     "daemon/core/src",
     "daemon/guard/src",
     "daemon/host/src",
-    "daemon/postgres/src", "daemon/src",
+    "daemon/postgres/src",
+    "daemon/src",
 ];
 
 /// The cycles that remain, with the reason.

@@ -37,8 +37,8 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ),
     ("proto/src", "cluster_core clusterd_guard"),
     ("daemon/src/sys", "cluster_postgres"),
-("daemon/src/status", "cluster_postgres"),
-("daemon/src/config", "cluster_proto"),
+    ("daemon/src/status", "cluster_postgres"),
+    ("daemon/src/config", "cluster_proto"),
     (
         "daemon/src/fencing",
         "cluster_proto openraft crate::raft crate::peer",
@@ -47,10 +47,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
         "daemon/src/fencing/guard_client",
         "cluster_core cluster_postgres crate::config",
     ),
-    (
-        "daemon/postgres/src",
-        "clusterd cluster_proto openraft",
-    ),
+    ("daemon/postgres/src", "clusterd cluster_proto openraft"),
     ("daemon/src/raft", "crate::config cluster_postgres"),
     (
         "daemon/src/peer",
@@ -78,8 +75,14 @@ const FORBIDDEN: &[(&str, &str)] = &[
         "tests/harness",
         "clusterd cluster_core cluster_postgres clusterd_guard openraft",
     ),
-    ("tests/scenarios", "clusterd cluster_core cluster_postgres clusterd_guard"),
-    ("jepsen/src", "clusterd cluster_core cluster_postgres clusterd_guard"),
+    (
+        "tests/scenarios",
+        "clusterd cluster_core cluster_postgres clusterd_guard",
+    ),
+    (
+        "jepsen/src",
+        "clusterd cluster_core cluster_postgres clusterd_guard",
+    ),
 ];
 
 /// Returns the first one and the first two segments of every path in `source`, ignoring comments.

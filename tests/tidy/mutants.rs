@@ -20,7 +20,8 @@ fn each_mutant_is_checked_exactly_once_in_product_code() {
     assert!(names.len() > 8, "{names:?}");
     let is_product = |file: &&PathBuf| {
         let places = [
-            "daemon/postgres/src", "daemon/src",
+            "daemon/postgres/src",
+            "daemon/src",
             "daemon/guard/src",
             "daemon/core/src",
             "ctl/src",

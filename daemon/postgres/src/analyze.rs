@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::Error;
 use super::session::Text;
 use super::yielding::YieldingSession;
-use super::{Error, Postgres};
+use crate::{Sessions, limits};
 
 /// The cost delay starts afresh in each statement, so it does not throttle many small tables.
 const PAUSE_BETWEEN_TABLES: Duration = Duration::from_millis(10);
@@ -78,89 +79,81 @@ impl AnalyzePass {
     }
 }
 
-impl Postgres {
-    /// Analyzes the tables without valid counts, one at a time and throttled like autovacuum.
-    /// Returns `None` if autovacuum is off. After cancelling it, call [`Postgres::stop_analyze`].
-    ///
-    /// # Errors
-    /// The databases could not be listed.
-    pub async fn analyze_tables(
-        &self,
-        counts: InheritedCounts,
-    ) -> Result<Option<AnalyzePass>, Error> {
-        // An earlier daemon process may have left its statement running.
-        self.stop_analyze().await?;
-        let session = self.session().await?;
-        let limit = self.limits().statement;
-        let is_on: bool = session
-            .query_one(limit, IS_AUTOVACUUM_ON, &[])
-            .await?
-            .get(0);
-        // Holding the shared session would keep it from leaving its database.
-        drop(session);
-        if !is_on {
-            return Ok(None);
+/// Analyzes the tables without valid counts, one at a time and throttled like autovacuum.
+/// Returns `None` if autovacuum is off. After cancelling it, call [`stop_analyze`].
+///
+/// # Errors
+/// The databases could not be listed.
+pub async fn analyze_tables(
+    sessions: &Sessions,
+    counts: InheritedCounts,
+) -> Result<Option<AnalyzePass>, Error> {
+    // An earlier daemon process may have left its statement running.
+    stop_analyze(sessions).await?;
+    let row = sessions.query_one(limits::STATEMENT, IS_AUTOVACUUM_ON, &[]);
+    let is_on: bool = row.await?.get(0);
+    if !is_on {
+        return Ok(None);
+    }
+    let mut pass = AnalyzePass::default();
+    for name in sessions.connectable_databases().await? {
+        let database = String::from_utf8_lossy(&name).into_owned();
+        // Not a failure: no later pass could connect, or see that the operator has run ANALYZE.
+        if database.as_bytes() != name.as_slice() {
+            pass.skipped.push(database);
+            continue;
         }
-        let mut pass = AnalyzePass::default();
-        for name in self.connectable_databases().await? {
-            let database = String::from_utf8_lossy(&name).into_owned();
-            // Not a failure: no later pass could connect, or see that the operator has run ANALYZE.
-            if database.as_bytes() != name.as_slice() {
-                pass.skipped.push(database);
+        let result = Box::pin(analyze_database(sessions, &database, counts, &mut pass)).await;
+        if let Err(error) = result {
+            pass.fail(&format!("database {database}"), &error);
+        }
+    }
+    Ok(Some(pass))
+}
+
+/// Terminates the session of [`analyze_tables`].
+///
+/// # Errors
+/// The server does not respond.
+pub async fn stop_analyze(sessions: &Sessions) -> Result<(), Error> {
+    let session = sessions.shared().await?;
+    session.batch(limits::STATEMENT, STOP).await
+}
+
+async fn analyze_database(
+    sessions: &Sessions,
+    database: &str,
+    counts: InheritedCounts,
+    pass: &mut AnalyzePass,
+) -> Result<(), Error> {
+    let mut session = YieldingSession::new(sessions, database, Some(SETUP));
+    for row in session.query(&tables_query(counts)).await? {
+        let oid: u32 = row.get(0);
+        sleep(PAUSE_BETWEEN_TABLES).await;
+        session.connect().await?;
+        // No row for a dropped or empty table. Analyzing an empty one would make the planner
+        // expect it to stay empty.
+        let name_query = format!(
+            "SELECT id::text FROM CAST('{oid}'::oid AS regclass) id WHERE pg_relation_size(id) > 0"
+        );
+        // The name is quoted, and qualified unless it is in pg_catalog, the only search path.
+        let name = match session.query(&name_query).await {
+            Ok(rows) => rows.first().map(|row| row.get::<_, Text>(0).0),
+            Err(error) => {
+                pass.fail(
+                    &format!("database {database}, table with OID {oid}"),
+                    &error,
+                );
                 continue;
             }
-            let result = Box::pin(self.analyze_database(&database, counts, &mut pass)).await;
-            if let Err(error) = result {
-                pass.fail(&format!("database {database}"), &error);
-            }
+        };
+        let Some(name) = name else {
+            continue;
+        };
+        match session.query(&format!("ANALYZE {name}")).await {
+            Ok(_) => pass.analyzed += 1,
+            Err(error) => pass.fail(&format!("database {database}, table {name}"), &error),
         }
-        Ok(Some(pass))
     }
-
-    /// Terminates the session of [`Postgres::analyze_tables`].
-    ///
-    /// # Errors
-    /// The server does not respond.
-    pub async fn stop_analyze(&self) -> Result<(), Error> {
-        let session = self.session().await?;
-        session.batch(self.limits().statement, STOP).await
-    }
-
-    async fn analyze_database(
-        &self,
-        database: &str,
-        counts: InheritedCounts,
-        pass: &mut AnalyzePass,
-    ) -> Result<(), Error> {
-        let mut session = YieldingSession::new(self, database, Some(SETUP));
-        for row in session.query(&tables_query(counts)).await? {
-            let oid: u32 = row.get(0);
-            sleep(PAUSE_BETWEEN_TABLES).await;
-            session.connect().await?;
-            // No row for a dropped or empty table. Analyzing an empty one would make the planner
-            // expect it to stay empty.
-            let name_query = format!(
-                "SELECT id::text FROM CAST('{oid}'::oid AS regclass) id WHERE pg_relation_size(id) > 0"
-            );
-            // The name is quoted, and qualified unless it is in pg_catalog, the only search path.
-            let name = match session.query(&name_query).await {
-                Ok(rows) => rows.first().map(|row| row.get::<_, Text>(0).0),
-                Err(error) => {
-                    pass.fail(
-                        &format!("database {database}, table with OID {oid}"),
-                        &error,
-                    );
-                    continue;
-                }
-            };
-            let Some(name) = name else {
-                continue;
-            };
-            match session.query(&format!("ANALYZE {name}")).await {
-                Ok(_) => pass.analyzed += 1,
-                Err(error) => pass.fail(&format!("database {database}, table {name}"), &error),
-            }
-        }
-        Ok(())
-    }
+    Ok(())
 }

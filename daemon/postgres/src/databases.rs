@@ -4,6 +4,7 @@
 //! Other databases are used only temporarily, because a session prevents copying or dropping its
 //! database.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,6 +15,7 @@ use super::options::Upstream;
 use super::server::processes;
 use super::session::{Session, Text};
 use super::{Error, Postgres, lock};
+use crate::{ConfigFiles, Sessions, limits};
 
 const DEFAULT: &str = "postgres";
 const FALLBACK: &str = "clusterd";
@@ -45,7 +47,7 @@ SELECT CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE state = 'a
 
 /// What is known about the server's databases.
 #[derive(Default)]
-pub(crate) struct Databases {
+pub(crate) struct Choice {
     /// The latest result of [`USABLE`].
     usable: Vec<String>,
     /// The database that was left for a user's command, and when.
@@ -56,7 +58,7 @@ pub(crate) struct Databases {
     pub blocked_postmaster: Option<i32>,
 }
 
-impl Databases {
+impl Choice {
     fn is_vacated(&self, name: &str) -> bool {
         let vacated = self.vacated.as_ref();
         vacated.is_some_and(|(vacated, at)| vacated == name && at.elapsed() < VACATE_FOR)
@@ -79,10 +81,10 @@ impl Databases {
     }
 }
 
-impl Postgres {
+impl Sessions {
     /// Opens a superuser session in the first database that accepts it.
     pub(crate) async fn connect_with(&self, statement_limit: Duration) -> Result<Session, Error> {
-        let mut candidates = lock(&self.inner.databases).candidates();
+        let mut candidates = lock(&self.databases.choice).candidates();
         // A blocked login keeps its connection slot even after we disconnect.
         let blocked = self.databases_with_blocked_login();
         candidates.retain(|name| !blocked.contains(name));
@@ -99,20 +101,53 @@ impl Postgres {
     }
 
     fn databases_with_blocked_login(&self) -> Vec<String> {
-        let mut databases = lock(&self.inner.databases);
+        let mut databases = lock(&self.databases.choice);
         let Some(postmaster) = databases.blocked_postmaster else {
             return Vec::new();
         };
-        let blocked = processes::blocked_logins(postmaster, &self.options().superuser);
+        let blocked = processes::blocked_logins(postmaster, &self.options.superuser);
         if blocked.is_empty() {
             databases.blocked_postmaster = None;
         }
         blocked
     }
 
+    /// On a primary, creates the database `clusterd` if [`Postgres::review_databases`] found it
+    /// necessary.
+    ///
+    /// # Errors
+    /// The server could not create it.
+    pub async fn ensure_maintenance_database(&self) -> Result<(), Error> {
+        let missing_since = lock(&self.databases.choice).missing_since;
+        if missing_since.is_none_or(|since| since.elapsed() < CREATE_AFTER) {
+            return Ok(());
+        }
+        lock(&self.databases.choice).missing_since = None;
+        let session = self.connect_with(CREATE_LIMIT).await?;
+        let create = format!("CREATE DATABASE {FALLBACK} TEMPLATE template0");
+        session.batch(CREATE_LIMIT, &create).await?;
+        tracing::warn!("database {DEFAULT} is unavailable; created database {FALLBACK}");
+        lock(&self.databases.choice).missing_since = None;
+        // In one transaction: a slot synchronization worker that is refused waits a minute.
+        let replication = conninfo::quote_identifier(&self.options.replication.name);
+        let restrict = format!(
+            "REVOKE ALL ON DATABASE {FALLBACK} FROM PUBLIC; \
+             GRANT CONNECT ON DATABASE {FALLBACK} TO {replication}"
+        );
+        session.batch(CREATE_LIMIT, &restrict).await
+    }
+}
+
+/// The databases that the daemon can connect to.
+#[derive(Clone, Default)]
+pub(crate) struct Databases {
+    pub(crate) choice: Arc<Mutex<Choice>>,
+}
+
+impl Databases {
     /// Whether a long-lived session should reconnect to a better database.
     pub(crate) fn should_move(&self, session: &Session) -> bool {
-        let databases = lock(&self.inner.databases);
+        let databases = lock(&self.choice);
         let best = databases
             .usable
             .iter()
@@ -120,18 +155,24 @@ impl Postgres {
         best.is_some_and(|best| best != session.database())
     }
 
+    pub(crate) fn maintenance(&self) -> &'static str {
+        lock(&self.choice).maintenance().unwrap_or(DEFAULT)
+    }
+}
+
+impl Postgres {
     /// Moves the daemon's session if its database is closed or needed by a user's command.
     ///
     /// # Errors
     /// The server does not respond.
     pub async fn review_databases(&self) -> Result<(), Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
+        let session = self.sessions().shared().await?;
+        let limit = limits::STATEMENT;
         let rows = session.query(limit, USABLE, &[]).await?;
         let is_wanted: bool = session.query_one(limit, IS_WANTED, &[]).await?.get(0);
-        let before = self.maintenance_database();
+        let before = self.databases().maintenance();
         {
-            let mut databases = lock(&self.inner.databases);
+            let mut databases = lock(&self.databases().choice);
             databases.usable = rows.iter().map(|row| row.get::<_, Text>(0).0).collect();
             if is_wanted {
                 databases.vacated = Some((session.database().to_owned(), Instant::now()));
@@ -141,48 +182,21 @@ impl Postgres {
                 None => databases.missing_since.or(Some(Instant::now())),
             };
         }
-        if self.should_move(&session) {
-            self.replace_session().await?;
+        if self.databases().should_move(&session) {
+            self.sessions().replace_shared().await?;
         }
-        if self.maintenance_database() != before && self.copies_logical_slots() {
+        if self.databases().maintenance() != before && self.config().copies_logical_slots() {
             self.edit_config(|_| {}).await?;
         }
         Ok(())
     }
+}
 
-    /// On a primary, creates the database `clusterd` if [`Postgres::review_databases`] found it
-    /// necessary.
-    ///
-    /// # Errors
-    /// The server could not create it.
-    pub async fn ensure_maintenance_database(&self) -> Result<(), Error> {
-        let missing_since = lock(&self.inner.databases).missing_since;
-        if missing_since.is_none_or(|since| since.elapsed() < CREATE_AFTER) {
-            return Ok(());
-        }
-        lock(&self.inner.databases).missing_since = None;
-        let session = self.connect_with(CREATE_LIMIT).await?;
-        let create = format!("CREATE DATABASE {FALLBACK} TEMPLATE template0");
-        session.batch(CREATE_LIMIT, &create).await?;
-        tracing::warn!("database {DEFAULT} is unavailable; created database {FALLBACK}");
-        lock(&self.inner.databases).missing_since = None;
-        // In one transaction: a slot synchronization worker that is refused waits a minute.
-        let replication = conninfo::quote_identifier(&self.options().replication.name);
-        let restrict = format!(
-            "REVOKE ALL ON DATABASE {FALLBACK} FROM PUBLIC; \
-             GRANT CONNECT ON DATABASE {FALLBACK} TO {replication}"
-        );
-        session.batch(CREATE_LIMIT, &restrict).await
-    }
-
-    pub(crate) fn maintenance_database(&self) -> &'static str {
-        lock(&self.inner.databases).maintenance().unwrap_or(DEFAULT)
-    }
-
+impl ConfigFiles {
     /// The value of `primary_conninfo` for an upstream.
     pub fn primary_conninfo(&self, upstream: &Upstream) -> String {
-        let conninfo = conninfo::streaming(self.options(), upstream);
-        let database = self.maintenance_database();
+        let conninfo = conninfo::streaming(&self.options, upstream);
+        let database = self.databases.maintenance();
         // Any change restarts the WAL receiver, and only slot synchronization uses the database.
         if database == DEFAULT || !self.copies_logical_slots() {
             return conninfo;

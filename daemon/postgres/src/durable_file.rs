@@ -13,35 +13,38 @@ use cluster_host::user::Owner;
 
 use super::Error;
 
+/// Only PostgreSQL's user may read the files.
+const MODE: u32 = 0o600;
+
 /// Replaces a file's content durably.
-pub fn write(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(), Error> {
-    atomic_file::replace(path, content, options(mode, owner)).map_err(Error::file("write", path))
+pub fn write(path: &Path, content: &[u8], owner: Owner) -> Result<(), Error> {
+    atomic_file::replace(path, content, options(owner)).map_err(Error::file("write", path))
 }
 
 /// Replaces a file's content atomically but not durably. Does nothing if the content, mode and
 /// owner already match.
-pub fn replace(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(), Error> {
-    if is_up_to_date(path, content, mode, owner) {
+pub fn replace(path: &Path, content: &[u8], owner: Owner) -> Result<(), Error> {
+    if is_up_to_date(path, content, owner) {
         return Ok(());
     }
     let options = Options {
         is_durable: false,
-        ..options(mode, owner)
+        ..options(owner)
     };
     atomic_file::replace(path, content, options).map_err(Error::file("write", path))
 }
 
-fn is_up_to_date(path: &Path, content: &[u8], mode: u32, owner: Owner) -> bool {
+fn is_up_to_date(path: &Path, content: &[u8], owner: Owner) -> bool {
     let as_wanted = |found: fs::Metadata| {
-        found.is_file() && found.mode() & 0o7777 == mode && found.uid() == owner.uid
+        found.is_file() && found.mode() & 0o7777 == MODE && found.uid() == owner.uid
     };
     fs::symlink_metadata(path).is_ok_and(as_wanted)
         && fs::read(path).is_ok_and(|before| before == content)
 }
 
-fn options(mode: u32, owner: Owner) -> Options {
+fn options(owner: Owner) -> Options {
     Options {
-        mode,
+        mode: MODE,
         owner: owner.is_other_user.then_some((owner.uid, owner.gid)),
         ..Options::default()
     }

@@ -13,12 +13,15 @@ mod databases;
 pub mod datadir;
 mod durable_file;
 mod error;
+mod limits;
 pub mod logging;
 mod marker;
 mod options;
 pub mod parameters;
+mod postmaster;
 mod prewarm;
 mod provision;
+mod remote;
 mod replication;
 mod scrub;
 mod server;
@@ -26,6 +29,7 @@ mod session;
 mod slots;
 mod sql;
 mod sql_refusal;
+mod state_dir;
 mod status;
 mod supervisor;
 mod tool;
@@ -35,104 +39,112 @@ mod wal;
 mod yielding;
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
-use cluster_core::model::cluster::view::ConfiguredUpstream;
 use cluster_host::user::Owner;
 
-pub use analyze::{AnalyzePass, InheritedCounts};
+pub use analyze::{AnalyzePass, InheritedCounts, analyze_tables, stop_analyze};
 pub use backup::BaseBackup;
 pub use cluster_host::Secret;
+pub use conf::ConfigFiles;
 pub use conf::builtin_tls::BuiltInCertificates;
 pub use conf::hba_order::ShadowedLine;
 pub use conf::import::Imported;
+use databases::Databases;
+pub use datadir::DataDir;
 pub use datadir::control_data::ControlData;
+pub use datadir::control_file::ControlFile;
 pub use datadir::state::DataDirKind;
+pub use datadir::volumes::Volumes;
 pub use error::Error;
+pub use logging::ServerLog;
 pub use marker::Marker;
 pub use options::{
-    AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate, Limits,
+    AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate,
     MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, StopMode, Upstream,
 };
-pub use prewarm::{PrewarmError, PrewarmOutcome};
+pub use postmaster::Postmaster;
+pub use prewarm::{PrewarmError, PrewarmOutcome, Prewarmer};
 pub use provision::basebackup::ExpectedSource;
 pub use provision::rebuild::RebuildTarget;
 pub use provision::rewind::RewindOutcome;
+pub use remote::Remote;
 pub use replication::drill::{CommitProbe, ProbeCommit};
 pub use replication::links::intact_links;
+pub use replication::roles::Roles;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
-pub use scrub::{ScrubControl, ScrubError};
+pub use scrub::{ScrubControl, ScrubError, Scrubber};
 pub use server::priority::Examined;
 pub use server::probe::Probed;
 pub use server::promote::Promotion;
-pub use slots::WantedSlot;
+pub use session::Sessions;
+pub use slots::{Slots, WantedSlot};
+pub use state_dir::StateDir;
 pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
+pub use tool::Tools;
 pub use unmanaged::activity::ServerActivity;
 pub use unmanaged::facts::{ExistingParameter, ExistingRole, ExistingSlot, ServerFacts};
 pub use unmanaged::server::UnmanagedServer;
 pub use unmanaged::standby::UnmanagedStandby;
 pub use version::Major;
+pub use wal::WalDir;
 pub use wal::flush_position::{FlushPosition, FlushWatch};
 pub use wal::lineage::{Lineage, LineageRelation};
 pub use wal::remote::{RemoteSession, RemoteStatus};
 
-use session::Session;
 use status::Observer;
 
-/// This member's PostgreSQL server. Clones are cheap and share their state.
+/// This member's PostgreSQL server: its parts, and the operations that coordinate several of them.
+/// Clones of it and of its parts are cheap and share their state.
 #[derive(Clone)]
 pub struct Postgres {
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    options: PostgresOptions,
-    limits: Limits,
+    options: Arc<PostgresOptions>,
     owner: Owner,
     major: Major,
     supervisor: Arc<dyn Supervisor>,
-    inputs: Mutex<ConfigInputs>,
-    session: tokio::sync::Mutex<Option<Arc<Session>>>,
-    databases: Mutex<databases::Databases>,
+    state_dir: StateDir,
+    wal: WalDir,
+    postmaster: Postmaster,
+    databases: Databases,
+    tools: Tools,
+    data: DataDir,
+    control: ControlFile,
+    volumes: Volumes,
+    log: ServerLog,
+    sessions: Sessions,
+    remote: Remote,
+    config: ConfigFiles,
+    roles: Roles,
+    slots: Slots,
+    prewarmer: Prewarmer,
+    scrubber: Scrubber,
     observer: tokio::sync::Mutex<Observer>,
     /// Why the latest observation was made without SQL.
     sql_refusal: Mutex<Option<String>>,
     /// The postmaster that is known to use the configured upstream, and since when.
     upstream_loaded: Mutex<Option<(i32, tokio::time::Instant)>>,
     /// The latest reload was done without SQL, so its hba lines were not validated.
-    is_reload_unverified: std::sync::atomic::AtomicBool,
-    /// The cached control data, and the version of the file that it was read from.
-    control: Mutex<Option<(datadir::state::FileVersion, ControlData)>>,
+    is_reload_unverified: AtomicBool,
     /// Serializes changes, so that, for example, a start cannot overlap a rewind.
     change_lock: tokio::sync::Mutex<()>,
-    swaps: std::sync::atomic::AtomicU64,
-    volumes: datadir::volumes::VolumeWatch,
-    /// Serializes role changes: PostgreSQL rejects concurrent updates of a catalog row.
-    roles: tokio::sync::Mutex<()>,
-    /// Serializes the reconciliation of slots.
-    slots: tokio::sync::Mutex<()>,
+    swaps: AtomicU64,
     /// Whether the server must stay stopped. Held while the postmaster is spawned.
     stays_stopped: tokio::sync::Mutex<bool>,
     /// The postmaster that was asked to stop.
     stopping: Mutex<Option<i32>>,
     /// `pg_hba.conf` admits clients, but the server may not have reloaded it yet.
-    is_opening: std::sync::atomic::AtomicBool,
+    is_opening: AtomicBool,
     /// The directory was rewound, and the server has not accepted a session since.
-    is_rewound: std::sync::atomic::AtomicBool,
-    probes: server::probe::Workers,
-    /// Which parameters the server did and did not start with.
-    trials: Mutex<conf::start_trials::StartTrials>,
-    /// Which access rules the server accepted and rejected.
-    access: Mutex<conf::access_rules::AccessValidation>,
-    /// The modification time and version of the installed `postgres` binary.
-    installed: Mutex<Option<(std::time::SystemTime, String)>>,
-    /// The version of the server that last accepted a session.
-    server_version: Mutex<Option<u32>>,
+    is_rewound: AtomicBool,
+    /// Whether a file access by `observe` has not returned yet.
+    is_reading_files: Arc<AtomicBool>,
     /// Serializes parameter validation, which writes a file.
     validating: tokio::sync::Mutex<()>,
-    /// Why a backup could not read the data, until the scrubber takes it.
-    backup_read_error: Mutex<Option<String>>,
 }
 
 impl Postgres {
@@ -144,48 +156,61 @@ impl Postgres {
     ) -> Result<Postgres, Error> {
         let owner = Owner::look_up(&options.os_user)?;
         durable_file::make_directory(&options.state_dir, owner)?;
-        let mut postgres = Inner {
+        let major = find_major(&options.bin_dir, owner).await?;
+        let options = Arc::new(options);
+        let state_dir = StateDir::new(&options.state_dir, owner);
+        let wal = WalDir::new(&options.data_dir.join("pg_wal"), owner);
+        let postmaster = Postmaster::new(&supervisor);
+        let databases = Databases::default();
+        let tools = Tools::new(&options, major, owner, &supervisor, &state_dir);
+        let data = DataDir::new(&options, major, owner, &state_dir, &wal);
+        let control = ControlFile::new(&options, &tools, &data);
+        let volumes = Volumes::new(&options, owner, &state_dir, &wal, &postmaster, &data);
+        let log = ServerLog::new(&options, owner, &state_dir, &data);
+        let sessions = Sessions::new(&options, major, &supervisor, &databases);
+        let remote = Remote::new(&options, major, owner, &databases, &tools);
+        let config = ConfigFiles::new(&options, major, owner, &state_dir, &databases, &data, &log);
+        let roles = Roles::new(&options, major, &state_dir, &sessions);
+        let slots = Slots::new(major, owner, &state_dir, &data, &sessions);
+        let prewarmer = Prewarmer::new(&options, &databases, &sessions, &remote);
+        let scrubber = Scrubber::new(&options, major, &sessions);
+        let inner = Arc::new(Inner {
             options,
-            limits: Limits::default(),
             owner,
-            major: version::OLDEST,
+            major,
             supervisor,
-            inputs: Mutex::default(),
-            session: tokio::sync::Mutex::default(),
+            state_dir,
+            wal,
+            postmaster,
+            databases,
+            tools,
+            data,
+            control,
+            volumes,
+            log,
+            sessions,
+            remote,
+            config,
+            roles,
+            slots,
+            prewarmer,
+            scrubber,
             observer: tokio::sync::Mutex::default(),
-            databases: Mutex::default(),
             sql_refusal: Mutex::default(),
             upstream_loaded: Mutex::default(),
-            is_reload_unverified: std::sync::atomic::AtomicBool::default(),
-            control: Mutex::default(),
+            is_reload_unverified: AtomicBool::default(),
             change_lock: tokio::sync::Mutex::default(),
-            swaps: std::sync::atomic::AtomicU64::default(),
-            volumes: datadir::volumes::VolumeWatch::default(),
-            roles: tokio::sync::Mutex::default(),
-            slots: tokio::sync::Mutex::default(),
+            swaps: AtomicU64::default(),
             stays_stopped: tokio::sync::Mutex::default(),
             stopping: Mutex::default(),
-            is_opening: std::sync::atomic::AtomicBool::default(),
-            is_rewound: std::sync::atomic::AtomicBool::default(),
-            probes: server::probe::Workers::default(),
-            trials: Mutex::default(),
-            access: Mutex::default(),
-            installed: Mutex::default(),
-            server_version: Mutex::default(),
-            backup_read_error: Mutex::default(),
+            is_opening: AtomicBool::default(),
+            is_rewound: AtomicBool::default(),
+            is_reading_files: Arc::default(),
             validating: tokio::sync::Mutex::default(),
-        };
-        postgres.major = find_major(&postgres.options.bin_dir, owner).await?;
-        let postgres = Postgres {
-            inner: Arc::new(postgres),
-        };
-        *lock(&postgres.inner.trials) = postgres.read_trials();
-        *lock(&postgres.inner.access) = postgres.read_access();
+        });
+        let postgres = Postgres { inner };
         postgres.load_rewind_flag();
-        postgres.load_builtin_tls();
-        if let Some(inputs) = postgres.read_inputs() {
-            postgres.remember_inputs(inputs);
-        }
+        postgres.config().load_builtin_tls();
         Ok(postgres)
     }
 
@@ -199,25 +224,6 @@ impl Postgres {
         self.inner.major
     }
 
-    /// The inputs from which the configuration files were last written.
-    pub fn inputs(&self) -> ConfigInputs {
-        lock(&self.inner.inputs).clone()
-    }
-
-    /// The upstream in the configuration files, if any.
-    pub fn configured_upstream(&self) -> Option<ConfiguredUpstream> {
-        let inputs = lock(&self.inner.inputs);
-        inputs.upstream.as_ref().map(Upstream::configured)
-    }
-
-    fn remember_inputs(&self, inputs: ConfigInputs) {
-        *lock(&self.inner.inputs) = inputs;
-    }
-
-    fn limits(&self) -> Limits {
-        self.inner.limits
-    }
-
     fn owner(&self) -> Owner {
         self.inner.owner
     }
@@ -226,8 +232,84 @@ impl Postgres {
         self.inner.supervisor.as_ref()
     }
 
-    fn shared_session(&self) -> &tokio::sync::Mutex<Option<Arc<Session>>> {
-        &self.inner.session
+    /// The state directory.
+    pub fn state_dir(&self) -> &StateDir {
+        &self.inner.state_dir
+    }
+
+    /// The WAL directory.
+    pub fn wal(&self) -> &WalDir {
+        &self.inner.wal
+    }
+
+    /// The server's processes.
+    pub fn postmaster(&self) -> &Postmaster {
+        &self.inner.postmaster
+    }
+
+    /// The databases that accept sessions.
+    fn databases(&self) -> &Databases {
+        &self.inner.databases
+    }
+
+    /// PostgreSQL's programs.
+    pub fn tools(&self) -> &Tools {
+        &self.inner.tools
+    }
+
+    /// The data directory.
+    pub fn data(&self) -> &DataDir {
+        &self.inner.data
+    }
+
+    /// The control file.
+    pub fn control(&self) -> &ControlFile {
+        &self.inner.control
+    }
+
+    /// The volumes that hold the data.
+    pub fn volumes(&self) -> &Volumes {
+        &self.inner.volumes
+    }
+
+    /// The server log.
+    pub fn log(&self) -> &ServerLog {
+        &self.inner.log
+    }
+
+    /// SQL on this server.
+    pub fn sessions(&self) -> &Sessions {
+        &self.inner.sessions
+    }
+
+    /// Queries to other servers.
+    pub fn remote(&self) -> &Remote {
+        &self.inner.remote
+    }
+
+    /// The configuration files.
+    pub fn config(&self) -> &ConfigFiles {
+        &self.inner.config
+    }
+
+    /// The managed roles.
+    pub fn roles(&self) -> &Roles {
+        &self.inner.roles
+    }
+
+    /// The replication slots.
+    pub fn slots(&self) -> &Slots {
+        &self.inner.slots
+    }
+
+    /// Prewarming of shared buffers.
+    pub fn prewarmer(&self) -> &Prewarmer {
+        &self.inner.prewarmer
+    }
+
+    /// Corruption checks.
+    pub fn scrubber(&self) -> &Scrubber {
+        &self.inner.scrubber
     }
 }
 
@@ -241,19 +323,11 @@ pub async fn binaries_major(bin_dir: &Path, os_user: &str) -> Result<Major, Erro
 
 async fn find_major(bin_dir: &Path, owner: Owner) -> Result<Major, Error> {
     let program = bin_dir.join("postgres");
-    let run = tool::command(&program, owner).arg("--version").output();
-    let limit = Duration::from_secs(10);
-    let output = tokio::time::timeout(limit, run)
-        .await
-        .map_err(|_| Error::ToolTimedOut {
-            tool: "postgres".into(),
-            limit,
-        })?
-        .map_err(|source| Error::RunTool {
-            tool: program.display().to_string(),
-            source,
-        })?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let mut command = tool::command(&program, owner);
+    let name = program.display().to_string();
+    let text = tool::output_of(&name, command.arg("--version"))
+        .await?
+        .stdout;
     match Major::parse(&text) {
         Some(major) if major >= version::OLDEST => Ok(major),
         _ => Err(Error::UnsupportedVersion {

@@ -388,30 +388,6 @@ pub struct Progress {
     pub total_bytes: Option<u64>,
 }
 
-/// Timeouts of operations on the server.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// One statement of `observe`.
-    pub observe: Duration,
-    /// One connection attempt.
-    pub connect: Duration,
-    /// A statement that changes something.
-    pub statement: Duration,
-    /// A short tool such as `pg_controldata`.
-    pub short_tool: Duration,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            observe: Duration::from_millis(500),
-            connect: Duration::from_millis(400),
-            statement: Duration::from_secs(10),
-            short_tool: Duration::from_secs(10),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,12 +8,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::model::operations::schedule::version_number;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{CancelToken, Client, Config, NoTls, Row, Statement};
 
 use super::sql::{OWN_PID, SWITCHOVER_STATEMENTS};
-use super::{Error, Major, Postgres, lock};
+use super::{Error, Major, lock};
+use crate::{Databases, PostgresOptions, Supervisor, limits};
 
 /// Settings that any role may choose, in every supported version. Options in the startup packet
 /// take precedence over configuration files, `ALTER DATABASE` and `ALTER ROLE`.
@@ -99,12 +101,7 @@ impl Drop for Session {
 impl Session {
     /// Connects within `limit`.
     pub async fn open(config: &Config, limit: Duration) -> Result<Session, Error> {
-        let (client, connection) = timeout(limit, config.connect(NoTls))
-            .await
-            .map_err(|_| Error::SqlTimedOut { limit })?
-            .map_err(|source| Error::Sql {
-                source: Box::new(source),
-            })?;
+        let (client, connection) = reply(limit, timeout(limit, config.connect(NoTls)).await)?;
         // A distribution suffix may follow: `15.18 (Debian 15.18-0+deb12u1)`.
         let server_version = connection
             .parameter("server_version")
@@ -143,12 +140,7 @@ impl Session {
             let prepared = self.prepared(statement).await?;
             self.client.query(&prepared, parameters).await
         };
-        timeout(limit, query_future)
-            .await
-            .map_err(|_| Error::SqlTimedOut { limit })?
-            .map_err(|source| Error::Sql {
-                source: Box::new(source),
-            })
+        reply(limit, timeout(limit, query_future).await)
     }
 
     /// Like [`Session::query`], but dropping the future cancels the statement, which a mere
@@ -178,12 +170,7 @@ impl Session {
     /// Prepares statements for later use, skipping those that are already cached.
     pub async fn prepare(&self, limit: Duration, statements: &[&str]) -> Result<(), Error> {
         for statement in statements {
-            timeout(limit, self.prepared(statement))
-                .await
-                .map_err(|_| Error::SqlTimedOut { limit })?
-                .map_err(|source| Error::Sql {
-                    source: Box::new(source),
-                })?;
+            reply(limit, timeout(limit, self.prepared(statement)).await)?;
         }
         Ok(())
     }
@@ -201,22 +188,51 @@ impl Session {
 
     /// Runs statements without parameters.
     pub async fn batch(&self, limit: Duration, statements: &str) -> Result<(), Error> {
-        timeout(limit, self.client.batch_execute(statements))
-            .await
-            .map_err(|_| Error::SqlTimedOut { limit })?
-            .map_err(|source| Error::Sql {
-                source: Box::new(source),
-            })
+        reply(
+            limit,
+            timeout(limit, self.client.batch_execute(statements)).await,
+        )
     }
 }
 
-impl Postgres {
+/// Opens sessions on the local server, and runs single statements in a shared one.
+#[derive(Clone)]
+pub struct Sessions {
+    pub(crate) options: Arc<PostgresOptions>,
+    pub(crate) major: Major,
+    supervisor: Arc<dyn Supervisor>,
+    pub(crate) databases: Databases,
+    shared: Arc<tokio::sync::Mutex<Option<Arc<Session>>>>,
+    /// Commits have their own session, so that a slow disk does not keep the server from being observed.
+    pub(crate) commits: Arc<Mutex<Option<Arc<Session>>>>,
+    /// The version of the server that last accepted a session.
+    server_version: Arc<Mutex<Option<u32>>>,
+}
+
+impl Sessions {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        major: Major,
+        supervisor: &Arc<dyn Supervisor>,
+        databases: &Databases,
+    ) -> Self {
+        Self {
+            options: Arc::clone(options),
+            major,
+            supervisor: Arc::clone(supervisor),
+            databases: databases.clone(),
+            shared: Arc::default(),
+            commits: Arc::default(),
+            server_version: Arc::default(),
+        }
+    }
+
     /// Prepares the statements of a switchover in advance. Repeated calls are free while the
     /// session lives.
     pub async fn prepare_switchover_statements(&self) -> Result<(), Error> {
-        let session = self.session().await?;
+        let session = self.shared().await?;
         session
-            .prepare(self.limits().statement, SWITCHOVER_STATEMENTS)
+            .prepare(limits::STATEMENT, SWITCHOVER_STATEMENTS)
             .await
     }
 
@@ -231,8 +247,8 @@ impl Postgres {
         database: &str,
         statement_limit: Duration,
     ) -> Result<Session, Error> {
-        let options = self.options();
-        let limit = self.limits().connect;
+        let options = &self.options;
+        let limit = limits::CONNECT;
         let mut config = Config::new();
         config
             .host_path(&options.socket_dir)
@@ -241,20 +257,20 @@ impl Postgres {
             .dbname(database)
             .application_name("clusterd")
             .connect_timeout(limit)
-            .options(superuser_options(self.major(), statement_limit));
+            .options(superuser_options(self.major, statement_limit));
         let session = Session::open(&config, limit).await?;
-        *lock(&self.inner.server_version) = session.server_version;
+        *lock(&self.server_version) = session.server_version;
         Ok(session)
     }
 
     /// The `server_version_num` of the server that last accepted a session.
     pub fn server_version(&self) -> Option<u32> {
-        *lock(&self.inner.server_version)
+        *lock(&self.server_version)
     }
 
     /// The shared session, reconnected if it was lost.
-    pub(crate) async fn session(&self) -> Result<Arc<Session>, Error> {
-        let mut shared = self.shared_session().lock().await;
+    pub(crate) async fn shared(&self) -> Result<Arc<Session>, Error> {
+        let mut shared = self.shared.lock().await;
         if let Some(session) = shared.as_ref()
             && !session.is_closed()
         {
@@ -263,38 +279,77 @@ impl Postgres {
         let session = Arc::new(self.connect().await?);
         *shared = Some(Arc::clone(&session));
         drop(shared);
-        self.set_up_shared_session(&session).await?;
+        self.set_up_shared(&session).await?;
         Ok(session)
     }
 
     /// Replaces the shared session. The old one stays if no connection slot is free.
-    pub(crate) async fn replace_session(&self) -> Result<(), Error> {
+    pub(crate) async fn replace_shared(&self) -> Result<(), Error> {
         let session = Arc::new(self.connect().await?);
-        self.set_up_shared_session(&session).await?;
-        *self.shared_session().lock().await = Some(session);
+        self.set_up_shared(&session).await?;
+        *self.shared.lock().await = Some(session);
         Ok(())
     }
 
-    async fn set_up_shared_session(&self, session: &Session) -> Result<(), Error> {
-        let limit = self.limits().connect;
+    async fn set_up_shared(&self, session: &Session) -> Result<(), Error> {
+        let limit = limits::CONNECT;
         // Well below the limit of an observation, so that a catalog lock is an error, not a hang.
         session.batch(limit, "SET lock_timeout = 50").await?;
         // On a busy host, every reply would otherwise wait for CPU behind all other sessions.
         let row = session.query_one(limit, OWN_PID, &[]).await?;
-        self.supervisor().raise_priority(row.get(0)).await;
+        self.supervisor.raise_priority(row.get(0)).await;
         Ok(())
     }
 
     /// A new session, or the shared one if the server refuses new connections.
-    pub(crate) async fn new_or_shared_session(&self) -> Result<Arc<Session>, Error> {
+    pub(crate) async fn new_or_shared(&self) -> Result<Arc<Session>, Error> {
         match self.connect().await {
-            Err(error) if error.is_refusal() => self.session().await,
+            Err(error) if error.is_refusal() => self.shared().await,
             connected => connected.map(Arc::new),
         }
     }
 
     /// Closes the shared session.
-    pub(crate) async fn drop_session(&self) {
-        *self.shared_session().lock().await = None;
+    pub(crate) async fn close_shared(&self) {
+        *self.shared.lock().await = None;
     }
+
+    /// Whether the next use of the shared session has to connect.
+    pub(crate) async fn is_shared_closed(&self) -> bool {
+        let shared = self.shared.lock().await;
+        shared.as_ref().is_none_or(|session| session.is_closed())
+    }
+
+    /// Runs one statement in the shared session.
+    pub(crate) async fn query(
+        &self,
+        limit: Duration,
+        statement: &str,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, Error> {
+        let session = self.shared().await?;
+        session.query(limit, statement, parameters).await
+    }
+
+    /// Runs one statement that returns one row in the shared session.
+    pub(crate) async fn query_one(
+        &self,
+        limit: Duration,
+        statement: &str,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Row, Error> {
+        let session = self.shared().await?;
+        session.query_one(limit, statement, parameters).await
+    }
+}
+
+/// The result of a request that had `limit` to finish.
+fn reply<T>(
+    limit: Duration,
+    result: Result<Result<T, tokio_postgres::Error>, Elapsed>,
+) -> Result<T, Error> {
+    let result = result.map_err(|_| Error::SqlTimedOut { limit })?;
+    result.map_err(|source| Error::Sql {
+        source: Box::new(source),
+    })
 }

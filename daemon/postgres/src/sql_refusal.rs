@@ -7,6 +7,7 @@ use tokio_postgres::error::SqlState;
 
 use super::server::processes;
 use super::{Error, Postgres, lock};
+use crate::Sessions;
 
 /// Whether an SQLSTATE points at this host's storage, memory or processes.
 /// Source: the manual's appendix on error codes.
@@ -73,15 +74,17 @@ impl Postgres {
     pub fn sql_refusal(&self) -> Option<String> {
         lock(&self.inner.sql_refusal).clone()
     }
+}
 
+impl Sessions {
     /// Recognizes a timeout that is caused by a lock. `lock_timeout` does not apply during login.
     pub(crate) fn explain_timeout(&self, postmaster: i32, error: Error) -> Error {
         let is_blocked = matches!(error, Error::SqlTimedOut { .. })
-            && !processes::blocked_logins(postmaster, &self.options().superuser).is_empty();
+            && !processes::blocked_logins(postmaster, &self.options.superuser).is_empty();
         if !is_blocked {
             return error;
         }
-        lock(&self.inner.databases).blocked_postmaster = Some(postmaster);
+        lock(&self.databases.choice).blocked_postmaster = Some(postmaster);
         Error::LoginBlocked
     }
 }

@@ -4,15 +4,19 @@
 //! The environment is built from scratch, so that no variable of the daemon (a password, a locale)
 //! leaks into a tool. Long-running tools write to a file, so they never block on a pipe.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
 
 use cluster_host::user::Owner;
 use tokio::process::Command;
 
 use crate::supervisor::{Program, ToolExit};
-use crate::{Error, Postgres};
+use crate::{
+    Error, Major, PostgresOptions, StateDir, Supervisor, durable_file, limits, lock, version,
+};
 
 /// The result of a short tool.
 #[derive(Clone, Debug)]
@@ -26,7 +30,7 @@ pub struct ToolOutput {
 }
 
 /// The environment of every tool.
-pub fn environment(extra: &[(&str, &str)]) -> Vec<(String, String)> {
+pub fn environment() -> Vec<(String, String)> {
     let mut env: Vec<(String, String)> = [
         ("PATH", "/usr/local/bin:/usr/bin:/bin"),
         ("LC_ALL", "C"),
@@ -34,7 +38,6 @@ pub fn environment(extra: &[(&str, &str)]) -> Vec<(String, String)> {
         ("HOME", "/nonexistent"),
     ]
     .iter()
-    .chain(extra)
     .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
     .collect();
     // A manually installed PostgreSQL may need the operator's library path.
@@ -49,7 +52,7 @@ pub fn command(program: &Path, owner: Owner) -> Command {
     let mut command = Command::new(program);
     command
         .env_clear()
-        .envs(environment(&[]))
+        .envs(environment())
         .current_dir("/")
         .stdin(Stdio::null())
         .kill_on_drop(true);
@@ -59,39 +62,52 @@ pub fn command(program: &Path, owner: Owner) -> Command {
     command
 }
 
-impl Postgres {
+/// Runs PostgreSQL's programs as its user.
+#[derive(Clone)]
+pub struct Tools {
+    pub(crate) options: Arc<PostgresOptions>,
+    pub(crate) major: Major,
+    pub(crate) owner: Owner,
+    supervisor: Arc<dyn Supervisor>,
+    pub(crate) state_dir: StateDir,
+    /// The modification time and version of the installed `postgres` binary.
+    installed: Arc<Mutex<Option<(SystemTime, String)>>>,
+}
+
+impl Tools {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        major: Major,
+        owner: Owner,
+        supervisor: &Arc<dyn Supervisor>,
+        state_dir: &StateDir,
+    ) -> Self {
+        Self {
+            options: Arc::clone(options),
+            major,
+            owner,
+            supervisor: Arc::clone(supervisor),
+            state_dir: state_dir.clone(),
+            installed: Arc::default(),
+        }
+    }
+
     /// The path of a PostgreSQL binary.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
-        self.options().bin_dir.join(name)
+        self.options.bin_dir.join(name)
     }
 
     /// Runs a short read-only tool and returns its output.
-    pub(crate) async fn read_tool(&self, name: &str, args: &[String]) -> Result<ToolOutput, Error> {
-        let limit = self.limits().short_tool;
-        let mut command = command(&self.program(name), self.owner());
-        command
-            .args(args)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let output = tokio::time::timeout(limit, command.output())
-            .await
-            .map_err(|_| Error::ToolTimedOut {
-                tool: name.to_owned(),
-                limit,
-            })?
-            .map_err(|source| Error::RunTool {
-                tool: name.to_owned(),
-                source,
-            })?;
-        Ok(ToolOutput {
-            success: output.status.success(),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        })
+    pub(crate) async fn read(
+        &self,
+        name: &str,
+        args: &[impl AsRef<OsStr>],
+    ) -> Result<ToolOutput, Error> {
+        output_of(name, command(&self.program(name), self.owner).args(args)).await
     }
 
     /// Runs a long-running tool through the supervisor. Returns its output if it exits with code 0.
-    pub(crate) async fn run_tool(
+    pub(crate) async fn run(
         &self,
         name: &str,
         args: Vec<String>,
@@ -109,9 +125,9 @@ impl Postgres {
         args: Vec<String>,
         limit: Option<Duration>,
     ) -> Result<String, Error> {
-        let output = self.state_path(&format!("{name}.log"));
-        crate::durable_file::write(&output, b"", 0o600, self.owner())?;
-        let mut env = environment(&[]);
+        let output = self.state_dir.join(&format!("{name}.log"));
+        durable_file::write(&output, b"", self.owner)?;
+        let mut env = environment();
         if name == "initdb" {
             // initdb chooses the cluster's time zone, which should be the host's.
             env.retain(|(key, _)| key != "TZ");
@@ -122,8 +138,8 @@ impl Postgres {
             env,
             output: output.clone(),
         };
-        let exit = self.supervisor().run_tool(program, limit).await?;
-        let log = crate::durable_file::read_lossy(&output)?.unwrap_or_default();
+        let exit = self.supervisor.run_tool(program, limit).await?;
+        let log = durable_file::read_lossy(&output)?.unwrap_or_default();
         match exit {
             ToolExit::Code(0) => Ok(log),
             ToolExit::TimedOut => Err(Error::ToolTimedOut {
@@ -136,6 +152,34 @@ impl Postgres {
                 output: tail(&log),
             }),
         }
+    }
+
+    /// Runs one command on the server of `conninfo`, with unaligned output and no headings.
+    pub(crate) async fn psql(&self, conninfo: &str, command: &str) -> Result<ToolOutput, Error> {
+        let args = ["-XAtqw", "-d", conninfo, "-c", command];
+        self.read("psql", &args).await
+    }
+
+    /// The version of the installed binary, in the format of `server_version`. `None` if the binary
+    /// does not report one, for example during a package upgrade.
+    pub(crate) async fn installed_version(&self) -> Option<String> {
+        let program = self.program("postgres");
+        let modified = tokio::task::spawn_blocking(move || program.metadata()?.modified());
+        let modified = modified.await.ok()?.ok()?;
+        if let Some((cached_at, version)) = &*lock(&self.installed)
+            && *cached_at == modified
+        {
+            return Some(version.clone());
+        }
+        let output = self.read("postgres", &["-V"]).await.ok()?;
+        let version = version::from_version_output(&output.stdout)?;
+        *lock(&self.installed) = Some((modified, version.clone()));
+        Some(version)
+    }
+
+    /// Kills all running tools, which makes a clone or rewind in progress fail.
+    pub async fn cancel(&self) -> Result<(), Error> {
+        Ok(self.supervisor.kill_tools().await?)
     }
 }
 
@@ -151,6 +195,20 @@ pub fn tail(text: &str) -> String {
         .find(|line| severities.iter().any(|word| line.contains(word)));
     let shown: Vec<&str> = cause.into_iter().chain(last).copied().collect();
     shown.join("; ")
+}
+
+/// Runs a short command to its end. Errors call it `name`.
+pub async fn output_of(name: &str, command: &mut Command) -> Result<ToolOutput, Error> {
+    let (tool, limit) = (name.to_owned(), limits::SHORT_TOOL);
+    match tokio::time::timeout(limit, command.output()).await {
+        Ok(Ok(output)) => Ok(ToolOutput {
+            success: output.status.success(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }),
+        Ok(Err(source)) => Err(Error::RunTool { tool, source }),
+        Err(_elapsed) => Err(Error::ToolTimedOut { tool, limit }),
+    }
 }
 
 #[cfg(test)]

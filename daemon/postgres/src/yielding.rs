@@ -5,9 +5,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::Row;
 
+use super::Error;
 use super::session::Session;
 use super::sql::OWN_PID;
-use super::{Error, Postgres};
+use crate::Sessions;
 
 /// One statement may read a whole index or a large sample of a table.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);
@@ -30,22 +31,21 @@ SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXI
   WHERE NOT l.granted AND own.pid = ANY(pg_blocking_pids(l.pid)) \
   OR l.classid = 'pg_database'::regclass AND l.objid = own.datid AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
 
-impl Postgres {
+impl Sessions {
     /// The names of the databases that allow connections. They need not be UTF-8.
     pub(crate) async fn connectable_databases(&self) -> Result<Vec<Vec<u8>>, Error> {
         let query = format!(
             "SELECT {RAW_DATABASE_NAME} FROM pg_database \
              WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid"
         );
-        let session = self.session().await?;
-        let rows = session.query(QUERY_LIMIT, &query, &[]).await?;
+        let rows = self.query(QUERY_LIMIT, &query, &[]).await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 }
 
 /// Runs statements in one database, and reconnects as needed.
 pub(crate) struct YieldingSession<'a> {
-    postgres: &'a Postgres,
+    sessions: &'a Sessions,
     database: &'a str,
     /// Statements to run after each connect.
     setup: Option<&'a str>,
@@ -54,9 +54,9 @@ pub(crate) struct YieldingSession<'a> {
 }
 
 impl<'a> YieldingSession<'a> {
-    pub(crate) fn new(postgres: &'a Postgres, database: &'a str, setup: Option<&'a str>) -> Self {
+    pub(crate) fn new(sessions: &'a Sessions, database: &'a str, setup: Option<&'a str>) -> Self {
         YieldingSession {
-            postgres,
+            sessions,
             database,
             setup,
             open: None,
@@ -79,7 +79,7 @@ impl<'a> YieldingSession<'a> {
                     break rows?;
                 }
                 // On failure the statement keeps running, and is examined again.
-                if let Ok(observer) = self.postgres.session().await {
+                if let Ok(observer) = self.sessions.shared().await {
                     let _ = observer.query(QUERY_LIMIT, YIELD, &[&pid]).await;
                 }
             }
@@ -99,7 +99,7 @@ impl<'a> YieldingSession<'a> {
         if let Some(open) = self.open.take() {
             return Ok(open);
         }
-        let session = Box::pin(self.postgres.connect_to(self.database, STATEMENT_LIMIT)).await?;
+        let session = Box::pin(self.sessions.connect_to(self.database, STATEMENT_LIMIT)).await?;
         if let Some(setup) = self.setup {
             session.batch(QUERY_LIMIT, setup).await?;
         }

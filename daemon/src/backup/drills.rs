@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::format::names::WalName;
 use cluster_backup::verify::promotion::PromotedCopy;
@@ -19,6 +18,7 @@ use cluster_core::model::units::show_duration;
 use cluster_core::model::{ClusterState, Lsn, PostgresStatus};
 use cluster_host::clock::{millis, now_unix_ms};
 use cluster_host::error_chain;
+use cluster_postgres::Postgres;
 use tokio::process::Command;
 use tokio::sync::watch;
 
@@ -86,7 +86,8 @@ impl CopyDrills {
 
     /// Removes the copies of drills whose process was killed. Must not run during a drill.
     pub async fn remove_leftovers(&self) {
-        let Ok(mut copies) = tokio::fs::read_dir(self.postgres.spool(SCRATCH)).await else {
+        let Ok(mut copies) = tokio::fs::read_dir(self.postgres.state_dir().join(SCRATCH)).await
+        else {
             return;
         };
         if let Ok(None) = copies.next_entry().await {
@@ -110,7 +111,7 @@ impl CopyDrills {
             ..state.settings.recovery.clone()
         };
         let repository = BackupCli {
-            scratch: self.postgres.spool(SCRATCH),
+            scratch: self.postgres.state_dir().join(SCRATCH),
             ..repository.clone()
         };
         let report = repository
@@ -141,7 +142,7 @@ impl CopyDrills {
     }
 
     async fn promote_copy(&self, state: &ClusterState) -> Result<DrillResult, DrillError> {
-        self.postgres.wait_for_new_tablespaces().await?;
+        self.postgres.sessions().wait_for_new_tablespaces().await?;
         let status = Arc::clone(&self.status.borrow());
         let PostgresStatus::Standby(standby) = &status.own.postgres else {
             return Err(DrillError::NotStandby);
@@ -198,7 +199,9 @@ impl CopyDrills {
     fn command(&self, subcommand: &str) -> Command {
         let mut command = Command::new(&self.binary);
         command.args(["drill", subcommand]);
-        command.arg("--scratch").arg(self.postgres.spool(SCRATCH));
+        command
+            .arg("--scratch")
+            .arg(self.postgres.state_dir().join(SCRATCH));
         command.arg("--bin-dir");
         command.arg(&self.postgres.options().bin_dir);
         command

@@ -22,11 +22,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_postgres::{FlushWatch, Postgres};
 use anyhow::Context;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::ArchiveReport;
 use cluster_core::model::{ClusterState, MemberName};
+use cluster_postgres::{FlushWatch, Postgres};
 use tokio::sync::watch;
 
 use crate::reconcile::durable::DurableRecord;
@@ -125,7 +125,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
     let report = watch::Sender::new(None);
     let archive = report.subscribe();
     let progress = Arc::new(ArchiveProgress {
-        directory: context.postgres.wal_directory(),
+        directory: context.postgres.wal().path(),
         status: context.status.clone(),
         clock: context.clock,
         published: report,
@@ -139,20 +139,20 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         progress: Arc::clone(&progress),
         verifier: Arc::clone(&verifier),
         socket: crate::config::archiving::archive_socket(&context.state_dir),
-        directory: context.postgres.wal_directory(),
+        directory: context.postgres.wal().path(),
         durable: context.durable,
         status: context.status.clone(),
     };
     let streamer = Streamer {
         verifier: Arc::clone(&verifier),
         progress: Arc::clone(&progress),
-        directory: context.postgres.wal_directory(),
+        directory: context.postgres.wal().path(),
         durable: archiver.durable.clone(),
         status: context.status.clone(),
         clock: context.clock,
         interval: context.stream_interval,
     };
-    let flushed = FlushWatch::new(context.postgres.clone());
+    let flushed = FlushWatch::new(context.postgres.sessions().clone());
     let backups = Backups {
         me: context.me,
         verifier,

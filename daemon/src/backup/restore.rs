@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres, RebuildTarget};
 use async_trait::async_trait;
 use cluster_backup::format::restore_messages::{Planned, Rebuilt, RestoreMessage, RunningSandbox};
 use cluster_core::change::Command;
@@ -18,6 +17,7 @@ use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberName, MemberReport, PostgresStatus, TimelineId,
 };
 use cluster_host::{error_chain, files};
+use cluster_postgres::{Postgres, RebuildTarget};
 use jiff::Timestamp;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
@@ -81,7 +81,7 @@ impl RestorePlanner {
                 return Err(RestoreError::Layout(name.clone(), problem.message.clone()));
             }
         }
-        let checked = self.postgres.require_replaceable().await;
+        let checked = self.postgres.volumes().require_replaceable().await;
         checked.map_err(|error| RestoreError::Layout(status.me.clone(), error_chain(&error)))
     }
 
@@ -93,7 +93,7 @@ impl RestorePlanner {
         into: &Path,
     ) -> tokio::process::Command {
         let mut command = self.command_of("rebuild", database, target, backup, into);
-        command.args(self.postgres.restored_arguments());
+        command.args(self.postgres.data().restored_arguments());
         command
     }
 
@@ -129,7 +129,7 @@ impl RestoreControl for RestorePlanner {
         let database = self.cli.database(&status.state)?;
         reject_future_target(&status, target)?;
         self.require_replaceable().await?;
-        let into = self.postgres.restored_path();
+        let into = self.postgres.data().restored_path();
         let mut command = self.command(database, target, backup, &into);
         command.arg("--dry-run").kill_on_drop(true);
         let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
@@ -285,7 +285,7 @@ impl RestoreRunner {
     /// Removes an unneeded restored directory, which is as large as the database.
     async fn clear(&self) {
         let postgres = self.planner.postgres.clone();
-        let cleared = tokio::task::spawn_blocking(move || postgres.drop_restored()).await;
+        let cleared = tokio::task::spawn_blocking(move || postgres.data().drop_restored()).await;
         if let Ok(Err(error)) = cleared {
             tracing::warn!(%error, "could not remove an unused restored data directory");
         }
@@ -307,7 +307,7 @@ impl RestoreRunner {
         let request = &restore.wish;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
         let backup = request.backup.as_deref();
-        let into = self.planner.postgres.restored_path();
+        let into = self.planner.postgres.data().restored_path();
         let mut command = self
             .planner
             .command(database, &request.target, backup, &into);

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{BuiltInCertificates, Postgres};
 use anyhow::Context as _;
 use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::tls::TlsCommand;
@@ -14,6 +13,7 @@ use cluster_core::model::cluster::address::Address;
 use cluster_core::model::security::tls::{Installed, TlsMode, TlsState};
 use cluster_core::model::{Addresses, ClusterState, MemberName, NodeId};
 use cluster_host::clock::now_unix_ms;
+use cluster_postgres::{BuiltInCertificates, Postgres};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -70,7 +70,7 @@ impl CertificateInstaller {
         let state_dir = self.state_dir.clone();
         let saved = tokio::task::spawn_blocking(move || Saved::read(&state_dir)).await;
         let saved = saved.ok().and_then(Result::ok);
-        let is_unused = |postgres: &Postgres| !postgres.has_builtin_tls();
+        let is_unused = |postgres: &Postgres| !postgres.config().has_builtin_tls();
         let mut progress = Progress {
             listeners: saved.clone().filter(|saved| saved.mode == TlsMode::Off),
             on_disk: saved,
@@ -215,7 +215,7 @@ impl CertificateInstaller {
                 progress.supports_ssl = Some(Box::pin(postgres.supports_ssl()).await?);
             }
             let supports_ssl = progress.supports_ssl == Some(true);
-            skips_postgres = !supports_ssl || postgres.has_own_ssl().await?;
+            skips_postgres = !supports_ssl || postgres.config().has_own_ssl().await?;
             let server = saved.server.as_ref().filter(|_| supports_ssl);
             wanted.server = server.map(|server| format!("{}{}", server.certificate, server.key));
             let verifies = state.security.tls.verifies_replication() && !skips_postgres;
@@ -228,7 +228,7 @@ impl CertificateInstaller {
         if state.moving_request().is_some() {
             return Ok(None);
         }
-        if postgres.would_reconnect(&wanted) {
+        if postgres.config().would_reconnect(&wanted) {
             let position = state.databases().position(|(name, _)| *name == self.me);
             sleep(STAGGER * u32::try_from(position.unwrap_or(0)).unwrap_or(0)).await;
         }

@@ -27,11 +27,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_postgres::{PostgresOptions};
 use axum::http::HeaderMap;
 use cluster_core::model::cluster::lease::Preset;
 use cluster_core::model::operations::callback::Kind;
 use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settings, Tags};
+use cluster_postgres::PostgresOptions;
 use ipnet::IpNet;
 
 pub use cluster_host::Secret;

@@ -4,8 +4,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_postgres::{StopMode, Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 use async_trait::async_trait;
+use cluster_postgres::{Program, ServerProcess, StopMode, Supervisor, SupervisorError, ToolExit};
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{
     Answer, Exit, RefusalCode, Request, RunTool, StartPostmaster, Status, StopMode as GuardStop,

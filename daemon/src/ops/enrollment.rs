@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{PostgresOptions, Role};
 use cluster_core::model::cluster::address::Address;
+use cluster_postgres::{PostgresOptions, Role};
 use cluster_proto::v1;
 use tokio::net::TcpStream;
 

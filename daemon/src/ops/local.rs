@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, RequestOutcome};
 use cluster_host::error_chain;
+use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -117,7 +117,7 @@ impl LocalOperations {
     async fn control_data(&self, postgres: Postgres) -> Result<String, StepError> {
         let task = self
             .io_runtime
-            .spawn(async move { postgres.control_data_text().await });
+            .spawn(async move { postgres.control().text().await });
         let finished = tokio::time::timeout(CONTROL_DATA_TIMEOUT, task).await;
         let joined = finished
             .map_err(|_elapsed| StepError::TimedOut("pg_controldata", CONTROL_DATA_TIMEOUT))?;

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cluster_postgres::{ControlData, Postgres};
 use cluster_core::change::invariants;
 use cluster_core::decide::quorum_recovery::{
     self, ArchiveContents, ArchiveState, RecoveryPlan, RecoveryRequest, Refusal, Survivor,
@@ -16,6 +15,7 @@ use cluster_core::decide::quorum_recovery::{
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Incarnation, MemberName, NodeId, PostgresStatus};
+use cluster_postgres::{ControlData, Postgres};
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, watch};
@@ -226,7 +226,7 @@ impl Recoverer {
             PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
         );
         let reading = self.io_runtime.spawn(async move {
-            let control = postgres.control_data().await.ok()?;
+            let control = postgres.control().read().await.ok()?;
             let end = if is_running {
                 None
             } else {

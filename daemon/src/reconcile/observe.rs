@@ -1,14 +1,14 @@
 //! Observes the local guard and PostgreSQL. Every await has a timeout.
 
-use cluster_postgres::{Postgres};
 use cluster_core::model::Epoch;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ProcessSet;
+use cluster_postgres::Postgres;
 use clusterd_guard::protocol::Status;
 
-use crate::fencing::supervisor::{GuardSupervisor, server_process};
 use crate::fencing::lease::now;
+use crate::fencing::supervisor::{GuardSupervisor, server_process};
 
 /// One observation of this member.
 #[derive(Clone, Debug)]

@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_postgres::{MemberAddress, WantedSlot};
 use cluster_core::decide::member::slots::members_with_slots;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::{ClusterState, Lsn, MemberKind, MemberName};
-
+use cluster_postgres::{MemberAddress, WantedSlot};
 
 /// The addresses of all other database members, which may stream from this one.
 pub fn member_addresses(me: &MemberName, state: &ClusterState) -> Vec<MemberAddress> {

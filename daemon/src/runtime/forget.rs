@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use cluster_postgres::{UnmanagedServer};
 use anyhow::{Context, bail};
+use cluster_postgres::UnmanagedServer;
 use clusterd_guard::links;
 use jiff::Timestamp;
 

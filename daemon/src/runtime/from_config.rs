@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{DataDirKind, Postgres};
 use anyhow::Context;
+use cluster_postgres::{DataDirKind, Postgres};
 use tokio::sync::watch;
 
-use crate::fencing::supervisor::{GuardSupervisor};
 use crate::backup;
 use crate::config::{BackupConfig, Config, ReadRepository};
 use crate::fencing::guard_client::Guard;
 use crate::fencing::lease::now;
+use crate::fencing::supervisor::GuardSupervisor;
 use crate::notify::callbacks;
 use crate::notify::callbacks::Callbacks;
 use crate::raft::{self, DataDir, RaftOptions};

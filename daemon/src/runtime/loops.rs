@@ -3,17 +3,17 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::member::ArchiveReport;
+use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::fencing::supervisor::{GuardSupervisor};
 use crate::backup;
 use crate::backup::snapshot;
 use crate::config::Config;
 use crate::fencing::guard_client::Guard;
+use crate::fencing::supervisor::GuardSupervisor;
 use crate::notify::callbacks::Callbacks;
 use crate::notify::pgbouncer::PgBouncers;
 use crate::peer::client::Peers;

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use anyhow::Context;
 use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_core::model::{ClusterState, MemberName};
 use cluster_host::atomic_file;
+use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use cluster_core::model::cluster::view::ReceivedReport;
 use cluster_core::model::{
     ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
 };
+use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::fencing::supervisor::{GuardSupervisor};
 use super::from_config::{backup_programs, followed_programs};
 use super::publisher::StatusPublisher;
 use crate::backup::{self, snapshot};
 use crate::config::Config;
 use crate::fencing::guard_client::Guard;
 use crate::fencing::lease::{LeaseKeeper, now};
+use crate::fencing::supervisor::GuardSupervisor;
 use crate::notify::callbacks::Callbacks;
 use crate::notify::pgbouncer::PgBouncers;
 use crate::notify::webhooks;

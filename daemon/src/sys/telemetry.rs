@@ -235,24 +235,26 @@ fn parse_level(level: &str) -> Result<EnvFilter, Error> {
     let is_bare = matches!(level, "error" | "warn" | "info" | "debug");
     let directives = if is_bare {
         format!("{level},{QUIET}")
-    } else { with_postgres_directives(level) };
+    } else {
+        with_postgres_directives(level)
+    };
     EnvFilter::builder().parse(directives).map_err(|_| bad())
 }
 
 /// Repeats for [`POSTGRES_CRATE`] each directive that covers [`POSTGRES_TARGET`] or a part of it.
 fn with_postgres_directives(directives: &str) -> String {
-let mut added = Vec::new();
-for directive in directives.split(',').map(str::trim) {
-let end = directive.find(['[', '=']).unwrap_or(directive.len());
-let (target, rest) = directive.split_at(end);
-let whole = (end > 0 && POSTGRES_TARGET.starts_with(target)).then_some("");
-if let Some(module) = target.strip_prefix(POSTGRES_TARGET).or(whole) {
-added.push((end, format!("{POSTGRES_CRATE}{module}{rest},")));
-}
-}
-// Of two directives with the same target the later wins, so the more specific must come last.
-added.sort_by_key(|(length, _)| *length);
-added.into_iter().map(|(_, text)| text).collect::<String>() + directives
+    let mut added = Vec::new();
+    for directive in directives.split(',').map(str::trim) {
+        let end = directive.find(['[', '=']).unwrap_or(directive.len());
+        let (target, rest) = directive.split_at(end);
+        let whole = (end > 0 && POSTGRES_TARGET.starts_with(target)).then_some("");
+        if let Some(module) = target.strip_prefix(POSTGRES_TARGET).or(whole) {
+            added.push((end, format!("{POSTGRES_CRATE}{module}{rest},")));
+        }
+    }
+    // Of two directives with the same target the later wins, so the more specific must come last.
+    added.sort_by_key(|(length, _)| *length);
+    added.into_iter().map(|(_, text)| text).collect::<String>() + directives
 }
 
 /// Prints an error to stderr without the logging system, which may not be set up.
@@ -407,10 +409,10 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-fn target(&self) -> String {
-let target = self.event.metadata().target();
-target.replacen(POSTGRES_CRATE, POSTGRES_TARGET, 1)
-}
+    fn target(&self) -> String {
+        let target = self.event.metadata().target();
+        target.replacen(POSTGRES_CRATE, POSTGRES_TARGET, 1)
+    }
 
     fn all(&self) -> impl Iterator<Item = (&str, &serde_json::Value)> {
         let own = self
@@ -543,29 +545,29 @@ mod tests {
     }
 
     #[test]
-fn the_postgres_crate_logs_as_a_module_of_the_daemon() {
-for (filter, is_shown) in [
-("debug", true),
-("clusterd=debug", true),
-("info,clusterd", true),
-("info,clusterd::postgres=debug", true),
-("clusterd::postgres::wal=debug", true),
-("clusterd::postgres=debug,clusterd=off", true),
-("clusterd::postgres=info,clusterd=debug", false),
-("debug,clusterd=info", false),
-("clusterd::postgres::conf=debug", false),
-("clusterd::raft=debug", false),
-] {
-let text = logged(Style::Text, |telemetry| {
-telemetry.set_level(filter).expect("a filter");
-tracing::debug!(target: "cluster_postgres::wal", "read");
-});
-let found = text.contains(" clusterd::postgres::wal: read");
-assert_eq!(found, is_shown, "{filter}: {text}");
-}
-}
+    fn the_postgres_crate_logs_as_a_module_of_the_daemon() {
+        for (filter, is_shown) in [
+            ("debug", true),
+            ("clusterd=debug", true),
+            ("info,clusterd", true),
+            ("info,clusterd::postgres=debug", true),
+            ("clusterd::postgres::wal=debug", true),
+            ("clusterd::postgres=debug,clusterd=off", true),
+            ("clusterd::postgres=info,clusterd=debug", false),
+            ("debug,clusterd=info", false),
+            ("clusterd::postgres::conf=debug", false),
+            ("clusterd::raft=debug", false),
+        ] {
+            let text = logged(Style::Text, |telemetry| {
+                telemetry.set_level(filter).expect("a filter");
+                tracing::debug!(target: "cluster_postgres::wal", "read");
+            });
+            let found = text.contains(" clusterd::postgres::wal: read");
+            assert_eq!(found, is_shown, "{filter}: {text}");
+        }
+    }
 
-#[test]
+    #[test]
     fn log_level_changes_at_runtime() {
         let text = logged(Style::Text, |telemetry| {
             tracing::debug!("before");

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster_postgres::{Postgres};
 use cluster_core::model::{MemberReport, PostgresStatus};
+use cluster_postgres::Postgres;
 use tokio::sync::watch;
 
 use crate::config::Config;

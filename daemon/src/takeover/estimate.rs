@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{ServerActivity};
 use cluster_host::clock::millis;
-
+use cluster_postgres::ServerActivity;
 
 /// The time to shut down a server that has nothing to write.
 ///

@@ -7,10 +7,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_postgres::{Error, Postgres};
 use anyhow::{Context, ensure};
 use cluster_host::files::if_exists;
 use cluster_host::{atomic_file, error_chain};
+use cluster_postgres::{Error, Postgres};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -59,6 +59,7 @@ pub(super) fn save_rollback_files(
     std::fs::write(backup_dir.join("report.txt"), inspection.report(config))
         .context("could not write report.txt")?;
     postgres
+        .state_dir()
         .stage_import(&inspection.findings.imported)
         .map_err(|error| anyhow::anyhow!("{}", error_chain(&error)))
 }
@@ -96,7 +97,7 @@ pub(super) async fn replace_server(
 ) -> anyhow::Result<Duration> {
     let began = Instant::now();
     if let Err(error) = inspection.old.stop(STOP_LIMIT).await {
-        context.postgres.discard_staged_import()?;
+        context.postgres.state_dir().discard_staged_import()?;
         return Err(error).context("the old server did not stop; its directory is unchanged");
     }
     let stop = began.elapsed();
@@ -123,7 +124,7 @@ async fn start(
         store,
         ..
     } = *context;
-    let found = postgres.control_data().await?.state;
+    let found = postgres.control().read().await?.state;
     let clean = if inspection.is_standby() {
         "shut down in recovery"
     } else {

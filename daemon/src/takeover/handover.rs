@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{StopMode};
 use anyhow::{Context, bail};
 use cluster_core::model::{Incarnation, MemberReport, NodeId, PostgresStatus};
 use cluster_host::clock::millis;
+use cluster_postgres::StopMode;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -238,7 +238,7 @@ impl TakeOver {
 
 /// Records the data of the running server as this member's.
 async fn adopt(context: &TakeoverContext<'_>) -> anyhow::Result<()> {
-    if context.postgres.restored_note()?.is_some() {
+    if context.postgres.data().restored_note()?.is_some() {
         // The member loop reports the origin of restored data when it adopts a stopped server.
         return Ok(context.postgres.stop(StopMode::Fast, STOP_LIMIT).await?);
     }

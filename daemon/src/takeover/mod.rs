@@ -21,9 +21,9 @@ mod standby;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
 
-use cluster_postgres::{PostgresOptions, ServerFacts, UnmanagedServer};
 use anyhow::{Context, bail};
 use cluster_host::error_chain;
+use cluster_postgres::{PostgresOptions, ServerFacts, UnmanagedServer};
 
 use crate::config::Config;
 use crate::reconcile::durable::DurableRecord;

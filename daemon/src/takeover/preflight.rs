@@ -5,12 +5,12 @@ use std::fs::{self, DirBuilder};
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 
-use cluster_postgres::parameters::{StartCheck, unmanaged_auto_conf};
-use cluster_postgres::{PostgresOptions, binaries_major};
 use anyhow::Context;
 use cluster_core::model::Settings;
 use cluster_core::model::settings::Role;
 use cluster_core::model::settings::access;
+use cluster_postgres::parameters::{StartCheck, unmanaged_auto_conf};
+use cluster_postgres::{PostgresOptions, binaries_major};
 
 use crate::config::Config;
 

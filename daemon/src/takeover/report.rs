@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use cluster_postgres::{ServerFacts, UnmanagedServer, UnmanagedStandby};
 use cluster_core::model::MemberKind;
+use cluster_postgres::{ServerFacts, UnmanagedServer, UnmanagedStandby};
 
 use crate::config::Config;
 

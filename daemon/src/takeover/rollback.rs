@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use cluster_postgres::{PostgresOptions, UnmanagedServer};
 use cluster_host::shell::quote;
+use cluster_postgres::{PostgresOptions, UnmanagedServer};
 
 use crate::config::{Config, GuardStarter};
 

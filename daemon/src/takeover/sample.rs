@@ -4,11 +4,10 @@ use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use cluster_postgres::{UnmanagedServer};
 use anyhow::Context as _;
 use cluster_core::model::MemberName;
 use cluster_host::{installation, process, system, user};
-
+use cluster_postgres::UnmanagedServer;
 
 /// Every key, with its meaning and its default.
 const SAMPLE: &str = include_str!("../../../config/clusterd.toml");

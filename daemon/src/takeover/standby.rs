@@ -12,9 +12,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_postgres::{UnmanagedStandby};
 use anyhow::{Context, bail};
 use cluster_core::model::{ClusterState, Incarnation, Ledger, Lsn, MemberReport, PostgresStatus};
+use cluster_postgres::UnmanagedStandby;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::Config;
@@ -105,7 +105,7 @@ async fn wait_until_verified(
              the takeover"
         );
         let standby = &with_newest_timeline(first, latest.standby()?);
-        let own_fork = context.postgres.fork_of(standby.timeline)?;
+        let own_fork = context.postgres.wal().fork_of(standby.timeline)?;
         let state = context.store.state().state.clone();
         let local = LocalEvidence {
             own_fork,

@@ -6,7 +6,7 @@ mod repository_identity;
 mod throttle;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cluster_core::model::backup::snapshot::RESTORED_NOTE;
 use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
@@ -15,10 +15,11 @@ use cluster_host::wal::SegmentName;
 use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 
-use super::datadir::state::is_placeholder;
 use super::datadir::tree::remove_tree;
 use super::options::Progress;
 use super::{Error, Postgres, durable_file};
+use crate::wal::history_files::is_placeholder;
+use crate::{DataDir, WalDir};
 
 /// Depth limit when measuring a data directory, because symbolic links may form a cycle.
 const MAX_DEPTH: u32 = 12;
@@ -40,16 +41,6 @@ pub struct BaseBackup {
 }
 
 impl Postgres {
-    /// The path of `pg_wal`.
-    pub fn wal_directory(&self) -> PathBuf {
-        self.data_path("pg_wal")
-    }
-
-    /// The path of a spool directory inside the state directory.
-    pub fn spool(&self, directory: &str) -> PathBuf {
-        self.state_path(directory)
-    }
-
     /// Takes a base backup into `path`, including the WAL that makes it consistent. Leftovers of an
     /// earlier attempt are removed first.
     ///
@@ -62,11 +53,11 @@ impl Postgres {
         label: &str,
         progress: watch::Sender<Progress>,
     ) -> Result<BaseBackup, Error> {
-        self.require_copyable().await?;
+        self.volumes().require_copyable().await?;
         remove_tree(path)?;
         durable_file::make_directory(path, self.owner())?;
-        self.require_backup_space(path).await?;
-        self.wait_for_new_tablespaces().await?;
+        self.data().require_backup_space(path).await?;
+        self.sessions().wait_for_new_tablespaces().await?;
         let options = self.options();
         let login = format!(
             "host='{}' port={} user='{}' application_name='backup~{}'",
@@ -89,15 +80,19 @@ impl Postgres {
             "--progress".to_owned(),
             "--verbose".to_owned(),
         ];
-        self.run_basebackup(arguments, &[path], progress).await?;
+        self.tools()
+            .run_basebackup(arguments, &[path], progress)
+            .await?;
         // The server silently omits a tablespace that has vanished meanwhile.
-        self.require_volumes().await?;
+        self.volumes().require_all().await?;
         read_manifest(path)
     }
+}
 
+impl DataDir {
     async fn require_backup_space(&self, path: &Path) -> Result<(), Error> {
-        let postgres = self.clone();
-        let needed = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
+        let data = self.clone();
+        let needed = tokio::task::spawn_blocking(move || data.bytes()).await;
         // An unknown size is not an error: pg_basebackup reports a full disk itself.
         let needed = needed.unwrap_or(0);
         let available = disk_space::available([path]).map_err(Error::UnknownSpace)?;
@@ -114,9 +109,9 @@ impl Postgres {
 
     /// The approximate size of a backup: the data directory and its tablespaces, without WAL. Walks
     /// the whole tree, so it may block for a while.
-    pub fn data_bytes(&self) -> u64 {
-        let all = bytes_below(&self.options().data_dir, MAX_DEPTH);
-        all.saturating_sub(bytes_below(&self.wal_directory(), MAX_DEPTH))
+    pub fn bytes(&self) -> u64 {
+        let all = bytes_below(&self.options.data_dir, MAX_DEPTH);
+        all.saturating_sub(bytes_below(&self.wal.path(), MAX_DEPTH))
     }
 
     /// The file in which a restore recorded the origin of the data, if there is one.
@@ -124,7 +119,7 @@ impl Postgres {
     /// # Errors
     /// The file could not be read.
     pub fn restored_note(&self) -> Result<Option<String>, Error> {
-        durable_file::read(&self.data_path(RESTORED_NOTE))
+        durable_file::read(&self.join(RESTORED_NOTE))
     }
 
     /// Removes that file once the origin is recorded in the cluster state.
@@ -132,9 +127,11 @@ impl Postgres {
     /// # Errors
     /// The file could not be removed.
     pub fn remove_restored_note(&self) -> Result<(), Error> {
-        durable_file::remove(&self.data_path(RESTORED_NOTE))
+        durable_file::remove(&self.join(RESTORED_NOTE))
     }
+}
 
+impl WalDir {
     /// Marks every complete WAL segment as ready for archiving again, because the previous primary
     /// may have failed before archiving it. Must run before the promotion, whose checkpoint
     /// recycles old segments. Segments already in the repository are only compared.
@@ -142,17 +139,16 @@ impl Postgres {
     /// `newest` is the timeline of the WAL, which ends at `end`. The existing status files cannot
     /// be trusted: a standby also marks the incomplete last segment of a timeline it has left as
     /// done, and a segment that ends exactly at `end` has no status file yet.
-    pub(crate) fn resubmit_wal_for_archiving(
+    pub(crate) fn resubmit_for_archiving(
         &self,
         newest: TimelineId,
         end: Lsn,
         segment: u64,
     ) -> Result<(), Error> {
-        if self.options().archive_command.is_none() || !self.options().resubmits_wal || segment == 0
-        {
+        if segment == 0 {
             return Ok(());
         }
-        let wal = self.wal_directory();
+        let wal = self.path();
         let history = durable_file::read(&wal.join(newest.history_file()))?;
         let lines = history.and_then(|text| parse_history(&text));
         let mut ends: BTreeMap<TimelineId, Lsn> = BTreeMap::from([(newest, end)]);
@@ -165,7 +161,7 @@ impl Postgres {
         for (timeline, text) in &histories {
             if *timeline > newest && text == PLACEHOLDER {
                 let ready = status.join(format!("{}.ready", timeline.history_file()));
-                let marked = std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready));
+                let marked = std::fs::write(&ready, "").and_then(|()| self.owner.chown(&ready));
                 marked.map_err(Error::file("write", &ready))?;
             }
         }
@@ -184,7 +180,7 @@ impl Postgres {
             let done = status.join(format!("{name}.done"));
             let ready = status.join(format!("{name}.ready"));
             if is_orphan(&name) && !done.exists() {
-                durable_file::write(&done, b"", 0o600, self.owner())?;
+                durable_file::write(&done, b"", self.owner)?;
                 durable_file::remove(&ready)?;
             }
             let is_complete = is_whole(&name, &ends, segment);
@@ -198,7 +194,7 @@ impl Postgres {
             let attempt = if done.exists() {
                 std::fs::rename(&done, &ready)
             } else {
-                std::fs::write(&ready, "").and_then(|()| self.owner().chown(&ready))
+                std::fs::write(&ready, "").and_then(|()| self.owner.chown(&ready))
             };
             attempt.map_err(Error::file("write", &ready))?;
         }

@@ -6,7 +6,7 @@ use cluster_core::model::{Lsn, TimelineId};
 use tokio_postgres::Row;
 
 use crate::session::Session;
-use crate::{Error, Postgres};
+use crate::{Error, Sessions};
 
 /// Starting includes a checkpoint.
 const LIMIT: Duration = Duration::from_secs(3600);
@@ -53,12 +53,12 @@ pub struct BackupEnd {
     pub wal_end: Lsn,
 }
 
-impl Postgres {
+impl Sessions {
     /// Starts backup mode on a primary or a standby, with an immediate checkpoint.
     pub async fn start_backup_mode(&self, label: &str) -> Result<BackupMode, Error> {
         self.wait_for_new_tablespaces().await?;
         // Stopping does not wait for the archiver, because the backup includes its WAL.
-        let (start_call, stop_call) = if self.major().0 >= 15 {
+        let (start_call, stop_call) = if self.major.0 >= 15 {
             ("pg_backup_start($1, true)", "pg_backup_stop(false)")
         } else {
             (

@@ -2,14 +2,14 @@
 
 use cluster_core::model::cluster::member::RepositoryIdentity;
 
-use crate::{Error, Postgres, durable_file};
+use crate::{Error, StateDir, durable_file};
 
 const FILE: &str = "repository-identity.json";
 
-impl Postgres {
+impl StateDir {
     /// The recorded repository, if there is one.
     pub fn repository_identity(&self) -> Result<Option<RepositoryIdentity>, Error> {
-        let path = self.state_path(FILE);
+        let path = self.join(FILE);
         let parsed = durable_file::read(&path)?.map(|text| serde_json::from_str(&text));
         parsed.transpose().map_err(|error| Error::File {
             verb: "read",
@@ -21,6 +21,6 @@ impl Postgres {
     /// Records the repository durably.
     pub fn store_repository_identity(&self, identity: &RepositoryIdentity) -> Result<(), Error> {
         let text = serde_json::json!(identity).to_string();
-        durable_file::write(&self.state_path(FILE), text.as_bytes(), 0o600, self.owner())
+        self.write(FILE, text.as_bytes())
     }
 }

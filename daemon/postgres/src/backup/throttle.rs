@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::watch;
 
-use crate::Postgres;
+use crate::StateDir;
 use crate::server::processes::{self, parent};
 
 /// A process stopped with SIGSTOP. Dropping this resumes it.
@@ -30,11 +30,11 @@ impl Drop for PausedProcess {
     }
 }
 
-impl Postgres {
+impl StateDir {
     /// Pauses the backup into this spool directory while `is_paused` is true. Returns when the
     /// sender is dropped.
     pub async fn pace_copy(&self, directory: &str, mut is_paused: watch::Receiver<bool>) {
-        let path = self.spool(directory);
+        let path = self.join(directory);
         let mut paused = None;
         loop {
             let should_pause = *is_paused.borrow_and_update();
@@ -52,7 +52,7 @@ impl Postgres {
     /// Kills a backup into this spool directory that an earlier daemon process started and may have
     /// left paused.
     pub fn kill_leftover_backup(&self, directory: &str) {
-        if let Some(pid) = basebackup_pid(&self.spool(directory)) {
+        if let Some(pid) = basebackup_pid(&self.join(directory)) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use super::config_files::HBA;
 use super::hba_order::COPY_MARK;
 use crate::options::{AccessLines, ConfigInputs, Gate};
-use crate::{Error, Postgres, durable_file, lock, sql};
+use crate::{ConfigFiles, Error, Postgres, Sessions, durable_file, limits, lock, sql};
 
 /// Stores [`AccessValidation`] in the state directory.
-const FILE: &str = "access-trials.json";
+pub(super) const FILE: &str = "access-trials.json";
 
 /// The last rules that this server accepted, and the last that it rejected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -26,10 +26,10 @@ pub(crate) struct AccessValidation {
     refused: Option<(AccessLines, ParameterRefusal)>,
 }
 
-impl Postgres {
+impl ConfigFiles {
     /// The rules to write for `inputs`: the last accepted ones if those of `inputs` were rejected.
     pub(crate) fn access_lines(&self, inputs: &ConfigInputs) -> AccessLines {
-        let access = lock(&self.inner.access);
+        let access = lock(&self.access);
         match &access.refused {
             Some((lines, _)) if *lines == inputs.access => {
                 access.accepted.clone().unwrap_or_default()
@@ -41,13 +41,31 @@ impl Postgres {
     /// Why the configured rules are not in effect, if the server rejected them.
     pub(crate) fn access_refusal(&self) -> Option<ParameterRefusal> {
         let current = self.inputs().access;
-        let access = lock(&self.inner.access);
+        let access = lock(&self.access);
         let refused = access.refused.as_ref();
         refused
             .filter(|(lines, _)| *lines == current)
             .map(|(_, refusal)| refusal.clone())
     }
 
+    async fn write_hba(&self, text: String) -> Result<(), Error> {
+        let (path, owner) = (self.state_dir.join(HBA), self.owner);
+        let write = move || durable_file::replace(&path, text.as_bytes(), owner);
+        durable_file::blocking(write).await?
+    }
+
+    /// Does not wait for the write: a result lost in a crash is validated again.
+    fn store_access(&self, access: AccessValidation) {
+        let json = serde_json::to_vec(&access).unwrap_or_default();
+        *lock(&self.access) = access;
+        let (path, owner) = (self.state_dir.join(FILE), self.owner);
+        drop(tokio::task::spawn_blocking(move || {
+            durable_file::replace(&path, &json, owner)
+        }));
+    }
+}
+
+impl Postgres {
     /// Validates `lines` on the running server, and returns each problem with its settings key.
     /// Returns none while the server is closed to clients, because the lines cannot be tested then.
     ///
@@ -56,8 +74,8 @@ impl Postgres {
     pub async fn access_problems(&self, lines: &AccessLines) -> Result<Vec<String>, Error> {
         // The untested lines are briefly on disk; the lock prevents a reload meanwhile.
         let _lock = self.inner.change_lock.lock().await;
-        let current = self.inputs();
-        let is_accepted = lock(&self.inner.access).accepted.as_ref() == Some(lines);
+        let current = self.config().inputs();
+        let is_accepted = lock(&self.config().access).accepted.as_ref() == Some(lines);
         if current.gate == Gate::Closed || is_accepted {
             return Ok(Vec::new());
         }
@@ -65,10 +83,10 @@ impl Postgres {
             access: lines.clone(),
             ..current.clone()
         };
-        let text = self.hba_with(&tried, lines);
-        self.write_hba(text.clone()).await?;
-        let found = self.access_errors(&text, lines).await;
-        self.write_hba(self.hba(&current)).await?;
+        let text = self.config().hba_with(&tried, lines);
+        self.config().write_hba(text.clone()).await?;
+        let found = self.sessions().access_errors(&text, lines).await;
+        self.config().write_hba(self.config().hba(&current)).await?;
         let from_settings = found?
             .into_iter()
             .filter_map(|(key, message)| Some((key?, message)));
@@ -84,7 +102,7 @@ impl Postgres {
         inputs: &ConfigInputs,
     ) -> Result<(), Error> {
         let is_settled = {
-            let access = lock(&self.inner.access);
+            let access = lock(&self.config().access);
             access.accepted.as_ref() == Some(&inputs.access)
                 || access
                     .refused
@@ -95,7 +113,8 @@ impl Postgres {
             return Ok(());
         }
         let found = self
-            .access_errors(&self.hba(inputs), &inputs.access)
+            .sessions()
+            .access_errors(&self.config().hba(inputs), &inputs.access)
             .await?;
         let mut invalid = Vec::new();
         for (key, message) in found {
@@ -108,27 +127,23 @@ impl Postgres {
                 ),
             }
         }
-        let mut access = lock(&self.inner.access).clone();
+        let mut access = lock(&self.config().access).clone();
         if invalid.is_empty() {
             access.accepted = Some(inputs.access.clone());
             access.refused = None;
-            self.store_access(access);
+            self.config().store_access(access);
             return Ok(());
         }
         let refusal = refusal(&inputs.access, access.accepted.as_ref(), &invalid);
         tracing::warn!(%refusal, "rejected invalid access rules; keeping the last valid ones");
         access.refused = Some((inputs.access.clone(), refusal));
-        self.store_access(access);
+        self.config().store_access(access);
         let (postgres, inputs) = (self.clone(), inputs.clone());
-        write_blocking(move || postgres.write_config(&inputs)).await
+        durable_file::blocking(move || postgres.config().write(&inputs)).await?
     }
+}
 
-    async fn write_hba(&self, text: String) -> Result<(), Error> {
-        let (path, owner) = (self.state_path(HBA), self.owner());
-        let write = move || durable_file::replace(&path, text.as_bytes(), 0o600, owner);
-        write_blocking(write).await
-    }
-
+impl Sessions {
     /// The server's errors for the `pg_hba.conf` on disk, whose content is `text`, and for the
     /// ident patterns. An error has a settings key if its line comes from the settings.
     async fn access_errors(
@@ -136,8 +151,8 @@ impl Postgres {
         text: &str,
         lines: &AccessLines,
     ) -> Result<Vec<(Option<String>, String)>, Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
+        let session = self.shared().await?;
+        let limit = limits::STATEMENT;
         let mut found = Vec::new();
         for row in session.query(limit, sql::HBA_PROBLEMS, &[]).await? {
             let (number, message): (i32, String) = (row.get("line_number"), row.get("error"));
@@ -168,34 +183,6 @@ impl Postgres {
         }
         Ok(found)
     }
-
-    /// Loads the state saved by an earlier daemon process.
-    pub(crate) fn read_access(&self) -> AccessValidation {
-        let read = durable_file::read(&self.state_path(FILE)).ok().flatten();
-        read.and_then(|text| serde_json::from_str(&text).ok())
-            .unwrap_or_default()
-    }
-
-    /// Does not wait for the write: a result lost in a crash is validated again.
-    fn store_access(&self, access: AccessValidation) {
-        let json = serde_json::to_vec(&access).unwrap_or_default();
-        *lock(&self.inner.access) = access;
-        let (path, owner) = (self.state_path(FILE), self.owner());
-        drop(tokio::task::spawn_blocking(move || {
-            durable_file::replace(&path, &json, 0o600, owner)
-        }));
-    }
-}
-
-/// Writes on a blocking thread, so that a hung disk cannot stall the async runtime.
-pub(crate) async fn write_blocking(
-    write: impl FnOnce() -> Result<(), Error> + Send + 'static,
-) -> Result<(), Error> {
-    let written = tokio::task::spawn_blocking(write).await;
-    written.map_err(|_| Error::Probe {
-        what: "configuration",
-        why: "the task that writes the files was aborted".to_owned(),
-    })?
 }
 
 /// Lists the invalid lines with their previous values, so that the leader can revert them.

@@ -9,7 +9,7 @@ use super::conninfo::TRUSTED_FILE;
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{BuiltInUse, ConfigInputs};
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, durable_file};
+use crate::{ConfigFiles, Error, Postgres, durable_file};
 
 /// The certificate and its key share a file, so that a renewal replaces both at once.
 const SERVER_FILE: &str = "builtin-server.pem";
@@ -27,14 +27,14 @@ pub struct BuiltInCertificates {
     pub trusted: Option<String>,
 }
 
-impl Postgres {
+impl ConfigFiles {
     fn builtin_use(&self) -> &BuiltInUse {
-        &self.options().replication_tls.builtin
+        &self.options.replication_tls.builtin
     }
 
     /// Continues to use the files that an earlier daemon process installed.
     pub(crate) fn load_builtin_tls(&self) {
-        let exists = |name: &str| self.state_path(name).exists();
+        let exists = |name: &str| self.state_dir.join(name).exists();
         self.builtin_use()
             .set(exists(SERVER_FILE), exists(TRUSTED_FILE));
     }
@@ -51,30 +51,18 @@ impl Postgres {
         verifies != wanted.trusted.is_some() && self.configured_upstream().is_some()
     }
 
-    /// Whether the binaries were built with SSL. Otherwise `ssl = on` would prevent a start.
-    ///
-    /// # Errors
-    /// `postgres` could not be run.
-    pub async fn supports_ssl(&self) -> Result<bool, Error> {
-        let _lock = self.inner.validating.lock().await;
-        let wanted = BTreeMap::from([("ssl".to_owned(), "on".to_owned())]);
-        let problems = self.parser_errors(&wanted).await?;
-        let is_unsupported = |text: &String| text.contains("SSL is not supported");
-        Ok(!problems.iter().any(is_unsupported))
-    }
-
     /// Whether the user has configured the server's certificate, or turned `ssl` off.
     ///
     /// # Errors
     /// The task that reads the files was aborted.
     pub async fn has_own_ssl(&self) -> Result<bool, Error> {
-        let postgres = self.clone();
-        durable_file::blocking(move || postgres.configures_ssl(&postgres.inputs())).await
+        let config = self.clone();
+        durable_file::blocking(move || config.configures_ssl(&config.inputs())).await
     }
 
     fn configures_ssl(&self, inputs: &ConfigInputs) -> bool {
         let mut configured = self.user_parameters(inputs);
-        if let Ok(Some(text)) = durable_file::read_lossy(&self.data_path(AUTO_CONF)) {
+        if let Ok(Some(text)) = durable_file::read_lossy(&self.data.join(AUTO_CONF)) {
             configured.extend(conf_file::parse(&text));
         }
         PARAMETERS.iter().any(|name| configured.contains_key(*name))
@@ -85,9 +73,23 @@ impl Postgres {
         if !self.builtin_use().serves.load(Ordering::Acquire) || self.configures_ssl(inputs) {
             return Vec::new();
         }
-        let path = self.state_path(SERVER_FILE).display().to_string();
+        let path = self.state_dir.join(SERVER_FILE).display().to_string();
         let values = ["on".to_owned(), path.clone(), path];
         PARAMETERS.into_iter().zip(values).collect()
+    }
+}
+
+impl Postgres {
+    /// Whether the binaries were built with SSL. Otherwise `ssl = on` would prevent a start.
+    ///
+    /// # Errors
+    /// `postgres` could not be run.
+    pub async fn supports_ssl(&self) -> Result<bool, Error> {
+        let _lock = self.inner.validating.lock().await;
+        let wanted = BTreeMap::from([("ssl".to_owned(), "on".to_owned())]);
+        let problems = self.tools().parser_errors(&wanted).await?;
+        let is_unsupported = |text: &String| text.contains("SSL is not supported");
+        Ok(!problems.iter().any(is_unsupported))
     }
 
     /// Writes the files and reloads a running server. Returns `false`, having changed nothing, if
@@ -107,22 +109,26 @@ impl Postgres {
             (TRUSTED_FILE, &wanted.trusted),
         ] {
             match text {
-                Some(text) => needed.push((self.state_path(name), text.clone())),
-                None => obsolete.push(self.state_path(name)),
+                Some(text) => needed.push((self.state_dir().join(name), text.clone())),
+                None => obsolete.push(self.state_dir().join(name)),
             }
         }
         let owner = self.owner();
         durable_file::blocking(move || {
-            needed.iter().try_for_each(|(path, text)| {
-                durable_file::write(path, text.as_bytes(), 0o600, owner)
-            })
+            needed
+                .iter()
+                .try_for_each(|(path, text)| durable_file::write(path, text.as_bytes(), owner))
         })
         .await??;
-        self.builtin_use()
+        self.config()
+            .builtin_use()
             .set(wanted.server.is_some(), wanted.trusted.is_some());
         // Every start writes the configuration.
-        if matches!(self.process().await?, ServerProcess::Running { .. }) {
-            self.apply_config_locked(&self.inputs()).await?;
+        if matches!(
+            self.postmaster().process().await?,
+            ServerProcess::Running { .. }
+        ) {
+            self.apply_config_locked(&self.config().inputs()).await?;
         }
         durable_file::blocking(move || {
             obsolete

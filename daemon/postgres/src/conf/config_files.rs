@@ -21,12 +21,12 @@ use super::conninfo::{self, PASSFILE};
 use crate::datadir::control_data::RecoveryParameters;
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{ConfigInputs, FENCE, Gate};
-use crate::{Error, Postgres, durable_file, logging};
+use crate::{ConfigFiles, DataDir, Error, durable_file, lock, logging};
 
 const CONFIG: &str = "postgresql.conf";
 pub(crate) const HBA: &str = "pg_hba.conf";
 const IDENT: &str = "pg_ident.conf";
-const INPUTS: &str = "config-inputs.json";
+pub(super) const INPUTS: &str = "config-inputs.json";
 /// The file with settings for a start without clusterd. The `postgresql.conf` that we create in
 /// PGDATA includes it.
 pub(crate) const MANUAL_START_CONF: &str = "clusterd-foreign-start.conf";
@@ -52,88 +52,62 @@ const STANDBY_DEFAULTS: &[(&str, &str)] = &[
 /// The minimum values that a cluster needs.
 const MINIMUMS: &[(&str, u32)] = &[("max_wal_senders", 8), ("max_replication_slots", 8)];
 
-impl Postgres {
-    /// A path in the state directory.
-    pub(crate) fn state_path(&self, name: &str) -> std::path::PathBuf {
-        self.options().state_dir.join(name)
-    }
-
+impl ConfigFiles {
     /// Writes all configuration files from `inputs` and remembers the inputs. Does not reload.
     ///
     /// The files are not fsynced, so a switchover never waits for the disk here. Every start
     /// regenerates them; what must survive a power loss is the member's minimum epoch, which is
     /// stored separately.
-    pub fn write_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
+    pub fn write(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let problems = self.disallowed_parameters(inputs);
         if !problems.is_empty() {
             return Err(Error::Parameters { problems });
         }
-        let owner = self.owner();
-        let options = self.options();
+        let owner = self.owner;
+        let options = &self.options;
         durable_file::make_directory(&options.state_dir, owner)?;
         durable_file::make_directory(&options.socket_dir, owner)?;
-        let passfile = conninfo::passfile(options);
-        durable_file::replace(
-            &self.state_path(PASSFILE),
-            passfile.as_bytes(),
-            0o600,
-            owner,
-        )?;
-        durable_file::replace(
-            &self.state_path(IDENT),
-            self.ident(inputs).as_bytes(),
-            0o600,
-            owner,
-        )?;
-        durable_file::replace(
-            &self.state_path(HBA),
-            self.hba(inputs).as_bytes(),
-            0o600,
-            owner,
-        )?;
-        let config = self.config_text(inputs);
-        durable_file::replace(&self.state_path(CONFIG), config.as_bytes(), 0o600, owner)?;
-        let json = serde_json::to_vec_pretty(inputs).map_err(|error| Error::File {
-            verb: "write",
-            path: self.state_path(INPUTS),
-            source: error.into(),
-        })?;
-        durable_file::replace(&self.state_path(INPUTS), &json, 0o600, owner)?;
-        self.remember_inputs(inputs.clone());
+        for (name, text) in self.generated_files(inputs) {
+            self.state_dir.replace(name, text.as_bytes())?;
+        }
+        let json = self.state_dir.encode(INPUTS, inputs)?;
+        self.state_dir.replace(INPUTS, &json)?;
+        *lock(&self.inputs) = inputs.clone();
         Ok(())
+    }
+
+    /// Writes the files again, so that the passfile exists for a tool.
+    pub(crate) fn write_passfile(&self) -> Result<(), Error> {
+        self.write(&self.inputs())
+    }
+
+    /// The name and content of each file, in the order of writing.
+    fn generated_files(&self, inputs: &ConfigInputs) -> [(&'static str, String); 4] {
+        [
+            (PASSFILE, conninfo::passfile(&self.options)),
+            (IDENT, self.ident(inputs)),
+            (HBA, self.hba(inputs)),
+            (CONFIG, self.config_text(inputs)),
+        ]
     }
 
     /// Whether the files on disk match what this process would write. The member's config file may
     /// have changed since an earlier process wrote them.
-    pub async fn is_config_current(&self) -> bool {
-        let postgres = self.clone();
+    pub async fn is_current(&self) -> bool {
+        let config = self.clone();
         let compared = tokio::task::spawn_blocking(move || {
-            let inputs = postgres.inputs();
-            let wanted = [
-                (PASSFILE, conninfo::passfile(postgres.options())),
-                (IDENT, postgres.ident(&inputs)),
-                (HBA, postgres.hba(&inputs)),
-                (CONFIG, postgres.config_text(&inputs)),
-            ];
+            let wanted = config.generated_files(&config.inputs());
             wanted.iter().all(|(name, text)| {
-                let found = durable_file::read(&postgres.state_path(name));
+                let found = durable_file::read(&config.state_dir.join(name));
                 matches!(found, Ok(Some(found)) if found == *text)
             })
         });
         compared.await.unwrap_or(true)
     }
 
-    /// The inputs from which an earlier daemon process wrote the files.
-    pub(crate) fn read_inputs(&self) -> Option<ConfigInputs> {
-        let text = durable_file::read(&self.state_path(INPUTS))
-            .ok()
-            .flatten()?;
-        serde_json::from_str(&text).ok()
-    }
-
     /// The postmaster's arguments.
     pub(crate) fn server_arguments(&self, minimums: &RecoveryParameters) -> Vec<String> {
-        let options = self.options();
+        let options = &self.options;
         let mut args = vec!["-D".to_owned(), options.data_dir.display().to_string()];
         for (name, value) in self.fixed_parameters(minimums) {
             args.push("-c".to_owned());
@@ -144,8 +118,8 @@ impl Postgres {
 
     /// Parameters that never change while a server runs.
     fn fixed_parameters(&self, minimums: &RecoveryParameters) -> Vec<(String, String)> {
-        let options = self.options();
-        let path = |name: &str| self.state_path(name).display().to_string();
+        let options = &self.options;
+        let path = |name: &str| self.state_dir.join(name).display().to_string();
         let mut fixed: Vec<(String, String)> = [
             ("config_file", path(CONFIG)),
             ("hba_file", path(HBA)),
@@ -183,7 +157,7 @@ impl Postgres {
             // can change.
             fixed.push(("sync_replication_slots".to_owned(), "on".to_owned()));
         }
-        if self.major().has_allow_alter_system() {
+        if self.major.has_allow_alter_system() {
             fixed.push(("allow_alter_system".to_owned(), "off".to_owned()));
         }
         // Recovery rejects values below the primary's, so run with the higher value. The lower one
@@ -202,7 +176,7 @@ impl Postgres {
             "# Written by clusterd at every start. clusterd itself does not use this file: it is for\n\
              # a start by hand, which yields a read-only server.\n",
         );
-        let wanted = self.user_parameters(&self.inputs());
+        let wanted = self.current_parameters();
         for (name, least) in least {
             let configured = wanted
                 .get(*name)
@@ -210,11 +184,11 @@ impl Postgres {
                 .unwrap_or(0);
             let _ = writeln!(text, "{name} = {}", configured.max(*least));
         }
-        let path = self.data_path(MANUAL_START_CONF);
+        let path = self.data.join(MANUAL_START_CONF);
         if durable_file::read(&path)?.as_deref() == Some(&text) {
             return Ok(());
         }
-        durable_file::write(&path, text.as_bytes(), 0o600, self.owner())
+        durable_file::write(&path, text.as_bytes(), self.owner)
     }
 
     /// Merges parameters, in increasing precedence: defaults, imported values, cluster settings,
@@ -224,23 +198,23 @@ impl Postgres {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        if self.major().has_client_connection_check() {
+        if self.major.has_client_connection_check() {
             all.insert(
                 "client_connection_check_interval".to_owned(),
                 "1s".to_owned(),
             );
         }
-        if self.options().archive_command.is_some() {
+        if self.options.archive_command.is_some() {
             // Bounds how long WAL in the current segment stays unarchived.
             all.insert("archive_timeout".to_owned(), "60s".to_owned());
         }
         // After a crash the server fsyncs the data directory before it replays WAL. One `syncfs`
         // call avoids syncing file by file, which takes seconds with thousands of files.
-        if self.major().has_recovery_init_sync_method() && system::syncfs_reports_errors() {
+        if self.major.has_recovery_init_sync_method() && system::syncfs_reports_errors() {
             all.insert("recovery_init_sync_method".to_owned(), "syncfs".to_owned());
         }
-        let imported = self.imported().parameters;
-        let own = &self.options().parameters;
+        let imported = self.data.imported().parameters;
+        let own = &self.options.parameters;
         let cluster = &inputs.parameters;
         let runtime = &inputs.member_parameters;
         for (name, value) in imported.iter().chain(cluster).chain(own).chain(runtime) {
@@ -338,7 +312,7 @@ impl Postgres {
             inputs
                 .archive_command
                 .as_deref()
-                .or(self.options().archive_command.as_deref())
+                .or(self.options.archive_command.as_deref())
                 .unwrap_or("/bin/true"),
         );
         let is_empty_at_rest = inputs.sync_names == FENCE && mutants::is_on(Mutant::EmptyAtRest);
@@ -348,7 +322,7 @@ impl Postgres {
             &inputs.sync_names
         };
         line("synchronous_standby_names", names);
-        if self.major().has_failover_slots() {
+        if self.major.has_failover_slots() {
             line(
                 "synchronized_standby_slots",
                 &synchronized_standby_slots(inputs),
@@ -360,6 +334,20 @@ impl Postgres {
         text
     }
 
+    /// Describes each configured parameter that is managed by clusterd or is otherwise not allowed.
+    pub(crate) fn disallowed_parameters(&self, inputs: &ConfigInputs) -> Vec<String> {
+        let own = self.options.parameters.iter();
+        own.chain(&inputs.parameters)
+            .chain(&inputs.member_parameters)
+            .filter_map(|(name, value)| {
+                let text = parameters::stored_problem(name, value)?;
+                Some(format!("{name}: {text}"))
+            })
+            .collect()
+    }
+}
+
+impl DataDir {
     /// Removes managed parameters from `postgresql.auto.conf` and returns their names.
     pub(crate) fn remove_managed_from_auto_conf(&self) -> Result<Vec<String>, Error> {
         self.remove_auto_conf_lines(is_managed_line)
@@ -375,35 +363,18 @@ impl Postgres {
         &self,
         should_remove: impl Fn(&str) -> bool,
     ) -> Result<Vec<String>, Error> {
-        let content = read_auto_conf(&self.options().data_dir)?;
+        let content = read_auto_conf(&self.options.data_dir)?;
         let (removed, kept): (Vec<&[u8]>, Vec<&[u8]>) = content
             .split_inclusive(|byte| *byte == b'\n')
             .partition(|line| should_remove(&String::from_utf8_lossy(line)));
         if !removed.is_empty() {
-            durable_file::write(
-                &self.data_path(AUTO_CONF),
-                &kept.concat(),
-                0o600,
-                self.owner(),
-            )?;
+            self.write(AUTO_CONF, &kept.concat())?;
         }
         // Return only names: values may contain secrets, such as a password in a connection string.
         Ok(removed
             .iter()
             .filter_map(|line| name_of(&String::from_utf8_lossy(line)))
             .collect())
-    }
-
-    /// Describes each configured parameter that is managed by clusterd or is otherwise not allowed.
-    pub(crate) fn disallowed_parameters(&self, inputs: &ConfigInputs) -> Vec<String> {
-        let own = self.options().parameters.iter();
-        own.chain(&inputs.parameters)
-            .chain(&inputs.member_parameters)
-            .filter_map(|(name, value)| {
-                let text = parameters::stored_problem(name, value)?;
-                Some(format!("{name}: {text}"))
-            })
-            .collect()
     }
 }
 

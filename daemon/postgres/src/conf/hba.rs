@@ -12,7 +12,7 @@ use super::config_files::HBA;
 use super::conninfo;
 use super::hba_order::{self, ShadowedLine};
 use crate::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
-use crate::{Error, Postgres, durable_file, sql};
+use crate::{ConfigFiles, Error, Postgres, durable_file, limits, sql};
 
 const GATE_OPEN: &str = "# gate: open";
 const GATE_CLOSED: &str = "# gate: closed";
@@ -22,7 +22,7 @@ const RESOLVED: &str = "member-addresses.json";
 
 type Resolved = BTreeMap<String, BTreeSet<IpAddr>>;
 
-impl Postgres {
+impl ConfigFiles {
     /// Records what host names resolve to. Returns whether `pg_hba.conf` must be written again.
     ///
     /// # Errors
@@ -31,9 +31,9 @@ impl Postgres {
         &self,
         found: Vec<(String, BTreeSet<IpAddr>)>,
     ) -> Result<bool, Error> {
-        let postgres = self.clone();
+        let config = self.clone();
         durable_file::blocking(move || {
-            let mut known = postgres.resolved();
+            let mut known = config.resolved();
             if found
                 .iter()
                 .all(|(name, addresses)| known.get(name) == Some(addresses))
@@ -42,12 +42,7 @@ impl Postgres {
             }
             known.extend(found);
             let json = serde_json::json!(known).to_string();
-            durable_file::write(
-                &postgres.state_path(RESOLVED),
-                json.as_bytes(),
-                0o600,
-                postgres.owner(),
-            )?;
+            config.state_dir.write(RESOLVED, json.as_bytes())?;
             Ok(true)
         })
         .await?
@@ -55,16 +50,12 @@ impl Postgres {
 
     /// A damaged file is replaced after the next lookup.
     fn resolved(&self) -> Resolved {
-        let text = durable_file::read(&self.state_path(RESOLVED))
-            .ok()
-            .flatten();
-        text.and_then(|text| serde_json::from_str(&text).ok())
-            .unwrap_or_default()
+        self.state_dir.read_json(RESOLVED)
     }
 
     /// Whether `pg_hba.conf` on disk admits clients.
     pub(crate) fn hba_is_open(&self) -> bool {
-        durable_file::read(&self.state_path(HBA))
+        durable_file::read(&self.state_dir.join(HBA))
             .ok()
             .flatten()
             .is_some_and(|text| text.lines().any(|line| line == GATE_OPEN))
@@ -74,10 +65,10 @@ impl Postgres {
     /// as the user that it runs as. Maps from the settings are written only while clients are
     /// admitted, so that an invalid one cannot prevent a start.
     pub(crate) fn ident(&self, inputs: &ConfigInputs) -> String {
-        let superuser = conninfo::quote_identifier(&self.options().superuser);
-        let mut users = vec![self.options().os_user.clone()];
+        let superuser = conninfo::quote_identifier(&self.options.superuser);
+        let mut users = vec![self.options.os_user.clone()];
         users.extend(
-            cluster_host::user::current_name().filter(|name| *name != self.options().os_user),
+            cluster_host::user::current_name().filter(|name| *name != self.options.os_user),
         );
         let lines = match inputs.gate {
             Gate::Open => self.access_lines(inputs).ident,
@@ -87,7 +78,13 @@ impl Postgres {
             .iter()
             .map(|user| format!("clusterd {user} {superuser}\n"))
             .chain(lines.iter().map(|(_, line)| format!("{line}\n")))
-            .chain(self.imported().ident.iter().map(|line| format!("{line}\n")))
+            .chain(
+                self.data
+                    .imported()
+                    .ident
+                    .iter()
+                    .map(|line| format!("{line}\n")),
+            )
             .collect()
     }
 
@@ -116,7 +113,7 @@ impl Postgres {
             for (_, line) in &lines {
                 let _ = writeln!(text, "{line}");
             }
-            for line in &self.imported().hba {
+            for line in &self.data.imported().hba {
                 let _ = writeln!(text, "{}", line.replace(['\n', '\r'], " "));
             }
         }
@@ -132,63 +129,27 @@ impl Postgres {
         &self,
         planned: Option<AccessLines>,
     ) -> Result<Vec<ShadowedLine>, Error> {
-        let postgres = self.clone();
+        let config = self.clone();
         durable_file::blocking(move || {
-            let inputs = postgres.inputs();
-            let access = planned.unwrap_or_else(|| postgres.access_lines(&inputs));
-            let lines = postgres.operator_hba_lines(&access);
-            let own = postgres.own_hba_lines(&inputs);
-            hba_order::shadowed(&own, &lines, postgres.member_role_names())
+            let inputs = config.inputs();
+            let access = planned.unwrap_or_else(|| config.access_lines(&inputs));
+            let lines = config.operator_hba_lines(&access);
+            let own = config.own_hba_lines(&inputs);
+            hba_order::shadowed(&own, &lines, config.member_role_names())
         })
         .await
     }
 
-    /// Terminates those of the synchronous `senders` that a pairing or an operator's line has
-    /// admitted from a host of none of the `members`. Returns their addresses.
-    ///
-    /// # Errors
-    /// The server does not respond.
-    pub async fn end_outside_walsenders(
-        &self,
-        senders: Vec<Sender>,
-        mut members: Vec<MemberAddress>,
-    ) -> Result<Vec<String>, Error> {
-        let inputs = self.inputs();
-        let lines = self.operator_hba_lines(&self.access_lines(&inputs));
-        let admitting = hba_order::role_lines(&lines, self.member_role_names(), Gate::Open);
-        if admitting.is_empty() && inputs.paired_networks.is_empty() {
-            return Ok(Vec::new());
-        }
-        members.extend(inputs.members);
-        let postgres = self.clone();
-        let resolved = durable_file::blocking(move || postgres.resolved()).await?;
-        let hosts = source_addresses(&members, &resolved);
-        let is_outside = |sender: &&Sender| {
-            let client = sender.client.parse::<IpAddr>();
-            client.is_ok_and(|client| !hosts.contains(&client.to_canonical()))
-        };
-        let outside = senders.iter().filter(is_outside);
-        let pids: Vec<i32> = outside.map(|sender| sender.pid).collect();
-        if pids.is_empty() {
-            return Ok(Vec::new());
-        }
-        let (session, limit) = (self.session().await?, self.limits().observe);
-        let rows = session
-            .query(limit, sql::END_SYNCHRONOUS_WALSENDERS, &[&pids])
-            .await?;
-        Ok(rows.iter().map(|row| row.get(0)).collect())
-    }
-
     /// The replication role and the rewind role.
     fn member_role_names(&self) -> [&str; 2] {
-        let options = self.options();
+        let options = &self.options;
         [&options.replication.name, &options.rewind.name]
     }
 
     /// The lines of the settings and of the config file, with their keys. Imported lines are not
     /// among them: they were written for the members of the previous cluster.
     fn operator_hba_lines(&self, lines: &AccessLines) -> Vec<(String, String)> {
-        let configured = self.options().hba_lines.iter().enumerate();
+        let configured = self.options.hba_lines.iter().enumerate();
         let configured = configured.map(|(index, line)| {
             let key = format!("postgres.hba[{index}]");
             (key, line.replace(['\n', '\r'], " "))
@@ -198,7 +159,7 @@ impl Postgres {
 
     /// The lines that admit the daemon, the other members and the paired site.
     fn own_hba_lines(&self, inputs: &ConfigInputs) -> String {
-        let options = self.options();
+        let options = &self.options;
         let superuser = conninfo::quote_identifier(&options.superuser);
         let mut text = format!("local all,replication {superuser} peer map=clusterd\n");
         let kind = if options
@@ -225,7 +186,7 @@ impl Postgres {
                 text,
                 "{kind} postgres,clusterd {rewind} {address} scram-sha-256"
             );
-            if self.major().has_failover_slots() && members.contains(address) {
+            if self.major.has_failover_slots() && members.contains(address) {
                 // For slot synchronization by the other members' servers.
                 let _ = writeln!(
                     text,
@@ -234,6 +195,47 @@ impl Postgres {
             }
         }
         text
+    }
+}
+
+impl Postgres {
+    /// Terminates those of the synchronous `senders` that a pairing or an operator's line has
+    /// admitted from a host of none of the `members`. Returns their addresses.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn end_outside_walsenders(
+        &self,
+        senders: Vec<Sender>,
+        mut members: Vec<MemberAddress>,
+    ) -> Result<Vec<String>, Error> {
+        let inputs = self.config().inputs();
+        let lines = self
+            .config()
+            .operator_hba_lines(&self.config().access_lines(&inputs));
+        let admitting =
+            hba_order::role_lines(&lines, self.config().member_role_names(), Gate::Open);
+        if admitting.is_empty() && inputs.paired_networks.is_empty() {
+            return Ok(Vec::new());
+        }
+        members.extend(inputs.members);
+        let postgres = self.clone();
+        let resolved = durable_file::blocking(move || postgres.config().resolved()).await?;
+        let hosts = source_addresses(&members, &resolved);
+        let is_outside = |sender: &&Sender| {
+            let client = sender.client.parse::<IpAddr>();
+            client.is_ok_and(|client| !hosts.contains(&client.to_canonical()))
+        };
+        let outside = senders.iter().filter(is_outside);
+        let pids: Vec<i32> = outside.map(|sender| sender.pid).collect();
+        if pids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let rows = self
+            .sessions()
+            .query(limits::OBSERVE, sql::END_SYNCHRONOUS_WALSENDERS, &[&pids])
+            .await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 }
 

@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cluster_core::model::settings::parameters;
+use cluster_host::files::if_exists;
 use serde::{Deserialize, Serialize};
 
 use super::conf_file;
 use super::config_files::MANUAL_START_CONF;
 use crate::datadir::state::{AUTO_CONF, STANDBY_SIGNAL};
-use crate::{Error, Postgres, UnmanagedServer, durable_file};
+use crate::{DataDir, Error, Postgres, StateDir, UnmanagedServer, durable_file};
 
 /// The file's name in both directories.
 const FILE: &str = "clusterd-imported.json";
@@ -32,65 +33,13 @@ pub struct Imported {
     pub ident: Vec<String>,
 }
 
-impl Postgres {
+impl StateDir {
     /// Stages an import for the next start.
     ///
     /// # Errors
     /// The file could not be written.
     pub fn stage_import(&self, imported: &Imported) -> Result<(), Error> {
-        let path = self.state_path(FILE);
-        let json = serde_json::to_vec_pretty(imported).map_err(|error| Error::File {
-            verb: "write",
-            path: path.clone(),
-            source: error.into(),
-        })?;
-        durable_file::write(&path, &json, 0o600, self.owner())
-    }
-
-    /// Imports parameters from the `postgresql.conf` of a new data directory, which no server reads.
-    pub(crate) fn import_initdb_choices(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
-        if self.data_path(FILE).exists() {
-            return Ok(());
-        }
-        let text =
-            durable_file::read_lossy(&self.data_path("postgresql.conf"))?.unwrap_or_default();
-        let mut parameters = conf_file::parse(&text);
-        parameters.retain(|name, value| keep(name) && parameters::problem(name, value).is_none());
-        self.stage_import(&Imported {
-            parameters,
-            ..Imported::default()
-        })?;
-        self.install_staged_import()
-    }
-
-    /// Reverts what a failed first start changed in the old server's directory. `backup_dir` holds
-    /// a copy of its `postgresql.auto.conf`.
-    ///
-    /// # Errors
-    /// The new server could not be stopped, or a file could not be restored.
-    pub async fn undo_takeover(&self, backup_dir: &Path, is_standby: bool) -> Result<(), Error> {
-        if UnmanagedServer::find(&self.options().data_dir)?.is_some() {
-            self.kill("the takeover failed").await?;
-        }
-        self.discard_staged_import()?;
-        self.unblock_starts()?;
-        let path = backup_dir.join(AUTO_CONF);
-        match std::fs::read(&path) {
-            Ok(content) => {
-                durable_file::write(&self.data_path(AUTO_CONF), &content, 0o600, self.owner())?
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(source) => {
-                return Err(Error::File {
-                    verb: "read",
-                    path,
-                    source,
-                });
-            }
-        }
-        let signal = (!is_standby).then_some(STANDBY_SIGNAL);
-        let mut added = [FILE, MANUAL_START_CONF].into_iter().chain(signal);
-        added.try_for_each(|name| durable_file::remove(&self.data_path(name)))
+        self.write(FILE, &self.encode(FILE, imported)?)
     }
 
     /// Discards a staged import.
@@ -98,14 +47,31 @@ impl Postgres {
     /// # Errors
     /// The file could not be removed.
     pub fn discard_staged_import(&self) -> Result<(), Error> {
-        durable_file::remove(&self.state_path(FILE))
+        durable_file::remove(&self.join(FILE))
+    }
+}
+
+impl DataDir {
+    /// Imports parameters from the `postgresql.conf` of a new data directory, which no server reads.
+    pub(crate) fn import_initdb_choices(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
+        if self.join(FILE).exists() {
+            return Ok(());
+        }
+        let text = durable_file::read_lossy(&self.join("postgresql.conf"))?.unwrap_or_default();
+        let mut parameters = conf_file::parse(&text);
+        parameters.retain(|name, value| keep(name) && parameters::problem(name, value).is_none());
+        self.state_dir.stage_import(&Imported {
+            parameters,
+            ..Imported::default()
+        })?;
+        self.install_staged_import()
     }
 
     /// Moves a staged import into the data directory, just before a start.
     pub(crate) fn install_staged_import(&self) -> Result<(), Error> {
-        let staged = self.state_path(FILE);
+        let staged = self.state_dir.join(FILE);
         if let Some(text) = durable_file::read(&staged)? {
-            durable_file::write(&self.data_path(FILE), text.as_bytes(), 0o600, self.owner())?;
+            self.write(FILE, text.as_bytes())?;
             durable_file::remove(&staged)?;
         }
         Ok(())
@@ -114,7 +80,7 @@ impl Postgres {
     /// The imported configuration, if any. An unreadable file is logged and ignored, so that it
     /// cannot prevent a start.
     pub(crate) fn imported(&self) -> Imported {
-        let path = self.data_path(FILE);
+        let path = self.join(FILE);
         let text = match durable_file::read(&path) {
             Ok(Some(text)) => text,
             Ok(None) => return Imported::default(),
@@ -127,5 +93,28 @@ impl Postgres {
             tracing::warn!(path = %path.display(), %error, "could not parse the imported parameters");
             Imported::default()
         })
+    }
+}
+
+impl Postgres {
+    /// Reverts what a failed first start changed in the old server's directory. `backup_dir` holds
+    /// a copy of its `postgresql.auto.conf`.
+    ///
+    /// # Errors
+    /// The new server could not be stopped, or a file could not be restored.
+    pub async fn undo_takeover(&self, backup_dir: &Path, is_standby: bool) -> Result<(), Error> {
+        if UnmanagedServer::find(&self.options().data_dir)?.is_some() {
+            self.kill("the takeover failed").await?;
+        }
+        self.state_dir().discard_staged_import()?;
+        self.data().unblock_starts()?;
+        let path = backup_dir.join(AUTO_CONF);
+        let saved = if_exists(std::fs::read(&path)).map_err(Error::file("read", &path))?;
+        if let Some(content) = saved {
+            self.data().write(AUTO_CONF, &content)?;
+        }
+        let signal = (!is_standby).then_some(STANDBY_SIGNAL);
+        let mut added = [FILE, MANUAL_START_CONF].into_iter().chain(signal);
+        added.try_for_each(|name| durable_file::remove(&self.data().join(name)))
     }
 }

@@ -14,5 +14,73 @@ pub(crate) mod recovery_parameters;
 pub(crate) mod reload;
 pub(crate) mod start_trials;
 
+use std::sync::{Arc, Mutex};
+
+use cluster_core::model::cluster::view::ConfiguredUpstream;
+
+use crate::options::Gate;
+use crate::{
+    ConfigInputs, DataDir, Databases, Major, Owner, PostgresOptions, ServerLog, StateDir, Upstream,
+    lock,
+};
+
+/// Generates the configuration files, and remembers what the server accepted.
+#[derive(Clone)]
+pub struct ConfigFiles {
+    pub(crate) options: Arc<PostgresOptions>,
+    pub(crate) major: Major,
+    owner: Owner,
+    pub(crate) state_dir: StateDir,
+    pub(crate) databases: Databases,
+    pub(crate) data: DataDir,
+    log: ServerLog,
+    inputs: Arc<Mutex<ConfigInputs>>,
+    /// Which parameters the server did and did not start with.
+    trials: Arc<Mutex<start_trials::StartTrials>>,
+    /// Which access rules the server accepted and rejected.
+    access: Arc<Mutex<access_rules::AccessValidation>>,
+}
+
+impl ConfigFiles {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        major: Major,
+        owner: Owner,
+        state_dir: &StateDir,
+        databases: &Databases,
+        data: &DataDir,
+        log: &ServerLog,
+    ) -> Self {
+        Self {
+            options: Arc::clone(options),
+            major,
+            owner,
+            state_dir: state_dir.clone(),
+            databases: databases.clone(),
+            data: data.clone(),
+            log: log.clone(),
+            inputs: Arc::new(Mutex::new(state_dir.read_json(config_files::INPUTS))),
+            trials: Arc::new(Mutex::new(state_dir.read_json(start_trials::FILE))),
+            access: Arc::new(Mutex::new(state_dir.read_json(access_rules::FILE))),
+        }
+    }
+
+    /// The inputs from which the configuration files were last written.
+    pub fn inputs(&self) -> ConfigInputs {
+        lock(&self.inputs).clone()
+    }
+
+    /// The upstream in the configuration files, if any.
+    pub fn configured_upstream(&self) -> Option<ConfiguredUpstream> {
+        let inputs = lock(&self.inputs);
+        inputs.upstream.as_ref().map(Upstream::configured)
+    }
+
+    /// Whether the configuration that was last written rejects clients.
+    pub fn is_closed_to_clients(&self) -> bool {
+        lock(&self.inputs).gate == Gate::Closed
+    }
+}
+
 #[cfg(test)]
 mod fuzz;

@@ -8,16 +8,16 @@ use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport,
 use cluster_core::model::settings::secrets::mask_value;
 
 use crate::datadir::control_data::{RECOVERY_PARAMETERS, RecoveryParameters};
-use crate::{Error, Postgres, lock, sql, version};
+use crate::{Error, Postgres, Sessions, limits, sql};
 
 impl Postgres {
     /// The parameters that wait for a restart, and a minor version that is installed but not yet
     /// running.
     pub async fn pending_restart(&self) -> Result<PendingRestartReport, Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
+        let session = self.sessions().shared().await?;
+        let limit = limits::STATEMENT;
         let rows = session.query(limit, sql::PENDING_RESTART, &[]).await?;
-        let wanted = self.user_parameters(&self.inputs());
+        let wanted = self.config().current_parameters();
         // PostgreSQL keeps reporting `pending_restart` after a change was removed before it took
         // effect.
         let pending = rows.iter().filter(|row| {
@@ -38,13 +38,14 @@ impl Postgres {
                 }
             })
             .collect();
-        let runs_with = self.running_recovery_parameters().await?;
-        self.store_recovery_parameters(&runs_with)?;
+        let runs_with = self.sessions().running_recovery_parameters().await?;
+        self.config().store_recovery_parameters(&runs_with)?;
         self.add_lowered(&mut changes, &runs_with).await?;
-        self.note_applied(|name| changes.iter().any(|change| change.name == name))?;
+        self.config()
+            .note_applied(|name| changes.iter().any(|change| change.name == name))?;
         let row = session.query_one(limit, sql::SERVER_START, &[]).await?;
         let running_version: String = row.get("version");
-        if let Some(installed) = self.installed_version().await
+        if let Some(installed) = self.tools().installed_version().await
             && installed != running_version
         {
             changes.push(PendingRestart {
@@ -54,7 +55,7 @@ impl Postgres {
                 is_held: false,
             });
         }
-        changes.extend(self.slots_pending_restart());
+        changes.extend(self.slots().pending_restart());
         let started: i64 = row.get("started");
         Ok(PendingRestartReport {
             of_unix_ms: u64::try_from(started).unwrap_or_default(),
@@ -66,23 +67,6 @@ impl Postgres {
         })
     }
 
-    /// The running server's values of the recovery parameters.
-    pub(crate) async fn running_recovery_parameters(&self) -> Result<RecoveryParameters, Error> {
-        let names = RECOVERY_PARAMETERS.map(|(name, _)| name);
-        let session = self.session().await?;
-        let queried: Vec<&str> = names.to_vec();
-        let limit = self.limits().observe;
-        let rows = session
-            .query(limit, sql::RECOVERY_PARAMETERS_IN_FORCE, &[&queried])
-            .await?;
-        let values = rows.iter().filter_map(|row| {
-            let (name, value): (String, i64) = (row.get("name"), row.get("value"));
-            let name = names.into_iter().find(|known| *known == name)?;
-            Some((name, u32::try_from(value).ok()?))
-        });
-        Ok(values.collect())
-    }
-
     /// Adds the recovery parameters that are configured lower, noting whether a restart alone would
     /// lower them.
     async fn add_lowered(
@@ -90,11 +74,11 @@ impl Postgres {
         changes: &mut Vec<PendingRestart>,
         runs_with: &RecoveryParameters,
     ) -> Result<(), Error> {
-        let lowered = self.lowered_parameters(runs_with);
+        let lowered = self.config().lowered_parameters(runs_with);
         if lowered.is_empty() {
             return Ok(());
         }
-        let recorded = self.control_data().await?.recovery_parameters;
+        let recorded = self.control().read().await?.recovery_parameters;
         for (name, to) in lowered {
             changes.retain(|change| change.name != name);
             changes.push(PendingRestart {
@@ -107,21 +91,22 @@ impl Postgres {
         changes.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(())
     }
+}
 
-    /// The version of the installed binary, in the format of `server_version`. `None` if the binary
-    /// does not report one, for example during a package upgrade.
-    async fn installed_version(&self) -> Option<String> {
-        let program = self.program("postgres");
-        let modified = tokio::task::spawn_blocking(move || program.metadata()?.modified());
-        let modified = modified.await.ok()?.ok()?;
-        if let Some((cached_at, version)) = &*lock(&self.inner.installed)
-            && *cached_at == modified
-        {
-            return Some(version.clone());
-        }
-        let output = self.read_tool("postgres", &["-V".to_owned()]).await.ok()?;
-        let version = version::from_version_output(&output.stdout)?;
-        *lock(&self.inner.installed) = Some((modified, version.clone()));
-        Some(version)
+impl Sessions {
+    /// The running server's values of the recovery parameters.
+    pub(crate) async fn running_recovery_parameters(&self) -> Result<RecoveryParameters, Error> {
+        let names = RECOVERY_PARAMETERS.map(|(name, _)| name);
+        let queried: Vec<&str> = names.to_vec();
+        let limit = limits::OBSERVE;
+        let rows = self
+            .query(limit, sql::RECOVERY_PARAMETERS_IN_FORCE, &[&queried])
+            .await?;
+        let values = rows.iter().filter_map(|row| {
+            let (name, value): (String, i64) = (row.get("name"), row.get("value"));
+            let name = names.into_iter().find(|known| *known == name)?;
+            Some((name, u32::try_from(value).ok()?))
+        });
+        Ok(values.collect())
     }
 }

@@ -13,7 +13,7 @@ use cluster_core::model::{Lsn, TimelineId};
 use crate::datadir::control_data::{ControlData, RecoveryParameters, recovery_default};
 use crate::datadir::state::STANDBY_SIGNAL;
 use crate::options::{ConfigInputs, Gate};
-use crate::{Error, Postgres, durable_file};
+use crate::{ConfigFiles, Error, Postgres, durable_file};
 
 /// A cleanly stopped server has nothing to recover; this allows for a slow disk.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -40,8 +40,8 @@ impl Postgres {
         start: Lsn,
     ) -> Result<Lsn, Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        if let Some(marker) = self.any_marker() {
+        self.postmaster().require_stopped().await?;
+        if let Some(marker) = self.state_dir().any_marker() {
             return Err(Error::Unfinished { marker });
         }
         let end = self.clean_end(timeline).await?;
@@ -53,24 +53,25 @@ impl Postgres {
             gate: Gate::Closed,
             ..inputs.clone()
         };
-        self.write_config(&closed)?;
-        self.block_starts();
-        durable_file::remove(&self.data_path(STANDBY_SIGNAL))?;
+        self.config().write(&closed)?;
+        self.data().block_starts();
+        durable_file::remove(&self.data().join(STANDBY_SIGNAL))?;
         let result = self.run_single_user_with_config().await;
-        self.write_standby_signal()?;
+        self.data().write_standby_signal()?;
         if let Err(Error::ToolFailed { output, .. }) = &result {
-            self.note_refused(&closed, output)?;
+            self.config().note_refused(&closed, output)?;
         }
         result?;
         let end = self.clean_end(timeline).await?;
         // Recovery now starts after the new record, so older values no longer apply.
-        self.store_recovery_parameters(&RecoveryParameters::new())?;
+        self.config()
+            .store_recovery_parameters(&RecoveryParameters::new())?;
         Ok(end)
     }
 
     /// The end of WAL of a primary that was shut down cleanly.
     async fn clean_end(&self, timeline: TimelineId) -> Result<Lsn, Error> {
-        let control = self.control_data().await?;
+        let control = self.control().read().await?;
         if control.state != "shut down" || control.checkpoint_timeline != timeline {
             let (state, actual_timeline) = (&control.state, control.checkpoint_timeline);
             let why = format!(
@@ -85,16 +86,18 @@ impl Postgres {
     /// and lowering those would lose logical slots and commit timestamps.
     async fn run_single_user_with_config(&self) -> Result<(), Error> {
         let mut args = vec!["--single".to_owned()];
-        args.extend(self.server_arguments(&RecoveryParameters::new()));
+        args.extend(self.config().server_arguments(&RecoveryParameters::new()));
         // With archiving on, shutdown switches to a new segment, which the standbys would have to
         // fetch.
         args.push("-c".to_owned());
         args.push("archive_mode=off".to_owned());
         args.push("template1".to_owned());
-        self.run_tool("postgres", args, Some(LIMIT)).await?;
+        self.tools().run("postgres", args, Some(LIMIT)).await?;
         Ok(())
     }
+}
 
+impl ConfigFiles {
     /// The minimum value of each recovery parameter for the next start.
     pub(crate) fn minimum_recovery_parameters(&self, control: &ControlData) -> RecoveryParameters {
         let mut minimum = control.recovery_parameters.clone();
@@ -109,7 +112,7 @@ impl Postgres {
 
     /// The recovery parameters that are configured below their minimum, with the configured values.
     pub(crate) fn lowered_parameters(&self, minimum: &RecoveryParameters) -> RecoveryParameters {
-        let wanted = self.user_parameters(&self.inputs());
+        let wanted = self.current_parameters();
         let mut lowered = BTreeMap::new();
         for (name, minimum) in minimum {
             let configured = match wanted.get(*name) {

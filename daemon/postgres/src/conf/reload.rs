@@ -5,31 +5,32 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::access_rules::write_blocking;
 use crate::options::{ConfigInputs, Gate};
 use crate::server::processes;
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, lock, sql};
+use crate::{Error, Postgres, Sessions, durable_file, limits, lock, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-impl Postgres {
+impl Sessions {
     /// When the server last read its configuration files, in Unix microseconds.
     pub(crate) async fn config_loaded(&self) -> Result<i64, Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
-        let row = session.query_one(limit, sql::CONFIG_LOADED, &[]).await?;
+        let row = self
+            .query_one(limits::STATEMENT, sql::CONFIG_LOADED, &[])
+            .await?;
         Ok(row.get(0))
     }
+}
 
+impl Postgres {
     /// Requests a reload and waits for a load time later than `before`. The caller holds the change
     /// lock, so another reload cannot be mistaken for this one.
     ///
     /// The postmaster reloads before any of its children, so a newer load time in our session
     /// proves that `pg_hba.conf` is in effect too.
     pub(crate) async fn reload_after(&self, before: i64) -> Result<(), Error> {
-        let limit = self.limits().statement;
-        let session = self.session().await?;
+        let limit = limits::STATEMENT;
+        let session = self.sessions().shared().await?;
         self.supervisor().reload().await?;
         let begin = Instant::now();
         loop {
@@ -56,20 +57,20 @@ impl Postgres {
     pub(crate) async fn apply_config_locked(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         // Clients are not admitted until the server has reloaded the file. After a failure the flag
         // stays set, because it is unknown what the server has read.
-        if inputs.gate == Gate::Open && self.inputs().gate == Gate::Closed {
+        if inputs.gate == Gate::Open && self.config().inputs().gate == Gate::Closed {
             self.inner.is_opening.store(true, Ordering::Release);
         }
-        if inputs.upstream != self.inputs().upstream {
+        if inputs.upstream != self.config().inputs().upstream {
             *lock(&self.inner.upstream_loaded) = None;
         }
         let (postgres, wanted) = (self.clone(), inputs.clone());
-        let writing = write_blocking(move || postgres.write_config(&wanted));
-        let (written, process) = tokio::join!(writing, self.process());
-        written?;
+        let writing = durable_file::blocking(move || postgres.config().write(&wanted));
+        let (written, process) = tokio::join!(writing, self.postmaster().process());
+        written??;
         if let ServerProcess::Running { pid, .. } = process? {
             let reloaded = self.reload_with_sql(inputs).await;
             let is_unverified = reloaded.is_err();
-            match reloaded.map_err(|error| self.explain_timeout(pid, error)) {
+            match reloaded.map_err(|error| self.sessions().explain_timeout(pid, error)) {
                 Err(error) if error.is_refusal() || error.is_disconnect() => {
                     self.reload_without_sql(pid).await?
                 }
@@ -104,14 +105,14 @@ impl Postgres {
     }
 
     async fn reload_with_sql(&self, inputs: &ConfigInputs) -> Result<(), Error> {
-        let before = self.config_loaded().await?;
+        let before = self.sessions().config_loaded().await?;
         self.revert_invalid_access_lines(inputs).await?;
         self.reload_after(before).await
     }
 
     /// The postmaster rereads its files and signals its children before it sleeps again.
     async fn reload_without_sql(&self, postmaster: i32) -> Result<(), Error> {
-        let limit = self.limits().statement;
+        let limit = limits::STATEMENT;
         self.supervisor().reload().await?;
         let begin = Instant::now();
         while !processes::has_handled_sighup(postmaster) {
@@ -121,7 +122,10 @@ impl Postgres {
                     limit,
                 });
             }
-            if !matches!(self.process().await?, ServerProcess::Running { .. }) {
+            if !matches!(
+                self.postmaster().process().await?,
+                ServerProcess::Running { .. }
+            ) {
                 break;
             }
             sleep(POLL_INTERVAL).await;

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::datadir::control_data::RecoveryParameters;
 use crate::options::ConfigInputs;
-use crate::{Error, Postgres, durable_file, lock};
+use crate::{ConfigFiles, Error, ServerLog, lock};
 
 /// Stores [`StartTrials`] in the state directory.
-const FILE: &str = "parameter-trials.json";
+pub(super) const FILE: &str = "parameter-trials.json";
 
 type Parameters = BTreeMap<String, String>;
 
@@ -148,12 +148,12 @@ impl StartTrials {
     }
 }
 
-impl Postgres {
+impl ConfigFiles {
     /// The merged parameters for `inputs` or, if PostgreSQL failed to start with them, those of the
     /// last successful start.
     pub(crate) fn user_parameters(&self, inputs: &ConfigInputs) -> Parameters {
         let wanted = self.wanted_parameters(inputs);
-        lock(&self.inner.trials).effective(wanted)
+        lock(&self.trials).effective(wanted)
     }
 
     /// The parameters or access rules that the server rejected and that are not in effect. `start`
@@ -161,7 +161,7 @@ impl Postgres {
     /// role.
     pub fn refusal(&self, start: &ConfigInputs) -> Option<ParameterRefusal> {
         let wanted = self.wanted_parameters(start);
-        let refused = lock(&self.inner.trials).refusal(&wanted);
+        let refused = lock(&self.trials).refusal(&wanted);
         refused.or_else(|| self.access_refusal())
     }
 
@@ -173,7 +173,7 @@ impl Postgres {
             return Ok(());
         };
         let parameters = self.wanted_parameters(inputs);
-        let mut trials = lock(&self.inner.trials);
+        let mut trials = lock(&self.trials);
         trials.refused = Some(RejectedParameters {
             parameters,
             why,
@@ -184,7 +184,7 @@ impl Postgres {
 
     /// The recovery parameters of the last server that responded.
     pub(crate) fn last_recovery_parameters(&self) -> BTreeMap<String, u32> {
-        lock(&self.inner.trials).ran_with.clone()
+        lock(&self.trials).ran_with.clone()
     }
 
     /// Records the recovery parameters of the running server.
@@ -196,7 +196,7 @@ impl Postgres {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), *value));
         let values: BTreeMap<String, u32> = values.collect();
-        let mut trials = lock(&self.inner.trials);
+        let mut trials = lock(&self.trials);
         if trials.ran_with == values {
             return Ok(());
         }
@@ -204,19 +204,12 @@ impl Postgres {
         self.store_trials(&trials)
     }
 
-    /// Loads the state saved by an earlier daemon process.
-    pub(crate) fn read_trials(&self) -> StartTrials {
-        let read = durable_file::read(&self.state_path(FILE)).ok().flatten();
-        read.and_then(|text| serde_json::from_str(&text).ok())
-            .unwrap_or_default()
-    }
-
     /// Evaluates the previous start. Must be called before the configuration for the next one is
     /// written.
     pub(crate) fn review_last_start(&self, inputs: &ConfigInputs) {
         let wanted = self.wanted_parameters(inputs);
-        let mut trials = lock(&self.inner.trials);
-        trials.evaluate_last_start(&wanted, || self.last_startup_error());
+        let mut trials = lock(&self.trials);
+        trials.evaluate_last_start(&wanted, || self.log.last_startup_error());
         if let Some(refused) = &trials.refused {
             tracing::warn!(
                 why = refused.why,
@@ -229,22 +222,22 @@ impl Postgres {
     /// Called just before the process is started.
     pub(crate) fn note_start(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let wanted = self.wanted_parameters(inputs);
-        self.prepare_log()?;
-        let mut trials = lock(&self.inner.trials);
+        self.log.prepare()?;
+        let mut trials = lock(&self.trials);
         trials.begin(wanted);
         self.store_trials(&trials)
     }
 
     /// Whether the server has not responded since its start.
     pub(crate) fn is_on_trial(&self) -> bool {
-        let trials = lock(&self.inner.trials);
+        let trials = lock(&self.trials);
         trials.tried.is_some() || trials.good.is_none()
     }
 
     /// Records that the started server has responded.
     pub(crate) fn note_start_succeeded(&self) -> Result<(), Error> {
         let current = self.wanted_parameters(&self.inputs());
-        let mut trials = lock(&self.inner.trials);
+        let mut trials = lock(&self.trials);
         trials.record_success(current);
         self.store_trials(&trials)
     }
@@ -253,7 +246,7 @@ impl Postgres {
     /// them.
     pub(crate) fn note_applied(&self, is_pending: impl Fn(&str) -> bool) -> Result<(), Error> {
         let wanted = self.wanted_parameters(&self.inputs());
-        let mut trials = lock(&self.inner.trials);
+        let mut trials = lock(&self.trials);
         let before = trials.good.clone();
         trials.record_applied(&wanted, is_pending);
         if trials.good == before {
@@ -263,16 +256,18 @@ impl Postgres {
     }
 
     fn store_trials(&self, trials: &StartTrials) -> Result<(), Error> {
-        let path = self.state_path(FILE);
-        let json = serde_json::to_vec_pretty(trials).map_err(|error| Error::File {
-            verb: "write",
-            path: path.clone(),
-            source: error.into(),
-        })?;
+        let json = self.state_dir.encode(FILE, trials)?;
         // Not durable: the next start rediscovers anything lost in a power failure.
-        durable_file::replace(&path, &json, 0o600, self.owner())
+        self.state_dir.replace(FILE, &json)
     }
 
+    /// The parameters of users in the files that were last written.
+    pub(crate) fn current_parameters(&self) -> Parameters {
+        self.user_parameters(&self.inputs())
+    }
+}
+
+impl ServerLog {
     /// Why the last start failed. `None` if recovery had begun: the parameters were accepted then.
     fn last_startup_error(&self) -> Option<String> {
         let cause = self.failure_before_recovery()?;

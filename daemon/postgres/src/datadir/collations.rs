@@ -2,35 +2,34 @@
 
 use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
 
-use crate::{Error, Postgres, durable_file, sql};
+use crate::{Error, Sessions, StateDir, limits, sql};
 
 /// Stores the last versions reported by a primary, for a daemon that starts while there is no
 /// primary.
 const FILE: &str = "primary-collations.json";
 
-impl Postgres {
+impl Sessions {
     /// The collation versions of the running server. `None` before PostgreSQL 15, which does not
     /// report them.
     ///
     /// # Errors
     /// The server does not respond.
     pub async fn collations(&self) -> Result<Option<Collations>, Error> {
-        if !self.major().reports_collation_versions() {
+        if !self.major.reports_collation_versions() {
             return Ok(None);
         }
-        let session = self.session().await?;
-        let limit = self.limits().statement;
-        let rows = session.query(limit, sql::COLLATIONS, &[]).await?;
+        let rows = self.query(limits::STATEMENT, sql::COLLATIONS, &[]).await?;
         let rows = rows
             .iter()
             .map(|row| (row.get("locale"), row.get("version")));
         Ok(Some(Collations(rows.collect())))
     }
+}
 
-    /// The versions last saved by [`Postgres::store_collations_of_primary`].
+impl StateDir {
+    /// The versions last saved by [`StateDir::store_collations_of_primary`].
     pub fn collations_of_primary(&self) -> Option<PrimaryCollations> {
-        let text = durable_file::read(&self.state_path(FILE)).ok()??;
-        serde_json::from_str(&text).ok()
+        self.read_json(FILE)
     }
 
     /// Saves the primary's versions outside the data directory, so that clones do not inherit the
@@ -40,6 +39,6 @@ impl Postgres {
     /// The file could not be written.
     pub fn store_collations_of_primary(&self, collations: &PrimaryCollations) -> Result<(), Error> {
         let text = serde_json::to_string(collations).expect("names and versions always serialize");
-        durable_file::write(&self.state_path(FILE), text.as_bytes(), 0o600, self.owner())
+        self.write(FILE, text.as_bytes())
     }
 }

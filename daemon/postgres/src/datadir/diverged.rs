@@ -26,7 +26,7 @@ use super::state::{AUTO_CONF, STANDBY_SIGNAL};
 use super::tree::{is_fixed, remove_tree, with_suffix};
 use crate::durable_file::{self, sync};
 use crate::options::Progress;
-use crate::{Error, Postgres};
+use crate::{DataDir, Error, Postgres};
 
 /// The file in a copy that identifies the data it was made from.
 const ORIGIN_FILE: &str = "clusterd-diverged-copy";
@@ -85,7 +85,7 @@ impl Item {
     }
 }
 
-impl Postgres {
+impl DataDir {
     /// The complete copies, oldest first. Blocks.
     ///
     /// # Errors
@@ -105,7 +105,7 @@ impl Postgres {
 
     /// Whether a copy lies inside the data directory, where pg_rewind would delete it.
     pub(crate) fn contains_diverged_copy(&self) -> Result<bool, Error> {
-        Ok(is_fixed(&self.options().data_dir) && !self.diverged_copies()?.is_empty())
+        Ok(is_fixed(&self.options.data_dir) && !self.diverged_copies()?.is_empty())
     }
 
     /// Whether this data was already copied.
@@ -113,9 +113,9 @@ impl Postgres {
     /// # Errors
     /// A file operation failed.
     pub async fn has_diverged_copy(&self, of: (Incarnation, WalEnd)) -> Result<bool, Error> {
-        let postgres = self.clone();
+        let data = self.clone();
         let search = move || -> Result<bool, Error> {
-            for copy in postgres.diverged_copies()? {
+            for copy in data.diverged_copies()? {
                 let text = durable_file::read(&Path::new(&copy.path).join(ORIGIN_FILE))?;
                 if text == Some(origin(of)) {
                     return Ok(true);
@@ -131,7 +131,7 @@ impl Postgres {
     /// # Errors
     /// [`Error::NoSpace`], or a file operation failed.
     pub async fn require_space_for_diverged_copy(&self) -> Result<(), Error> {
-        let (data, staging) = (self.options().data_dir.clone(), self.diverged_path(STAGING));
+        let (data, staging) = (self.options.data_dir.clone(), self.diverged_path(STAGING));
         let check = move || -> Result<(), Error> {
             remove_tree(&staging)?;
             let needs_bytes = list(&data)?.iter().map(Item::bytes).sum::<u64>() + RESERVE_BYTES;
@@ -147,6 +147,13 @@ impl Postgres {
         durable_file::blocking(check).await?
     }
 
+    fn diverged_path(&self, suffix: &str) -> PathBuf {
+        let path = DataDirSlot::Diverged.path_for(&self.options.data_dir);
+        with_suffix(&path, suffix)
+    }
+}
+
+impl Postgres {
     /// Copies the stopped server's data durably, and returns the copy's path. `index` and
     /// `at_unix_ms` are those of [`DivergedCopy`].
     ///
@@ -159,9 +166,9 @@ impl Postgres {
         progress: &watch::Sender<Progress>,
     ) -> Result<PathBuf, Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        let staging = self.diverged_path(STAGING);
-        let path = self.diverged_path(&format!("-{index}-{at_unix_ms}"));
+        self.postmaster().require_stopped().await?;
+        let staging = self.data().diverged_path(STAGING);
+        let path = self.data().diverged_path(&format!("-{index}-{at_unix_ms}"));
         let Err(error) = self.stage_copy(&staging, of, progress).await else {
             fs::rename(&staging, &path).map_err(Error::file("rename", &staging))?;
             sync(path.parent().unwrap_or(Path::new("/")))?;
@@ -188,7 +195,7 @@ impl Postgres {
         of: (Incarnation, WalEnd),
         progress: &watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let control = self.control_data().await?;
+        let control = self.control().read().await?;
         let (data, root, owner) = (
             self.options().data_dir.clone(),
             staging.to_owned(),
@@ -211,7 +218,7 @@ impl Postgres {
         let finish = move || -> Result<(), Error> {
             items.iter().try_for_each(|item| item.sync(&root))?;
             write_configuration(&root, &control, of.1.timeline, owner)?;
-            durable_file::write(&root.join(ORIGIN_FILE), origin(of).as_bytes(), 0o600, owner)
+            durable_file::write(&root.join(ORIGIN_FILE), origin(of).as_bytes(), owner)
         };
         durable_file::blocking(finish).await?
     }
@@ -222,7 +229,10 @@ impl Postgres {
     /// # Errors
     /// A file operation failed.
     pub fn discard_diverged(&self, before: u64) -> Result<Vec<String>, Error> {
-        let (staging, trash) = (self.diverged_path(STAGING), self.diverged_path(TRASH));
+        let (staging, trash) = (
+            self.data().diverged_path(STAGING),
+            self.data().diverged_path(TRASH),
+        );
         remove_tree(&trash)?;
         // A copy in progress holds the lock.
         if staging.exists()
@@ -232,7 +242,7 @@ impl Postgres {
         }
         remove_tree(&trash)?;
         let mut removed = Vec::new();
-        for copy in self.diverged_copies()? {
+        for copy in self.data().diverged_copies()? {
             if copy.index < before {
                 let path = Path::new(&copy.path);
                 fs::rename(path, &trash).map_err(Error::file("rename", path))?;
@@ -241,11 +251,6 @@ impl Postgres {
             }
         }
         Ok(removed)
-    }
-
-    fn diverged_path(&self, suffix: &str) -> PathBuf {
-        let path = DataDirSlot::Diverged.path_for(&self.options().data_dir);
-        with_suffix(&path, suffix)
     }
 }
 
@@ -341,9 +346,9 @@ fn write_configuration(
             let saved = with_suffix(&path, ".saved");
             fs::rename(&path, saved).map_err(Error::file("rename", &path))?;
         }
-        durable_file::write(&path, text.as_bytes(), 0o600, owner)?;
+        durable_file::write(&path, text.as_bytes(), owner)?;
     }
-    durable_file::write(&root.join(STANDBY_SIGNAL), b"", 0o600, owner)
+    durable_file::write(&root.join(STANDBY_SIGNAL), b"", owner)
 }
 
 #[cfg(test)]

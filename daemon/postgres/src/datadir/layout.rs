@@ -5,27 +5,48 @@ use std::path::{Path, PathBuf};
 use cluster_backup::local::layout::{Layout, Obstacle, link_target, nested_path};
 
 use super::slot::DataDirSlot;
-use crate::{Error, Postgres, durable_file, lock};
+use crate::{DataDir, Error, Volumes, durable_file, lock};
 
-impl Postgres {
+impl DataDir {
     /// Where the database's files are now. Blocks.
     pub fn layout(&self) -> Result<Layout, Error> {
-        let data = &self.options().data_dir;
+        let data = &self.options.data_dir;
         Layout::read(data).map_err(Error::file("read the layout of", data))
     }
 
+    /// The separate WAL directory: `wal_dir`, or else where `pg_wal` links to. While a restore has
+    /// moved the data aside, the link points to the pre-restore WAL.
+    pub(crate) fn separate_wal_dir(&self) -> Result<Option<PathBuf>, Error> {
+        let (options, aside) = (&self.options, DataDirSlot::PreRestore);
+        if options.wal_dir.is_some() {
+            return Ok(options.wal_dir.clone());
+        }
+        let target = |data: &Path| {
+            link_target(&data.join("pg_wal")).map_err(Error::file("read the layout of", data))
+        };
+        let found = match target(&options.data_dir)? {
+            Some(path) => Some(aside.origin_of(&path).unwrap_or(path)),
+            None => {
+                target(&aside.path_for(&options.data_dir))?.and_then(|path| aside.origin_of(&path))
+            }
+        };
+        Ok(found.filter(|path| nested_path(path, &options.data_dir).is_none()))
+    }
+}
+
+impl Volumes {
     /// What some operation could not preserve. Lists all relation files.
     pub async fn layout_obstacles(&self) -> Result<Vec<Obstacle>, Error> {
-        let data = self.options().data_dir.clone();
+        let data = self.options.data_dir.clone();
         let found = durable_file::blocking(move || Layout::read(&data)?.obstacles()).await?;
-        let found = found.map_err(Error::file("read the layout of", &self.options().data_dir))?;
-        lock(&self.inner.volumes.obstacles).clone_from(&found);
+        let found = found.map_err(Error::file("read the layout of", &self.options.data_dir))?;
+        lock(&self.obstacles).clone_from(&found);
         Ok(found)
     }
 
     /// Fails unless a backup or pg_rewind would find every file.
     pub(crate) async fn require_copyable(&self) -> Result<(), Error> {
-        self.require_volumes().await?;
+        self.require_all().await?;
         self.refuse_obstacles(|obstacle| matches!(obstacle, Obstacle::Link(_)))
             .await
     }
@@ -44,24 +65,5 @@ impl Postgres {
                 why: obstacle.to_string(),
             })
         })
-    }
-
-    /// The separate WAL directory: `wal_dir`, or else where `pg_wal` links to. While a restore has
-    /// moved the data aside, the link points to the pre-restore WAL.
-    pub(crate) fn separate_wal_dir(&self) -> Result<Option<PathBuf>, Error> {
-        let (options, aside) = (self.options(), DataDirSlot::PreRestore);
-        if options.wal_dir.is_some() {
-            return Ok(options.wal_dir.clone());
-        }
-        let target = |data: &Path| {
-            link_target(&data.join("pg_wal")).map_err(Error::file("read the layout of", data))
-        };
-        let found = match target(&options.data_dir)? {
-            Some(path) => Some(aside.origin_of(&path).unwrap_or(path)),
-            None => {
-                target(&aside.path_for(&options.data_dir))?.and_then(|path| aside.origin_of(&path))
-            }
-        };
-        Ok(found.filter(|path| nested_path(path, &options.data_dir).is_none()))
     }
 }

@@ -14,11 +14,11 @@ use cluster_host::files::if_exists;
 use cluster_host::user::Owner;
 
 use super::tree::has_no_data;
-use crate::{Error, Postgres};
+use crate::{DataDir, Error};
 
 const LOST_AND_FOUND: &str = "lost+found";
 
-impl Postgres {
+impl DataDir {
     /// Removes each empty `lost+found` that would break PostgreSQL's tools. Blocks.
     ///
     /// # Errors
@@ -27,7 +27,7 @@ impl Postgres {
         let layout = self.layout()?;
         let directories = layout.locations().iter().map(|location| &location.path);
         let mut outcome = Ok(());
-        for directory in directories.chain(&self.options().wal_dir) {
+        for directory in directories.chain(&self.options.wal_dir) {
             let listed = fs::read_dir(directory.join(LOST_AND_FOUND));
             if listed.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
                 outcome = outcome.and(remove_if_empty(directory));

@@ -17,20 +17,20 @@ use super::state::AUTO_CONF;
 use super::tablespaces;
 use super::tree::{copy_tree, has_no_data, move_directory, relink, remove_tree};
 use crate::marker::Marker;
-use crate::{Error, Postgres, durable_file};
+use crate::{DataDir, Error, Postgres, durable_file};
 
 /// Files that the restore tool leaves in a restored data directory.
 pub(crate) const RESTORE_ARTIFACTS: &[&str] = &[READY_FILE, "restore.log", "backup_manifest"];
 
-impl Postgres {
+impl DataDir {
     /// Where to restore the copy that [`Postgres::activate_restored`] activates.
     pub fn restored_path(&self) -> PathBuf {
-        DataDirSlot::Restored.path_for(&self.options().data_dir)
+        DataDirSlot::Restored.path_for(&self.options.data_dir)
     }
 
     /// The pre-restore data directory.
     pub fn pre_restore_path(&self) -> PathBuf {
-        DataDirSlot::PreRestore.path_for(&self.options().data_dir)
+        DataDirSlot::PreRestore.path_for(&self.options.data_dir)
     }
 
     /// The arguments of `clusterd-backup rebuild` for the restored copy.
@@ -55,19 +55,52 @@ impl Postgres {
         remove_tree(&restored)
     }
 
+    /// Deletes obsolete directories in the background, including those left by an earlier daemon
+    /// process.
+    pub fn empty_trash(&self) {
+        let data = self.clone();
+        drop(tokio::task::spawn_blocking(move || {
+            let path = &data.options.data_dir;
+            let tablespace_result =
+                tablespaces::remove_all(&DataDirSlot::Trash.path_for(path), DataDirSlot::Trash);
+            let wal = data.separate_wal_dir();
+            let directories = wal.iter().flatten().chain([path]);
+            let results =
+                directories.map(|directory| remove_tree(&DataDirSlot::Trash.path_for(directory)));
+            for error in results.chain([tablespace_result]).filter_map(Result::err) {
+                tracing::warn!(%error, "could not remove obsolete data directory");
+            }
+        }));
+    }
+
+    /// Moves the WAL of a restored copy to this member's separate WAL directory, and links to it.
+    pub(crate) fn move_wal_out(&self, data: &Path, wal: &Path) -> Result<(), Error> {
+        let inside = data.join("pg_wal");
+        if fs::read_link(&inside).is_ok() {
+            return Ok(());
+        }
+        durable_file::make_directory(wal, self.owner)?;
+        copy_tree(&inside, wal, self.owner)?;
+        durable_file::sync(wal)?;
+        remove_tree(&inside)?;
+        symlink(wal, &inside).map_err(Error::file("link", &inside))
+    }
+}
+
+impl Postgres {
     /// Moves the stopped server's directories to their pre-restore locations. Returns whether they
-    /// had the marker of an interrupted operation, which stays until [`Postgres::clear_markers`].
+    /// had the marker of an interrupted operation, which stays until [`StateDir::clear_markers`].
     ///
     /// # Errors
     /// The server is running, or a file operation failed.
     pub async fn move_to_pre_restore(&self) -> Result<bool, Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        self.cancel_tools().await?;
-        self.require_replaceable().await?;
-        let unfinished = self.any_marker();
+        self.postmaster().require_stopped().await?;
+        self.tools().cancel().await?;
+        self.volumes().require_replaceable().await?;
+        let unfinished = self.state_dir().any_marker();
         let data = &self.options().data_dir;
-        if let Some(wal) = &self.separate_wal_dir()? {
+        if let Some(wal) = &self.data().separate_wal_dir()? {
             let pre_restore = DataDirSlot::PreRestore.path_for(wal);
             move_directory(wal, &pre_restore)?;
             relink(data, &[(wal.clone(), pre_restore)])?;
@@ -77,24 +110,13 @@ impl Postgres {
         Ok(unfinished.is_some())
     }
 
-    /// Removes the markers of interrupted operations, once the directory they describe has been
-    /// moved away.
-    ///
-    /// # Errors
-    /// A marker could not be removed.
-    pub fn clear_markers(&self) -> Result<(), Error> {
-        Marker::ALL
-            .into_iter()
-            .try_for_each(|marker| self.clear_marker(marker))
-    }
-
     /// Makes the restored copy the data directory. The previous contents must have been moved away.
     ///
     /// # Errors
     /// The restored copy is missing, or a file operation failed.
     pub async fn activate_restored(&self) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
+        self.postmaster().require_stopped().await?;
         let data = &self.options().data_dir;
         let restored = DataDirSlot::Restored.path_for(data);
         if !restored.exists() && has_no_data(data) {
@@ -104,22 +126,23 @@ impl Postgres {
                 why: why.to_owned(),
             });
         }
-        self.require_mounts().await?;
+        self.volumes().require_mounts().await?;
         move_directory(&restored, data)?;
         tablespaces::move_all(data, Some(DataDirSlot::Restored), None)?;
-        if let Some(wal) = &self.separate_wal_dir()? {
-            self.move_wal_out(data, wal)?;
+        if let Some(wal) = &self.data().separate_wal_dir()? {
+            self.data().move_wal_out(data, wal)?;
         }
         for name in RESTORE_ARTIFACTS {
             remove_tree(&data.join(name))?;
         }
         let pre_restore = DataDirSlot::PreRestore.path_for(data).join(AUTO_CONF);
         let text = durable_file::read(&pre_restore)?.unwrap_or_default();
-        durable_file::write(&data.join(AUTO_CONF), text.as_bytes(), 0o600, self.owner())?;
-        self.store_recovery_parameters(&RecoveryParameters::new())?;
-        self.write_standby_signal()?;
-        self.remove_placeholders()?;
-        self.note_volumes_replaced()
+        durable_file::write(&data.join(AUTO_CONF), text.as_bytes(), self.owner())?;
+        self.config()
+            .store_recovery_parameters(&RecoveryParameters::new())?;
+        self.data().write_standby_signal()?;
+        self.wal().remove_placeholders()?;
+        self.volumes().note_replaced()
     }
 
     /// First step of undoing a restore: moves the restored directories away for deletion.
@@ -128,12 +151,12 @@ impl Postgres {
     /// The server is running, or a file operation failed.
     pub async fn clear_for_undo(&self) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        self.cancel_tools().await?;
-        self.require_mounts().await?;
+        self.postmaster().require_stopped().await?;
+        self.tools().cancel().await?;
+        self.volumes().require_mounts().await?;
         let data = &self.options().data_dir;
         tablespaces::move_all(data, None, Some(DataDirSlot::Trash))?;
-        for directory in self.separate_wal_dir()?.iter().chain([data]) {
+        for directory in self.data().separate_wal_dir()?.iter().chain([data]) {
             let trash = DataDirSlot::Trash.path_for(directory);
             remove_tree(&trash)?;
             move_directory(directory, &trash)?;
@@ -147,20 +170,21 @@ impl Postgres {
     /// The server is running, or a file operation failed.
     pub async fn reinstate_pre_restore(&self, was_unfinished: bool) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
+        self.postmaster().require_stopped().await?;
         let data = &self.options().data_dir;
         move_directory(&DataDirSlot::PreRestore.path_for(data), data)?;
         tablespaces::move_all(data, Some(DataDirSlot::PreRestore), None)?;
-        if let Some(wal) = &self.separate_wal_dir()? {
+        if let Some(wal) = &self.data().separate_wal_dir()? {
             let pre_restore = DataDirSlot::PreRestore.path_for(wal);
             move_directory(&pre_restore, wal)?;
             relink(data, &[(pre_restore, wal.clone())])?;
         }
-        self.clear_markers()?;
+        self.state_dir().clear_markers()?;
         if was_unfinished {
-            self.set_marker(Marker::Swap, "")?;
+            self.state_dir().set_marker(Marker::Swap, "")?;
         }
-        self.store_recovery_parameters(&RecoveryParameters::new())
+        self.config()
+            .store_recovery_parameters(&RecoveryParameters::new())
     }
 
     /// Deletes the pre-restore directories. They are renamed at once and deleted in the background,
@@ -177,7 +201,7 @@ impl Postgres {
             Some(DataDirSlot::PreRestore),
             Some(DataDirSlot::Trash),
         )?;
-        for directory in self.separate_wal_dir()?.iter().chain([data]) {
+        for directory in self.data().separate_wal_dir()?.iter().chain([data]) {
             let (old, trash) = (
                 DataDirSlot::PreRestore.path_for(directory),
                 DataDirSlot::Trash.path_for(directory),
@@ -187,39 +211,8 @@ impl Postgres {
             }
             move_directory(&old, &trash)?;
         }
-        self.empty_trash();
+        self.data().empty_trash();
         Ok(())
-    }
-
-    /// Deletes obsolete directories in the background, including those left by an earlier daemon
-    /// process.
-    pub fn empty_trash(&self) {
-        let postgres = self.clone();
-        drop(tokio::task::spawn_blocking(move || {
-            let data = &postgres.options().data_dir;
-            let tablespace_result =
-                tablespaces::remove_all(&DataDirSlot::Trash.path_for(data), DataDirSlot::Trash);
-            let wal = postgres.separate_wal_dir();
-            let directories = wal.iter().flatten().chain([data]);
-            let results =
-                directories.map(|directory| remove_tree(&DataDirSlot::Trash.path_for(directory)));
-            for error in results.chain([tablespace_result]).filter_map(Result::err) {
-                tracing::warn!(%error, "could not remove obsolete data directory");
-            }
-        }));
-    }
-
-    /// Moves the WAL of a restored copy to this member's separate WAL directory, and links to it.
-    pub(crate) fn move_wal_out(&self, data: &Path, wal: &Path) -> Result<(), Error> {
-        let inside = data.join("pg_wal");
-        if fs::read_link(&inside).is_ok() {
-            return Ok(());
-        }
-        durable_file::make_directory(wal, self.owner())?;
-        copy_tree(&inside, wal, self.owner())?;
-        durable_file::sync(wal)?;
-        remove_tree(&inside)?;
-        symlink(wal, &inside).map_err(Error::file("link", &inside))
     }
 }
 

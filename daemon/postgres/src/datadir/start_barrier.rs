@@ -14,25 +14,25 @@ use std::os::unix::fs::FileTypeExt;
 use cluster_host::files;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use crate::{Error, Postgres};
+use crate::{DataDir, Error};
 
 const OPTIONS: &str = "postmaster.opts";
 /// Holds the real file meanwhile, which `pg_ctl status` and `pg_ctl restart` read.
 const SAVED_OPTIONS: &str = "postmaster.opts.clusterd";
 
-impl Postgres {
-    /// Durably blocks every start until [`Postgres::write_standby_signal`]. A running server is not
+impl DataDir {
+    /// Durably blocks every start until [`DataDir::write_standby_signal`]. A running server is not
     /// affected. A failure is only logged, because it must not leave the cluster without a primary.
     pub(crate) fn block_starts(&self) {
-        let path = self.data_path(OPTIONS);
+        let path = self.join(OPTIONS);
         let block = || -> io::Result<()> {
             if path.is_file() {
-                fs::rename(&path, self.data_path(SAVED_OPTIONS))?;
+                fs::rename(&path, self.join(SAVED_OPTIONS))?;
             }
             if !self.are_starts_blocked() {
                 mknodat(CWD, &path, FileType::Socket, Mode::RUSR, 0)?;
             }
-            files::sync(&self.options().data_dir)
+            files::sync(&self.options.data_dir)
         };
         if let Err(error) = block() {
             tracing::warn!(%error, path = %path.display(), "could not protect the data directory from a manual start");
@@ -41,7 +41,7 @@ impl Postgres {
 
     /// Removes the barrier. This need not be durable, because every start by clusterd repeats it.
     pub(crate) fn unblock_starts(&self) -> Result<(), Error> {
-        let (path, saved) = (self.data_path(OPTIONS), self.data_path(SAVED_OPTIONS));
+        let (path, saved) = (self.join(OPTIONS), self.join(SAVED_OPTIONS));
         if saved.exists() {
             fs::rename(&saved, &path).map_err(Error::file("rename", &saved))?;
         } else if self.are_starts_blocked() {
@@ -51,7 +51,7 @@ impl Postgres {
     }
 
     fn are_starts_blocked(&self) -> bool {
-        let metadata = self.data_path(OPTIONS).metadata();
+        let metadata = self.join(OPTIONS).metadata();
         metadata.is_ok_and(|metadata| metadata.file_type().is_socket())
     }
 }

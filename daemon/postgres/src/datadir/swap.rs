@@ -14,7 +14,7 @@ use cluster_core::model::backup::tablespace::work_dir;
 
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
 use super::tree::{has_no_data, is_fixed, move_contents, relink, remove_tree, with_suffix};
-use crate::{Error, Postgres, durable_file};
+use crate::{DataDir, Error, Postgres, durable_file};
 
 /// The name suffix of a staged clone.
 pub(crate) const CLONE: &str = "clone";
@@ -32,6 +32,18 @@ pub(crate) struct SwapDir {
 }
 
 impl SwapDir {
+    /// Beside `current` if it can be renamed, and otherwise inside it.
+    fn of(current: &Path) -> SwapDir {
+        if is_fixed(current) {
+            return SwapDir::inside(current.to_owned());
+        }
+        SwapDir {
+            current: current.to_owned(),
+            staging: with_suffix(current, ".clone-new"),
+            old: with_suffix(current, ".old"),
+        }
+    }
+
     /// For a tablespace or a mount point: all paths are inside the directory.
     pub(crate) fn inside(current: PathBuf) -> SwapDir {
         SwapDir {
@@ -124,7 +136,7 @@ impl Postgres {
     /// # Errors
     /// A file operation failed.
     pub async fn discard_old(&self, swaps: u64) -> Result<bool, Error> {
-        let dirs = self.replaced_dirs()?;
+        let dirs = self.data().replaced_dirs()?;
         let names: Vec<(PathBuf, PathBuf)> = dirs.iter().flat_map(SwapDir::trash_paths).collect();
         // Finish any deletion that an earlier daemon process began.
         let mut any = remove_trash(&names).await?;
@@ -140,11 +152,32 @@ impl Postgres {
         Ok(any)
     }
 
+    /// Swaps all directories, the data directory last, and points the symbolic links of each copy
+    /// at its own directories.
+    pub(crate) fn swap_in(&self, dirs: &SwapDirs) -> Result<(), Error> {
+        self.inner.swaps.fetch_add(1, Ordering::Relaxed);
+        // The old and new link targets, for the new copy and for the replaced one.
+        let mut renamed = Vec::new();
+        let mut outdated = Vec::new();
+        for dir in dirs.tablespaces.iter().chain(&dirs.wal) {
+            let old = self.data().swap(dir)?;
+            renamed.push((dir.staging.clone(), dir.current.clone()));
+            outdated.extend(old.map(|old| (dir.current.clone(), old)));
+        }
+        relink(&dirs.data.staging, &renamed)?;
+        match self.data().swap(&dirs.data)? {
+            Some(old) => relink(&old, &outdated),
+            None => Ok(()),
+        }
+    }
+}
+
+impl DataDir {
     /// The directories that clones replaced and that still exist.
     pub async fn replaced_paths(&self) -> Result<Vec<PathBuf>, Error> {
-        let postgres = self.clone();
+        let data = self.clone();
         durable_file::blocking(move || {
-            let dirs = postgres.replaced_dirs()?;
+            let dirs = data.replaced_dirs()?;
             Ok(dirs
                 .iter()
                 .flat_map(SwapDir::old_paths)
@@ -156,53 +189,17 @@ impl Postgres {
 
     fn replaced_dirs(&self) -> Result<Vec<SwapDir>, Error> {
         let mut dirs = self.tablespace_dirs()?;
-        dirs.push(self.swap_dir_for(&self.options().data_dir)?);
+        dirs.push(SwapDir::of(&self.options.data_dir));
         if let Some(dir) = &self.separate_wal_dir()? {
-            dirs.push(self.swap_dir_for(dir)?);
+            dirs.push(SwapDir::of(dir));
         }
         Ok(dirs)
     }
 
     pub(crate) fn data_swap_dir(&self) -> Result<SwapDir, Error> {
-        let data_dir = &self.options().data_dir;
-        durable_file::make_directory(data_dir, self.owner())?;
-        self.swap_dir_for(data_dir)
-    }
-
-    /// The staging and old paths for `current`: next to it, or inside it if it cannot be renamed.
-    pub(crate) fn swap_dir_for(&self, current: &Path) -> Result<SwapDir, Error> {
-        if is_fixed(current) {
-            return Ok(SwapDir::inside(current.to_owned()));
-        }
-        Ok(SwapDir {
-            current: current.to_owned(),
-            staging: with_suffix(current, ".clone-new"),
-            old: with_suffix(current, ".old"),
-        })
-    }
-
-    /// Swaps all directories, the data directory last, and points the symbolic links of each copy
-    /// at its own directories.
-    pub(crate) fn swap_in(
-        &self,
-        data: &SwapDir,
-        wal: Option<&SwapDir>,
-        tablespaces: &[SwapDir],
-    ) -> Result<(), Error> {
-        self.inner.swaps.fetch_add(1, Ordering::Relaxed);
-        // The old and new link targets, for the new copy and for the replaced one.
-        let mut renamed = Vec::new();
-        let mut outdated = Vec::new();
-        for dir in tablespaces.iter().chain(wal) {
-            let old = self.swap(dir)?;
-            renamed.push((dir.staging.clone(), dir.current.clone()));
-            outdated.extend(old.map(|old| (dir.current.clone(), old)));
-        }
-        relink(&data.staging, &renamed)?;
-        match self.swap(data)? {
-            Some(old) => relink(&old, &outdated),
-            None => Ok(()),
-        }
+        let data_dir = &self.options.data_dir;
+        durable_file::make_directory(data_dir, self.owner)?;
+        Ok(SwapDir::of(data_dir))
     }
 
     /// Swaps one directory, and returns where its previous contents are kept.
@@ -232,12 +229,22 @@ impl Postgres {
         let trash = numbered(&dir.old, MAX_OLD_COPIES + 1);
         if !is_new {
             let old = old.unwrap_or(&trash);
-            durable_file::make_directory(old, self.owner())?;
+            durable_file::make_directory(old, self.owner)?;
             move_contents(&dir.current, old).map_err(Error::file("move", &dir.current))?;
         }
         move_contents(&dir.staging, &dir.current).map_err(Error::file("move", &dir.staging))?;
         fs::remove_dir(&dir.staging).map_err(Error::file("remove", &dir.staging))?;
         remove_tree(&trash)
+    }
+
+    /// The directories that a clone replaces, according to the current symbolic links.
+    pub(crate) fn clone_dirs(&self) -> Result<SwapDirs, Error> {
+        let wal = self.separate_wal_dir()?;
+        Ok(SwapDirs {
+            tablespaces: self.tablespace_dirs()?,
+            data: self.data_swap_dir()?,
+            wal: wal.as_deref().map(SwapDir::of),
+        })
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::slot::DataDirSlot;
 use super::swap::SwapDir;
 use super::tree::{has_no_data, move_directory, relink, remove_tree};
-use crate::{Error, Postgres};
+use crate::{DataDir, Error, Sessions, limits};
 
 /// Whether every tablespace already existed at the checkpoint where a backup would start, judging
 /// by the transactions that created them.
@@ -78,16 +78,29 @@ pub(crate) fn remove_all(data: &Path, slot: DataDirSlot) -> Result<(), Error> {
         .try_for_each(|path| remove_tree(&path))
 }
 
-impl Postgres {
+impl DataDir {
     /// The tablespace directories of the current data directory.
     pub(crate) fn tablespace_dirs(&self) -> Result<Vec<SwapDir>, Error> {
-        let homes = linked(&self.options().data_dir)?.into_iter();
+        let homes = linked(&self.options.data_dir)?.into_iter();
         Ok(homes
             .filter(|home| home.is_dir())
             .map(SwapDir::inside)
             .collect())
     }
 
+    /// The arguments of `clusterd-backup rebuild` for a copy that will become this member's data.
+    pub(crate) fn rebuild_arguments(&self, suffix: &str) -> Vec<String> {
+        let data = self.options.data_dir.display().to_string();
+        let own = ["--replaces", &data, "--within", suffix].map(str::to_owned);
+        let map = self.options.tablespace_map.iter();
+        let map = map.flat_map(|(remote, local)| {
+            ["--tablespace-mapping".to_owned(), mapping(remote, local)]
+        });
+        own.into_iter().chain(map).collect()
+    }
+}
+
+impl Sessions {
     /// Waits for a checkpoint that is newer than every tablespace.
     ///
     /// A backup of a standby starts at a replayed checkpoint. If a tablespace was created after it,
@@ -115,20 +128,8 @@ impl Postgres {
     }
 
     async fn has_older_tablespaces(&self) -> Result<bool, Error> {
-        let session = self.session().await?;
-        let row = session.query_one(self.limits().statement, PREDATE_CHECKPOINT, &[]);
+        let row = self.query_one(limits::STATEMENT, PREDATE_CHECKPOINT, &[]);
         Ok(row.await?.get(0))
-    }
-
-    /// The arguments of `clusterd-backup rebuild` for a copy that will become this member's data.
-    pub(crate) fn rebuild_arguments(&self, suffix: &str) -> Vec<String> {
-        let data = self.options().data_dir.display().to_string();
-        let own = ["--replaces", &data, "--within", suffix].map(str::to_owned);
-        let map = self.options().tablespace_map.iter();
-        let map = map.flat_map(|(remote, local)| {
-            ["--tablespace-mapping".to_owned(), mapping(remote, local)]
-        });
-        own.into_iter().chain(map).collect()
     }
 }
 

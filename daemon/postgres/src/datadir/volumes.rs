@@ -17,7 +17,10 @@ use cluster_core::model::cluster::volumes::{MissingVolume, REPORTED_WITHIN};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use crate::{Error, Postgres, durable_file, lock};
+use crate::{
+    DataDir, Error, Owner, PostgresOptions, Postmaster, StateDir, WalDir, durable_file, limits,
+    lock,
+};
 
 const FILE: &str = "volumes.json";
 /// `DROP TABLESPACE` empties the location just before it removes the link.
@@ -29,16 +32,6 @@ const OBSERVE_LIMIT: Duration = Duration::from_millis(100);
 const STATE_OFFSET: u64 = 16;
 const CHECKPOINT_OFFSET: u64 = 32;
 const IN_PRODUCTION: u32 = 6;
-
-/// What is known about the volumes between inspections.
-#[derive(Default)]
-pub(crate) struct VolumeWatch {
-    /// Held during an inspection, which may hang with a volume.
-    history: Arc<tokio::sync::Mutex<History>>,
-    latest: Mutex<Option<MissingVolume>>,
-    /// From the latest full listing, which is too slow for every inspection.
-    pub(super) obstacles: Mutex<Vec<Obstacle>>,
-}
 
 #[derive(Default)]
 struct History {
@@ -96,29 +89,66 @@ impl Mount {
     }
 }
 
-impl Postgres {
+/// Watches the volumes of the data directory, the WAL and the tablespaces.
+#[derive(Clone)]
+pub struct Volumes {
+    pub(crate) options: Arc<PostgresOptions>,
+    pub(crate) owner: Owner,
+    pub(crate) state_dir: StateDir,
+    pub(crate) wal: WalDir,
+    postmaster: Postmaster,
+    pub(crate) data: DataDir,
+    /// Held during an inspection, which may hang with a volume.
+    history: Arc<tokio::sync::Mutex<History>>,
+    latest: Arc<Mutex<Option<MissingVolume>>>,
+    /// From the latest full listing, which is too slow for every inspection.
+    pub(super) obstacles: Arc<Mutex<Vec<Obstacle>>>,
+}
+
+impl Volumes {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        owner: Owner,
+        state_dir: &StateDir,
+        wal: &WalDir,
+        postmaster: &Postmaster,
+        data: &DataDir,
+    ) -> Self {
+        Self {
+            options: Arc::clone(options),
+            owner,
+            state_dir: state_dir.clone(),
+            wal: wal.clone(),
+            postmaster: postmaster.clone(),
+            data: data.clone(),
+            history: Arc::default(),
+            latest: Arc::default(),
+            obstacles: Arc::default(),
+        }
+    }
+
     /// The missing volume, if any. If the volumes hang or fail, the previous result stands: the write
-    /// probe reports that, and operations call [`Postgres::require_volumes`].
-    pub async fn missing_volume(&self, is_running: bool) -> Option<MissingVolume> {
-        if let Ok(mut history) = Arc::clone(&self.inner.volumes.history).try_lock_owned() {
-            let postgres = self.clone();
-            let inspect = move || postgres.inspect_volumes(&mut history, is_running);
+    /// probe reports that, and operations call [`Volumes::require_all`].
+    pub async fn missing(&self, is_running: bool) -> Option<MissingVolume> {
+        if let Ok(mut history) = Arc::clone(&self.history).try_lock_owned() {
+            let volumes = self.clone();
+            let inspect = move || volumes.inspect(&mut history, is_running);
             if let Ok(Ok(Err(error))) =
                 timeout(OBSERVE_LIMIT, durable_file::blocking(inspect)).await
             {
                 tracing::debug!(%error, "could not inspect the volumes");
             }
         }
-        lock(&self.inner.volumes.latest).clone()
+        lock(&self.latest).clone()
     }
 
     /// The file that records the mounts. Removing it accepts the current ones.
-    pub fn volume_record_path(&self) -> PathBuf {
-        self.state_path(FILE)
+    pub fn record_path(&self) -> PathBuf {
+        self.state_dir.join(FILE)
     }
 
     /// Fails unless the data is complete.
-    pub async fn require_volumes(&self) -> Result<(), Error> {
+    pub async fn require_all(&self) -> Result<(), Error> {
         self.refuse_if(|_| true).await
     }
 
@@ -128,12 +158,11 @@ impl Postgres {
     }
 
     async fn refuse_if(&self, applies: fn(&MissingVolume) -> bool) -> Result<(), Error> {
-        let (postgres, limit) = (self.clone(), self.limits().short_tool);
+        let (volumes, limit) = (self.clone(), limits::SHORT_TOOL);
         let inspection = async {
-            let mut history = Arc::clone(&self.inner.volumes.history).lock_owned().await;
-            let is_running = self.require_stopped().await.is_err();
-            durable_file::blocking(move || postgres.inspect_volumes(&mut history, is_running))
-                .await?
+            let mut history = Arc::clone(&self.history).lock_owned().await;
+            let is_running = self.postmaster.require_stopped().await.is_err();
+            durable_file::blocking(move || volumes.inspect(&mut history, is_running)).await?
         };
         let what = "inspecting the volumes";
         let found = timeout(limit, Box::pin(inspection)).await;
@@ -149,38 +178,38 @@ impl Postgres {
     }
 
     /// Records that a new copy has replaced the contents of every volume.
-    pub(crate) fn note_volumes_replaced(&self) -> Result<(), Error> {
-        let mut record = self.read_volume_record()?;
+    pub(crate) fn note_replaced(&self) -> Result<(), Error> {
+        let mut record = self.read_record()?;
         if record.mounts.iter().any(|mount| mount.is_outdated) {
             record.mounts.retain(|mount| !mount.is_outdated);
-            self.write_volume_record(&record)?;
+            self.write_record(&record)?;
         }
         Ok(())
     }
 
-    fn inspect_volumes(
+    fn inspect(
         &self,
         history: &mut History,
         is_running: bool,
     ) -> Result<Option<MissingVolume>, Error> {
-        let data = &self.options().data_dir;
+        let data = &self.options.data_dir;
         // Read in this order, so that what is recorded predates the finding that nothing is missing.
         let checkpoint = control_field(data, CHECKPOINT_OFFSET)
             .ok()
             .map(u64::from_ne_bytes);
-        let obstacles = lock(&self.inner.volumes.obstacles).clone();
-        let layout = self.layout()?.including(obstacles);
+        let obstacles = lock(&self.obstacles).clone();
+        let layout = self.data.layout()?.including(obstacles);
         let locations = layout.locations().iter();
         let mounts = locations
             .map(|location| Mount::of(&location.entry, &location.path))
             .collect();
-        let stored = self.read_volume_record()?;
+        let stored = self.read_record()?;
         let mut record = stored.clone();
         let was_running = std::mem::replace(&mut history.was_running, is_running);
         let unmounted = record.unmounted(&layout, data, was_running);
         let mut missing = unmounted.map_err(Error::file("inspect the volumes of", data))?;
         // An interrupted operation leaves any contents, and its marker already prevents a start.
-        if self.any_marker().is_none() {
+        if self.state_dir.any_marker().is_none() {
             let empty = layout
                 .missing()
                 .map_err(Error::file("inspect the volumes of", data))?;
@@ -210,18 +239,18 @@ impl Postgres {
             }
             None => history.missing_since = None,
         }
-        lock(&self.inner.volumes.latest).clone_from(&missing);
+        lock(&self.latest).clone_from(&missing);
         // A full state volume has its own check, and must not prevent a start.
         if record != stored
-            && let Err(error) = self.write_volume_record(&record)
+            && let Err(error) = self.write_record(&record)
         {
             tracing::debug!(%error, "could not record the volumes");
         }
         Ok(missing)
     }
 
-    fn read_volume_record(&self) -> Result<Record, Error> {
-        let path = self.volume_record_path();
+    fn read_record(&self) -> Result<Record, Error> {
+        let path = self.record_path();
         let parsed = durable_file::read(&path)?.map(|text| serde_json::from_str(&text));
         let record = parsed.transpose().map_err(io::Error::from);
         Ok(record
@@ -229,15 +258,9 @@ impl Postgres {
             .unwrap_or_default())
     }
 
-    fn write_volume_record(&self, record: &Record) -> Result<(), Error> {
-        let path = self.volume_record_path();
-        let text = serde_json::to_vec(record).map_err(io::Error::from);
-        durable_file::write(
-            &path,
-            &text.map_err(Error::file("write", &path))?,
-            0o600,
-            self.owner(),
-        )
+    fn write_record(&self, record: &Record) -> Result<(), Error> {
+        self.state_dir
+            .write(FILE, &self.state_dir.encode(FILE, record)?)
     }
 }
 

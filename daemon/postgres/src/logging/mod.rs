@@ -12,12 +12,17 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use super::{Error, Postgres};
+use super::Error;
+use crate::{DataDir, Owner, PostgresOptions, Sessions, StateDir, limits};
 
 pub(crate) use cause::cause_in_stderr;
 use entry::{Entry, Format};
 pub use monitor::LogMonitor;
+
+/// The file the guard appends PostgreSQL's output to.
+const OUTPUT: &str = "postgresql.log";
 
 /// Written to the stderr file before each start, so that an older error is never blamed for it.
 const START_MARKER: &str = "-- clusterd: new server process --\n";
@@ -32,20 +37,43 @@ const WARNINGS_ARE_READABLE: &str = "SELECT (current_setting('log_destination') 
       UNION ALL SELECT name || '=' || setting FROM pg_settings WHERE name = 'log_min_messages') AS s(item) \
     WHERE item ~* '^(lc_messages=(?!$|c$|c[.]|posix$|en_)|log_min_messages=(error|log|fatal|panic))')";
 
-impl Postgres {
+/// The server's log files.
+#[derive(Clone)]
+pub struct ServerLog {
+    options: Arc<PostgresOptions>,
+    owner: Owner,
+    state_dir: StateDir,
+    data: DataDir,
+}
+
+impl ServerLog {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        owner: Owner,
+        state_dir: &StateDir,
+        data: &DataDir,
+    ) -> Self {
+        Self {
+            options: Arc::clone(options),
+            owner,
+            state_dir: state_dir.clone(),
+            data: data.clone(),
+        }
+    }
+
     /// Marks the beginning of a new server's output.
-    pub(crate) fn prepare_log(&self) -> Result<(), Error> {
+    pub(crate) fn prepare(&self) -> Result<(), Error> {
         let path = self.output_file();
         let mut file = OpenOptions::new()
             .append(true)
             .create(true)
             .mode(0o600)
             .open(&path)
-            .and_then(|file| self.owner().chown(&path).map(|()| file))
+            .and_then(|file| self.owner.chown(&path).map(|()| file))
             .map_err(Error::file("open", &path))?;
         // Neither is worth failing a start for: both only make a later error message more precise.
         let _ = file.write_all(START_MARKER.as_bytes());
-        let _ = fs::remove_file(self.data_path(CURRENT_LOGFILES));
+        let _ = fs::remove_file(self.data.join(CURRENT_LOGFILES));
         Ok(())
     }
 
@@ -60,27 +88,16 @@ impl Postgres {
         cause::of_receiver(&self.latest_entries())
     }
 
-    /// Like [`Postgres::failure_cause`], but only for a server that failed before recovery began.
+    /// Like [`ServerLog::failure_cause`], but only for a server that failed before recovery began.
     pub(crate) fn failure_before_recovery(&self) -> Option<String> {
         let entries = self.latest_entries();
         let began_recovery = |entry: &Entry| entry.message.starts_with("database system was ");
         cause::find(&entries).filter(|_| !entries.iter().any(began_recovery))
     }
 
-    /// Whether [`LogMonitor`] can see the warnings of all sessions.
-    ///
-    /// # Errors
-    /// The server does not respond.
-    pub async fn warnings_are_readable(&self) -> Result<bool, Error> {
-        let session = self.session().await?;
-        let row = session.query_one(self.limits().statement, WARNINGS_ARE_READABLE, &[]);
-        Ok(row.await?.get(0))
-    }
-
     /// The file that holds the newest messages.
     pub(crate) fn log_file(&self) -> PathBuf {
-        collector_file(&self.options().data_dir)
-            .map_or_else(|| self.output_file(), |(_, path)| path)
+        collector_file(&self.options.data_dir).map_or_else(|| self.output_file(), |(_, path)| path)
     }
 
     /// The last entries of the most recently started server.
@@ -90,7 +107,7 @@ impl Postgres {
         let text: String = files.iter().flat_map(|path| tail(path)).collect();
         let latest = text.rsplit(START_MARKER).next().unwrap_or_default();
         let mut entries = Format::Stderr.entries(latest);
-        if let Some((format, path)) = collector_file(&self.options().data_dir) {
+        if let Some((format, path)) = collector_file(&self.options.data_dir) {
             // The collector appends to an existing file of the same name.
             let mut collected = format.entries(&tail(&path).unwrap_or_default());
             let is_start = |entry: &Entry| entry.message.starts_with("starting PostgreSQL");
@@ -98,6 +115,32 @@ impl Postgres {
             entries.extend(collected.drain(start..));
         }
         entries
+    }
+
+    /// The file that receives PostgreSQL's stdout and stderr.
+    pub fn output_file(&self) -> std::path::PathBuf {
+        self.state_dir.join(OUTPUT)
+    }
+
+    /// Appends to `summary` the server's last fatal error, if it logged one, and the path of its
+    /// log.
+    pub fn describe_exit(&self, summary: &str) -> String {
+        let output = self.log_file();
+        match self.failure_cause() {
+            Some(line) => format!("{summary}: {line} (see {})", output.display()),
+            None => format!("{summary}; see {}", output.display()),
+        }
+    }
+}
+
+impl Sessions {
+    /// Whether [`LogMonitor`] can see the warnings of all sessions.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn warnings_are_readable(&self) -> Result<bool, Error> {
+        let row = self.query_one(limits::STATEMENT, WARNINGS_ARE_READABLE, &[]);
+        Ok(row.await?.get(0))
     }
 }
 

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use cluster_host::files;
 
 use super::entry::Format;
-use super::{Postgres, collector_file, open_regular, rotation};
+use super::{collector_file, open_regular, rotation};
+use crate::ServerLog;
 
 /// The warning for a commit that was reported to its client without a standby's acknowledgement.
 const CANCELLED: &str = "canceling wait for synchronous replication";
@@ -31,10 +32,10 @@ pub struct LogMonitor {
 
 impl LogMonitor {
     /// A monitor for this server's log.
-    pub fn new(postgres: &Postgres) -> LogMonitor {
+    pub fn new(log: &ServerLog) -> LogMonitor {
         LogMonitor {
-            output: postgres.output_file(),
-            data_dir: postgres.options().data_dir.clone(),
+            output: log.output_file(),
+            data_dir: log.options.data_dir.clone(),
             output_offset: 0,
             collector: None,
             offsets: BTreeMap::new(),

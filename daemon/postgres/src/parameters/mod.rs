@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::conf::conf_file;
 use super::options::ConfigInputs;
 use super::{Error, Postgres, durable_file, sql};
+use crate::{Sessions, Tools, limits};
 
 pub use super::conf::config_files::unmanaged_auto_conf;
 pub use start_check::StartCheck;
@@ -21,16 +22,16 @@ impl Postgres {
     /// `postgres` reads them from a scratch configuration file, so the running server is not
     /// affected. Whether the host has enough memory is checked only at the next start.
     pub async fn validate_parameters(&self, inputs: &ConfigInputs) -> Result<Vec<String>, Error> {
-        let mut problems = self.disallowed_parameters(inputs);
+        let mut problems = self.config().disallowed_parameters(inputs);
         if !problems.is_empty() {
             return Ok(problems);
         }
         let _lock = self.inner.validating.lock().await;
-        let mut wanted = self.wanted_parameters(inputs);
+        let mut wanted = self.config().wanted_parameters(inputs);
         // PostgreSQL rejects a file with unknown names before it checks any value. Remove them and
         // retry, to report all problems at once.
         loop {
-            let found = self.parser_errors(&wanted).await?;
+            let found = self.tools().parser_errors(&wanted).await?;
             let unknown: Vec<String> = found
                 .iter()
                 .filter_map(|message| unknown_name(message))
@@ -39,7 +40,7 @@ impl Postgres {
             let before = wanted.len();
             wanted.retain(|name, _| !unknown.iter().any(|other| other.eq_ignore_ascii_case(name)));
             if problems.is_empty() {
-                problems.extend(self.new_start_problem(inputs).await?);
+                problems.extend(self.config().new_start_problem(inputs).await?);
             }
             if wanted.len() == before {
                 return Ok(problems);
@@ -57,7 +58,7 @@ impl Postgres {
         inputs: &ConfigInputs,
         map: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, Error> {
-        let wanted = self.wanted_parameters(inputs);
+        let wanted = self.config().wanted_parameters(inputs);
         let is_overridden = |(name, value): &(&String, &String)| {
             wanted.get(&name.to_ascii_lowercase()) != Some(*value)
         };
@@ -72,37 +73,34 @@ impl Postgres {
         effective.member_parameters.extend(overridden);
         self.validate_parameters(&effective).await
     }
+}
 
+impl Sessions {
     /// Returns those of `names` that only a restart can change. Every server starts as a standby,
     /// so role-specific values of these never take effect.
     ///
     /// # Errors
     /// The server is not running.
     pub async fn restart_only_parameters(&self, names: &[String]) -> Result<Vec<String>, Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
-        let rows = session
-            .query(limit, sql::REQUIRES_RESTART, &[&names])
+        let rows = self
+            .query(limits::STATEMENT, sql::REQUIRES_RESTART, &[&names])
             .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
+}
 
+impl Tools {
     /// The errors that PostgreSQL's parser reports for a file with these parameters.
     pub(crate) async fn parser_errors(
         &self,
         wanted: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, Error> {
-        let directory = self.state_path("validate");
-        durable_file::make_directory(&directory, self.owner())?;
+        let directory = self.state_dir.join("validate");
+        durable_file::make_directory(&directory, self.owner)?;
         let file = directory.join("postgresql.conf");
         let text = conf_file::render(wanted);
-        durable_file::write(&file, text.as_bytes(), 0o600, self.owner())?;
-        durable_file::write(
-            &directory.join("postgresql.auto.conf"),
-            b"",
-            0o600,
-            self.owner(),
-        )?;
+        durable_file::write(&file, text.as_bytes(), self.owner)?;
+        durable_file::write(&directory.join("postgresql.auto.conf"), b"", self.owner)?;
         let args: Vec<String> = vec![
             "-C".to_owned(),
             "port".to_owned(),
@@ -112,7 +110,7 @@ impl Postgres {
             format!("config_file={}", file.display()),
             "--log_destination=stderr".to_owned(),
         ];
-        let output = self.read_tool("postgres", &args).await?;
+        let output = self.read("postgres", &args).await?;
         let mut problems: Vec<String> = output.stderr.lines().filter_map(problem).collect();
         if !output.success && problems.is_empty() {
             problems.push(super::tool::tail(&output.stderr));

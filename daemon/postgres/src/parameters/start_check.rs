@@ -175,7 +175,7 @@ impl StartCheck {
     fn write_scratch(&self, hba: Option<String>) -> Result<Owner, Error> {
         let owner = Owner::look_up(&self.os_user)?;
         let write = |name: &str, content: &[u8]| {
-            durable_file::replace(&self.scratch.join(name), content, 0o600, owner)
+            durable_file::replace(&self.scratch.join(name), content, owner)
         };
         for name in ["", "global", "pg_notify", "pg_dynshmem"] {
             durable_file::make_directory(&self.scratch.join(name), owner)?;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::conf::config_files::unmanaged_auto_conf;
 use crate::durable_file::blocking;
-use crate::{ConfigInputs, Error, Postgres, sql};
+use crate::{ConfigFiles, ConfigInputs, Error, Postgres, limits, sql};
 
 use super::host;
 use super::start_check::StartCheck;
@@ -36,10 +36,11 @@ impl Postgres {
                 return Err(problem);
             }
             let check = postgres
-                .start_check(&postgres.inputs())
+                .config()
+                .start_check(&postgres.config().inputs())
                 .map_err(|error| error_chain(&error))?;
             Ok((
-                fingerprint(&check) + &postgres.hba(&postgres.inputs()),
+                fingerprint(&check) + &postgres.config().hba(&postgres.config().inputs()),
                 check,
             ))
         });
@@ -57,9 +58,9 @@ impl Postgres {
             return Ok(Some(problem));
         }
         drop(guard);
-        let session = self.session().await?;
-        let rows = session
-            .query(self.limits().statement, sql::HBA_PROBLEMS, &[])
+        let rows = self
+            .sessions()
+            .query(limits::STATEMENT, sql::HBA_PROBLEMS, &[])
             .await?;
         if let Some(row) = rows.first() {
             let (line, error): (i32, String) = (row.get("line_number"), row.get("error"));
@@ -68,7 +69,9 @@ impl Postgres {
         last.0 = Some((fingerprint, Instant::now()));
         Ok(None)
     }
+}
 
+impl ConfigFiles {
     /// What would prevent a start with `inputs`. A problem that exists already must not block other
     /// changes, and is left out. The caller holds the `validating` lock.
     pub(super) async fn new_start_problem(
@@ -76,7 +79,7 @@ impl Postgres {
         inputs: &ConfigInputs,
     ) -> Result<Option<String>, Error> {
         // Without data, the first start is the test.
-        if self.any_marker().is_some() || !self.data_path("global/pg_control").exists() {
+        if self.state_dir.any_marker().is_some() || !self.data.join("global/pg_control").exists() {
             return Ok(None);
         }
         let Some(problem) = self.start_check(inputs)?.config_problem().await? else {
@@ -87,7 +90,7 @@ impl Postgres {
     }
 
     fn start_check(&self, inputs: &ConfigInputs) -> Result<StartCheck, Error> {
-        let options = self.options();
+        let options = &self.options;
         let mut parameters = self.user_parameters(inputs);
         // Built-in TLS turns `ssl` on, and with it the user's `ssl_ca_file` and similar parameters.
         for (name, value) in self.builtin_ssl_parameters(inputs) {
@@ -95,10 +98,10 @@ impl Postgres {
         }
         Ok(StartCheck {
             bin_dir: options.bin_dir.clone(),
-            major: self.major(),
+            major: self.major,
             os_user: options.os_user.clone(),
             data_dir: options.data_dir.clone(),
-            scratch: self.state_path("start-check"),
+            scratch: self.state_dir.join("start-check"),
             parameters,
             auto_conf: unmanaged_auto_conf(&options.data_dir)?,
         })

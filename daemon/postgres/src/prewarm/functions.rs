@@ -4,9 +4,9 @@
 //! installing the extensions in a schema of their choice, and would add more objects.
 
 use super::PrewarmError;
-use crate::Postgres;
 use crate::conf::conninfo::{quote_identifier, quote_literal};
 use crate::session::Session;
+use crate::{PostgresOptions, limits};
 
 const SCHEMA: &str = "clusterd_prewarm";
 
@@ -28,24 +28,24 @@ pub(super) struct Function {
 
 impl Function {
     /// Lists shared buffers. The rewind role can already read every data file.
-    pub(super) fn buffer_list(postgres: &Postgres) -> Function {
+    pub(super) fn buffer_list(options: &PostgresOptions) -> Function {
         Function {
             library: "pg_buffercache",
             name: "pg_buffercache_pages",
             arguments: "",
             result: "SETOF record",
-            caller: postgres.options().rewind.name.clone(),
+            caller: options.rewind.name.clone(),
         }
     }
 
     /// Reads a range of blocks into shared buffers.
-    pub(super) fn loader(postgres: &Postgres) -> Function {
+    pub(super) fn loader(options: &PostgresOptions) -> Function {
         Function {
             library: "pg_prewarm",
             name: "pg_prewarm",
             arguments: "regclass, text, text, int8, int8",
             result: "int8",
-            caller: postgres.options().superuser.clone(),
+            caller: options.superuser.clone(),
         }
     }
 
@@ -82,13 +82,9 @@ impl Function {
     }
 
     /// Fails unless the function may be called in the database of `session`.
-    pub(super) async fn verify(
-        &self,
-        postgres: &Postgres,
-        session: &Session,
-    ) -> Result<(), PrewarmError> {
+    pub(super) async fn verify(&self, session: &Session) -> Result<(), PrewarmError> {
         let state: String = session
-            .query_one(postgres.limits().statement, &self.state_query(), &[])
+            .query_one(limits::STATEMENT, &self.state_query(), &[])
             .await
             .map_err(|error| PrewarmError::in_database(session.database(), &error))?
             .get(0);

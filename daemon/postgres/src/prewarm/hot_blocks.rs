@@ -6,9 +6,9 @@ use std::process::Stdio;
 use super::functions::{BUFFERS, Function};
 use super::{FIRST_USER_OID, PrewarmError, SCAN_LIMIT};
 use crate::conf::conninfo;
+use crate::durable_file;
 use crate::options::Upstream;
-use crate::tool;
-use crate::{Postgres, durable_file};
+use crate::{Remote, tool};
 
 /// A row of the list has a bitmap of this many consecutive blocks.
 const EXTENT_BLOCKS: u32 = 64;
@@ -28,18 +28,18 @@ pub(super) struct RelationFile {
 /// The blocks of each file in one database, in ascending order.
 pub(super) type Files = BTreeMap<RelationFile, Vec<u32>>;
 
-impl Postgres {
+impl Remote {
     /// The `budget` most used blocks of `primary`, by the OID of their database.
     pub(super) async fn hot_blocks(
         &self,
         primary: &Upstream,
         budget: u64,
     ) -> Result<BTreeMap<u32, Files>, PrewarmError> {
-        let function = Function::buffer_list(self);
+        let function = Function::buffer_list(&self.options);
         let state = self
             .query_upstream_primary(primary, &function.state_query())
             .await?;
-        function.require_ready(state.trim(), self.maintenance_database())?;
+        function.require_ready(state.trim(), self.databases.maintenance())?;
         let query = format!(
             "SELECT reldatabase, reltablespace, relfilenode, relforknumber, \
                relblocknumber / {EXTENT_BLOCKS}, \
@@ -60,18 +60,18 @@ impl Postgres {
         primary: &Upstream,
         query: &str,
     ) -> Result<String, PrewarmError> {
-        let login = conninfo::rewind(self.options(), primary, self.maintenance_database());
+        let login = conninfo::rewind(&self.options, primary, self.databases.maintenance());
         // A switchover does not wait for sessions with this name. libpq uses the last occurrence.
         let login = format!("{login} application_name=clusterd");
         let mut script = format!(
             "SET statement_timeout = {}; SET jit = off;",
             SCAN_LIMIT.as_millis()
         );
-        if self.major().has_client_connection_check() {
+        if self.major.has_client_connection_check() {
             script += "SET client_connection_check_interval = 100;";
         }
         script += query;
-        let mut command = tool::command(&self.program("psql"), self.owner());
+        let mut command = tool::command(&self.tools.program("psql"), self.owner);
         command
             .args(["-XAtqw", "-d", &login, "-c", &script])
             .stdout(Stdio::piped())

@@ -5,13 +5,13 @@ use tokio::time::sleep;
 use super::functions::{BUFFERS, Function};
 use super::{FIRST_USER_OID, PrewarmError, RETRY_AFTER, SCAN_LIMIT};
 use crate::session::Session;
-use crate::{Error, Postgres};
+use crate::{Error, Prewarmer, limits};
 
 /// Keeps users' DDL event triggers from running as a superuser.
 const BEGIN: &str = "BEGIN; SET LOCAL session_replication_role = replica;";
 
-impl Postgres {
-    /// On a primary, creates what [`Postgres::prewarm_from`] needs. Returns the failures of
+impl Prewarmer {
+    /// On a primary, creates what [`Prewarmer::load_from`] needs. Returns the failures of
     /// individual databases.
     ///
     /// Databases without user data in shared buffers are left alone. A new database therefore stays
@@ -19,7 +19,7 @@ impl Postgres {
     ///
     /// # Errors
     /// Shared buffers could not be listed.
-    pub async fn install_prewarm_functions(&self) -> Result<Vec<PrewarmError>, PrewarmError> {
+    pub async fn install_functions(&self) -> Result<Vec<PrewarmError>, PrewarmError> {
         let mut errors = Vec::new();
         for database in self.databases_in_buffers().await? {
             if self.install_loader(database).await.is_err() {
@@ -32,9 +32,10 @@ impl Postgres {
 
     async fn databases_in_buffers(&self) -> Result<Vec<u32>, PrewarmError> {
         let session = self
-            .connect_to(self.maintenance_database(), SCAN_LIMIT)
+            .sessions
+            .connect_to(self.databases.maintenance(), SCAN_LIMIT)
             .await?;
-        self.install_function(&session, &Function::buffer_list(self))
+        self.install_function(&session, &Function::buffer_list(&self.options))
             .await?;
         let query = format!(
             "SELECT DISTINCT reldatabase FROM {BUFFERS} \
@@ -45,11 +46,11 @@ impl Postgres {
     }
 
     async fn install_loader(&self, database: u32) -> Result<(), PrewarmError> {
-        let limit = self.limits().statement;
-        let Some(session) = self.open_for_prewarm(database, limit).await? else {
+        let limit = limits::STATEMENT;
+        let Some(session) = self.connect(database, limit).await? else {
             return Ok(());
         };
-        self.install_function(&session, &Function::loader(self))
+        self.install_function(&session, &Function::loader(&self.options))
             .await
     }
 
@@ -59,21 +60,21 @@ impl Postgres {
         session: &Session,
         function: &Function,
     ) -> Result<(), PrewarmError> {
-        let name = match function.verify(self, session).await {
+        let name = match function.verify(session).await {
             Err(PrewarmError::NotInstalled { function, .. }) => function,
             other => return other,
         };
-        let (limit, database) = (self.limits().statement, session.database());
+        let (limit, database) = (limits::STATEMENT, session.database());
         let failed = |error: Error| {
             let cause = error.server_message();
             PrewarmError::Failed(format!(
                 "could not create {name} in database {database}: {cause}"
             ))
         };
-        let statements = format!("{BEGIN}{}", function.definition(&self.options().superuser));
+        let statements = format!("{BEGIN}{}", function.definition(&self.options.superuser));
         session.batch(limit, &statements).await.map_err(failed)?;
         // Another user may have created the schema since the first check.
-        function.verify(self, session).await?;
+        function.verify(session).await?;
         session.batch(limit, "COMMIT").await.map_err(failed)?;
         tracing::info!(database, function = name, "created a prewarm function");
         Ok(())

@@ -8,9 +8,9 @@ use tokio_postgres::error::SqlState;
 use super::functions::Function;
 use super::hot_blocks::{Files, RelationFile};
 use super::{PrewarmError, PrewarmOutcome, RETRY_AFTER};
-use crate::Postgres;
 use crate::options::Upstream;
 use crate::session::Session;
+use crate::{Prewarmer, limits};
 
 /// The most blocks that one statement reads. It holds a snapshot and a lock meanwhile.
 const BATCH_BLOCKS: usize = 32;
@@ -34,28 +34,27 @@ SELECT coalesce(sum(clusterd_prewarm.pg_prewarm(id, 'buffer'::text, $3::text, lo
   least(high, blocks - 1))), 0)::int8 \
 FROM relation, unnest($4::int8[], $5::int8[]) AS ranges(low, high) WHERE low < blocks";
 
-impl Postgres {
+impl Prewarmer {
     /// On a standby, loads the most used blocks of `primary`, at `rate` bytes per second.
     ///
     /// # Errors
     /// The blocks could not be listed.
-    pub async fn prewarm_from(
+    pub async fn load_from(
         &self,
         primary: &Upstream,
         rate: u64,
     ) -> Result<PrewarmOutcome, PrewarmError> {
         let sizes = self
-            .session()
-            .await?
-            .query_one(self.limits().statement, SIZES, &[])
+            .sessions
+            .query_one(limits::STATEMENT, SIZES, &[])
             .await?;
         let block_bytes = sizes.get::<usize, i64>(0).unsigned_abs().max(1);
         let buffers = sizes.get::<usize, i64>(1).unsigned_abs() / block_bytes;
         // Without a margin for replay and queries, later blocks would evict earlier ones.
-        let databases = self.hot_blocks(primary, buffers / 4 * 3).await?;
+        let databases = self.remote.hot_blocks(primary, buffers / 4 * 3).await?;
         let mut outcome = PrewarmOutcome::default();
         let mut loader = Loader {
-            postgres: self,
+            prewarmer: self,
             block_time: Duration::from_nanos(block_bytes * 1_000_000_000 / rate.max(1)),
             next_read: Instant::now(),
             session: None,
@@ -84,7 +83,7 @@ enum Next {
 
 /// One pass in progress.
 struct Loader<'a> {
-    postgres: &'a Postgres,
+    prewarmer: &'a Prewarmer,
     /// The time that the rate limit allows for one block.
     block_time: Duration,
     next_read: Instant,
@@ -152,7 +151,7 @@ impl Loader<'_> {
         let (lows, highs) = ranges(blocks);
         let result = session
             .query_cancelable(
-                self.postgres.limits().statement,
+                limits::STATEMENT,
                 LOAD,
                 &[&file.tablespace, &file.filenode, &file.fork, &lows, &highs],
             )
@@ -173,15 +172,15 @@ impl Loader<'_> {
     }
 
     async fn connect(&self, database: u32) -> Result<Option<Session>, PrewarmError> {
-        let postgres = self.postgres;
-        let Some(session) = postgres.open_for_prewarm(database, STATEMENT_LIMIT).await? else {
+        let prewarmer = self.prewarmer;
+        let Some(session) = prewarmer.connect(database, STATEMENT_LIMIT).await? else {
             return Ok(None);
         };
-        let function = Function::loader(postgres);
-        function.verify(postgres, &session).await?;
+        let function = Function::loader(&prewarmer.options);
+        function.verify(&session).await?;
         // A waiting statement holds a snapshot, which replay may have to wait for in turn.
         session
-            .batch(postgres.limits().statement, "SET lock_timeout = 1")
+            .batch(limits::STATEMENT, "SET lock_timeout = 1")
             .await?;
         Ok(Some(session))
     }

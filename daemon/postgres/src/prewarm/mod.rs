@@ -9,11 +9,13 @@ mod hot_blocks;
 mod install;
 mod load;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::Error;
 use super::session::Session;
 use super::yielding::RAW_DATABASE_NAME;
-use super::{Error, Postgres};
+use crate::{Databases, PostgresOptions, Remote, Sessions, limits};
 
 /// The limit for one scan of the primary's shared buffers, which may be very large.
 const SCAN_LIMIT: Duration = Duration::from_secs(120);
@@ -61,10 +63,33 @@ pub struct PrewarmOutcome {
     pub errors: Vec<PrewarmError>,
 }
 
-impl Postgres {
+/// Installs the prewarm functions on a primary, and fills a standby's shared buffers.
+#[derive(Clone)]
+pub struct Prewarmer {
+    options: Arc<PostgresOptions>,
+    databases: Databases,
+    sessions: Sessions,
+    remote: Remote,
+}
+
+impl Prewarmer {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        databases: &Databases,
+        sessions: &Sessions,
+        remote: &Remote,
+    ) -> Self {
+        Self {
+            options: Arc::clone(options),
+            databases: databases.clone(),
+            sessions: sessions.clone(),
+            remote: remote.clone(),
+        }
+    }
+
     /// Opens a session in a database. `None` if it is gone, closed, a template or being dropped
     /// (-2), or if its name is not UTF-8.
-    async fn open_for_prewarm(
+    async fn connect(
         &self,
         database: u32,
         statement_limit: Duration,
@@ -73,15 +98,15 @@ impl Postgres {
             "SELECT {RAW_DATABASE_NAME} FROM pg_database \
              WHERE oid = $1::oid AND datallowconn AND NOT datistemplate AND datconnlimit <> -2"
         );
-        let shared = self.session().await?;
+        let shared = self.sessions.shared().await?;
         let rows = shared
-            .query(self.limits().statement, &query, &[&database])
+            .query(limits::STATEMENT, &query, &[&database])
             .await?;
         let name = rows.first().map(|row| row.get::<_, Vec<u8>>(0));
         let Some(Ok(name)) = name.map(String::from_utf8) else {
             return Ok(None);
         };
-        match self.connect_to(&name, statement_limit).await {
+        match self.sessions.connect_to(&name, statement_limit).await {
             Ok(session) => Ok(Some(session)),
             Err(error) => Err(PrewarmError::in_database(&name, &error)),
         }

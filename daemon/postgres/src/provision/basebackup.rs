@@ -15,11 +15,11 @@ use tokio::sync::watch;
 
 use crate::conf::conninfo;
 use crate::datadir::control_data::RecoveryParameters;
-use crate::datadir::swap::{SwapDir, SwapDirs};
+use crate::datadir::swap::SwapDirs;
 use crate::datadir::tree::remove_tree;
 use crate::marker::{Marker, STANDBY_SIGNAL};
 use crate::options::{Progress, Upstream};
-use crate::{Error, Lineage, Postgres, durable_file};
+use crate::{Error, Lineage, Postgres, Tools, durable_file};
 
 /// The C library's message for `ENOSPC`. Tools run in the C locale.
 const NO_SPACE: &str = "No space left on device";
@@ -62,12 +62,13 @@ impl Postgres {
         upstream: &Upstream,
         wanted: Option<ExpectedSource>,
     ) -> Result<(), Error> {
-        self.require_stopped().await?;
+        self.postmaster().require_stopped().await?;
         // A tool started by an earlier daemon process would write to the same directory.
-        self.cancel_tools().await?;
-        self.write_config(&self.inputs())?; // creates the passfile
+        self.tools().cancel().await?;
+        self.config().write_passfile()?;
         if let Some(wanted) = wanted {
-            self.require_system_identifier(upstream, wanted.database)
+            self.remote()
+                .require_system_identifier(upstream, wanted.database)
                 .await?;
         }
         Ok(())
@@ -80,19 +81,9 @@ impl Postgres {
     pub async fn source_lineage(&self, source: &Upstream) -> Result<Lineage, Error> {
         {
             let _lock = self.inner.change_lock.lock().await;
-            self.write_config(&self.inputs())?; // creates the passfile
+            self.config().write_passfile()?;
         }
-        self.lineage_of(source).await
-    }
-
-    /// The directories that a clone replaces, according to the current symbolic links.
-    pub(crate) fn clone_dirs(&self) -> Result<SwapDirs, Error> {
-        let wal = self.separate_wal_dir()?;
-        Ok(SwapDirs {
-            tablespaces: self.tablespace_dirs()?,
-            data: self.data_swap_dir()?,
-            wal: wal.map(|dir| self.swap_dir_for(&dir)).transpose()?,
-        })
+        self.remote().lineage_of(source).await
     }
 
     pub(crate) async fn copy_and_swap(
@@ -106,44 +97,42 @@ impl Postgres {
             remove_tree(&dir.staging)?;
             durable_file::make_directory(&dir.staging, self.owner())?;
         }
-        let SwapDirs {
-            data,
-            wal,
-            tablespaces,
-        } = &dirs;
-        let arguments = self.basebackup_arguments(upstream, data, wal.as_ref(), tablespaces);
+
+        let arguments = self.tools().basebackup_arguments(upstream, &dirs);
         let staged: Vec<&Path> = dirs.all().map(|dir| dir.staging.as_path()).collect();
-        self.run_basebackup(arguments, &staged, progress).await?;
-        self.verify_clone(&data.staging).await?;
+        self.tools()
+            .run_basebackup(arguments, &staged, progress)
+            .await?;
+        self.tools().verify_clone(&dirs.data.staging).await?;
         if let Some(wanted) = wanted {
-            self.require_copy_of(&data.staging, wanted).await?;
+            self.tools()
+                .require_copy_of(&dirs.data.staging, wanted)
+                .await?;
         }
-        self.require_mounts().await?;
+        self.volumes().require_mounts().await?;
         dirs.merge_nested()?;
         self.activate_staged(&dirs)
     }
 
     /// Activates the staged data, WAL and tablespace directories as a standby.
     pub(crate) fn activate_staged(&self, dirs: &SwapDirs) -> Result<(), Error> {
-        let SwapDirs {
-            data,
-            wal,
-            tablespaces,
-        } = dirs;
         // A copy of an unmanaged server lacks the file, and must not be put in place without it.
-        durable_file::write(&data.staging.join(STANDBY_SIGNAL), b"", 0o600, self.owner())?;
-        self.set_marker(Marker::Swap, "")?;
-        self.swap_in(data, wal.as_ref(), tablespaces)?;
+        durable_file::write(&dirs.data.staging.join(STANDBY_SIGNAL), b"", self.owner())?;
+        self.state_dir().set_marker(Marker::Swap, "")?;
+        self.swap_in(dirs)?;
         // The old directory's parameter minimums do not apply to the new one.
-        self.store_recovery_parameters(&RecoveryParameters::new())?;
-        self.write_standby_signal()?;
-        self.remove_placeholders()?;
-        self.note_volumes_replaced()?;
-        self.clear_marker(Marker::Swap)?;
-        self.clear_marker(Marker::Rewind)?;
-        self.clear_marker(Marker::Initdb)
+        self.config()
+            .store_recovery_parameters(&RecoveryParameters::new())?;
+        self.data().write_standby_signal()?;
+        self.wal().remove_placeholders()?;
+        self.volumes().note_replaced()?;
+        self.state_dir().clear_marker(Marker::Swap)?;
+        self.state_dir().clear_marker(Marker::Rewind)?;
+        self.state_dir().clear_marker(Marker::Initdb)
     }
+}
 
+impl Tools {
     /// A source that was promoted in a newer epoch meanwhile has WAL that the caller does not know
     /// about. With several hosts, pg_basebackup may also have reached another server than the check.
     async fn require_copy_of(&self, copy: &Path, source: ExpectedSource) -> Result<(), Error> {
@@ -159,68 +148,31 @@ impl Postgres {
         Err(Error::CopyOfAnotherTimeline { found, wanted })
     }
 
-    /// Checks the source's system identifier over the same kind of connection that pg_basebackup
-    /// uses.
-    async fn require_system_identifier(
-        &self,
-        upstream: &Upstream,
-        wanted: u64,
-    ) -> Result<(), Error> {
-        let output = self
-            .run_replication_command(upstream, "IDENTIFY_SYSTEM")
-            .await?;
-        let first = output.split('|').next().unwrap_or_default();
-        match first.trim().parse() {
-            Ok(found) if found == wanted => Ok(()),
-            Ok(found) => Err(Error::WrongSystemIdentifier { found, wanted }),
-            Err(_) => {
-                let why = format!(
-                    "IDENTIFY_SYSTEM returned no system identifier: {}",
-                    output.trim()
-                );
-                Err(Error::SourceUnreachable { why })
-            }
-        }
-    }
-
-    /// Kills all running tools, which makes a clone or rewind in progress fail.
-    pub async fn cancel_tools(&self) -> Result<(), Error> {
-        Ok(self.supervisor().kill_tools().await?)
-    }
-
-    fn basebackup_arguments(
-        &self,
-        upstream: &Upstream,
-        data: &SwapDir,
-        wal: Option<&SwapDir>,
-        tablespaces: &[SwapDir],
-    ) -> Vec<String> {
+    fn basebackup_arguments(&self, upstream: &Upstream, dirs: &SwapDirs) -> Vec<String> {
         let mut args = vec![
-            format!(
-                "--dbname={}",
-                conninfo::basebackup(self.options(), upstream)
-            ),
-            format!("--pgdata={}", data.staging.display()),
+            format!("--dbname={}", conninfo::basebackup(&self.options, upstream)),
+            format!("--pgdata={}", dirs.data.staging.display()),
             "--wal-method=stream".to_owned(),
             "--checkpoint=fast".to_owned(),
             "--no-password".to_owned(),
             "--progress".to_owned(),
             "--verbose".to_owned(),
         ];
-        if let Some(wal) = wal {
+        if let Some(wal) = &dirs.wal {
             args.push(format!("--waldir={}", wal.staging.display()));
         }
-        if let Some(rate) = self.options().clone_rate_kb {
+        if let Some(rate) = self.options.clone_rate_kb {
             args.push(format!("--max-rate={rate}"));
         }
-        let compression = self.options().clone_compression.as_ref();
-        if let Some(method) = compression.filter(|_| self.major().has_server_compression()) {
+        let compression = self.options.clone_compression.as_ref();
+        if let Some(method) = compression.filter(|_| self.major.has_server_compression()) {
             args.push(format!("--compress=server-{method}"));
         }
         // The operator's options come last, so that they override ours.
-        args.extend(self.options().clone_options.iter().cloned());
-        let map = &self.options().tablespace_map;
-        let mut mapped: Vec<(PathBuf, PathBuf)> = tablespaces
+        args.extend(self.options.clone_options.iter().cloned());
+        let map = &self.options.tablespace_map;
+        let mut mapped: Vec<(PathBuf, PathBuf)> = dirs
+            .tablespaces
             .iter()
             .map(|dir| {
                 let remote = map.iter().find(|(_, local)| *local == dir.current);
@@ -247,10 +199,10 @@ impl Postgres {
         paths: &[&Path],
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let output = self.state_path("pg_basebackup.log");
+        let output = self.state_dir.join("pg_basebackup.log");
         let has_bytes =
             disk_space::available(paths.iter().copied()).map_err(Error::UnknownSpace)?;
-        let run = self.run_tool("pg_basebackup", arguments, None);
+        let run = self.run("pg_basebackup", arguments, None);
         tokio::pin!(run);
         loop {
             let ended = tokio::time::timeout(PROGRESS_INTERVAL, &mut run).await.ok();
@@ -274,7 +226,7 @@ impl Postgres {
             }));
             if let Some(error) = refusal {
                 if ended.is_none() {
-                    self.cancel_tools().await?;
+                    self.cancel().await?;
                     // The tool must have exited before its files are removed.
                     let _ = run.await;
                 }
@@ -297,7 +249,7 @@ impl Postgres {
             return Err(Error::InvalidCopy { why });
         }
         let arguments = vec!["--exit-on-error".to_owned(), clone.display().to_string()];
-        match self.run_tool("pg_verifybackup", arguments, None).await {
+        match self.run("pg_verifybackup", arguments, None).await {
             Ok(_) => Ok(()),
             Err(Error::ToolFailed { output, .. }) => Err(Error::InvalidCopy { why: output }),
             Err(error) => Err(error),

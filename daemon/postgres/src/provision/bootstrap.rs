@@ -9,7 +9,7 @@ use crate::datadir::restore::RESTORE_ARTIFACTS;
 use crate::datadir::slot::DataDirSlot;
 use crate::datadir::tablespaces;
 use crate::datadir::tree::remove_tree;
-use crate::{Error, Postgres, durable_file};
+use crate::{Error, Postgres, Roles, Tools, durable_file, limits};
 
 /// The role comment while post-bootstrap steps are pending. It is stored in the database and
 /// compared, so it must not change.
@@ -31,24 +31,24 @@ impl Postgres {
         if let Some(wal_dir) = &options.wal_dir {
             arguments.push(format!("--waldir={}", wal_dir.display()));
         }
-        self.run_bootstrap_command("bootstrap.command", &bootstrap.command, arguments)
+        self.tools()
+            .run_bootstrap_command("bootstrap.command", &bootstrap.command, arguments)
             .await?;
         let unusable = |why: String| Error::Unusable {
             why: format!("bootstrap.command created an invalid data directory: {why}"),
         };
-        if let Some(why) = self.version_mismatch()? {
+        if let Some(why) = self.data().version_mismatch()? {
             return Err(unusable(why));
         }
         if let Some(wal_dir) = &options.wal_dir
-            && std::fs::canonicalize(self.data_path("pg_wal")).ok()
-                != std::fs::canonicalize(wal_dir).ok()
+            && std::fs::canonicalize(self.wal().path()).ok() != std::fs::canonicalize(wal_dir).ok()
         {
             let why = format!("pg_wal is not a symbolic link to {}", wal_dir.display());
             return Err(unusable(why));
         }
         // It would let the server leave recovery without our promotion.
-        durable_file::remove(&self.data_path("recovery.signal"))?;
-        let control = self.control_data().await;
+        durable_file::remove(&self.data().join("recovery.signal"))?;
+        let control = self.control().read().await;
         control
             .map(drop)
             .map_err(|error| unusable(error.to_string()))
@@ -64,15 +64,16 @@ impl Postgres {
             "--bin-dir".to_owned(),
             options.bin_dir.display().to_string(),
         ];
-        arguments.extend(self.restored_arguments());
-        self.run_bootstrap_command("bootstrap.restore", &options.bootstrap.restore, arguments)
+        arguments.extend(self.data().restored_arguments());
+        self.tools()
+            .run_bootstrap_command("bootstrap.restore", &options.bootstrap.restore, arguments)
             .await?;
         for name in RESTORE_ARTIFACTS {
-            remove_tree(&self.data_path(name))?;
+            remove_tree(&self.data().join(name))?;
         }
         tablespaces::move_all(&options.data_dir, Some(DataDirSlot::Restored), None)?;
         match &options.wal_dir {
-            Some(wal_dir) => self.move_wal_out(&options.data_dir, wal_dir),
+            Some(wal_dir) => self.data().move_wal_out(&options.data_dir, wal_dir),
             None => Ok(()),
         }
     }
@@ -83,20 +84,7 @@ impl Postgres {
         if !self.options().bootstrap.has_steps() {
             return Ok(());
         }
-        durable_file::write(&self.state_path(CREATED_MARKER), b"", 0o600, self.owner())
-    }
-
-    /// The SQL that sets the [`PENDING`] comment if this member created the data; otherwise empty.
-    pub(crate) fn mark_steps_pending_sql(&self) -> Result<String, Error> {
-        if durable_file::read(&self.state_path(CREATED_MARKER))?.is_none() {
-            return Ok(String::new());
-        }
-        Ok(self.role_comment_sql(&quote_literal(PENDING)))
-    }
-
-    fn role_comment_sql(&self, text: &str) -> String {
-        let role = quote_identifier(&self.options().replication.name);
-        format!("COMMENT ON ROLE {role} IS {text};")
+        self.state_dir().write(CREATED_MARKER, b"")
     }
 
     /// Whether post-bootstrap steps from `[bootstrap]` are still pending.
@@ -107,9 +95,10 @@ impl Postgres {
         let statement = "SELECT 1 FROM pg_authid WHERE rolname = $1 \
                          AND shobj_description(oid, 'pg_authid') = $2";
         let role = &self.options().replication.name;
-        let limit = self.limits().statement;
-        let session = self.session().await?;
-        let found = session.query(limit, statement, &[role, &PENDING]).await?;
+        let found = self
+            .sessions()
+            .query(limits::STATEMENT, statement, &[role, &PENDING])
+            .await?;
         Ok(!found.is_empty())
     }
 
@@ -144,7 +133,8 @@ impl Postgres {
                 &file,
             ];
             let arguments = psql_args.map(str::to_owned).to_vec();
-            self.run_tool("psql", arguments, Some(bootstrap.time_limit))
+            self.tools()
+                .run("psql", arguments, Some(bootstrap.time_limit))
                 .await?;
         }
         if !bootstrap.post_command.is_empty() {
@@ -156,19 +146,39 @@ impl Postgres {
                 program = bootstrap.post_command[0],
                 "running bootstrap.post_command"
             );
-            self.run_bootstrap_command(
-                "bootstrap.post_command",
-                &bootstrap.post_command,
-                vec![conninfo],
-            )
-            .await?;
+            self.tools()
+                .run_bootstrap_command(
+                    "bootstrap.post_command",
+                    &bootstrap.post_command,
+                    vec![conninfo],
+                )
+                .await?;
         }
-        let session = self.session().await?;
-        let limit = self.limits().statement;
-        session.batch(limit, &self.role_comment_sql("NULL")).await?;
-        durable_file::remove(&self.state_path(CREATED_MARKER))
+        let session = self.sessions().shared().await?;
+        let limit = limits::STATEMENT;
+        session
+            .batch(limit, &self.roles().role_comment_sql("NULL"))
+            .await?;
+        durable_file::remove(&self.state_dir().join(CREATED_MARKER))
+    }
+}
+
+impl Roles {
+    /// The SQL that sets the [`PENDING`] comment if this member created the data; otherwise empty.
+    pub(crate) fn mark_steps_pending_sql(&self) -> Result<String, Error> {
+        if durable_file::read(&self.state_dir.join(CREATED_MARKER))?.is_none() {
+            return Ok(String::new());
+        }
+        Ok(self.role_comment_sql(&quote_literal(PENDING)))
     }
 
+    fn role_comment_sql(&self, text: &str) -> String {
+        let role = quote_identifier(&self.options.replication.name);
+        format!("COMMENT ON ROLE {role} IS {text};")
+    }
+}
+
+impl Tools {
     /// Runs a configured command with `extra_args` appended.
     async fn run_bootstrap_command(
         &self,
@@ -180,7 +190,7 @@ impl Postgres {
             return Ok(());
         };
         let arguments = arguments.iter().cloned().chain(extra_args).collect();
-        let limit = Some(self.options().bootstrap.time_limit);
+        let limit = Some(self.options.bootstrap.time_limit);
         self.run_program(key, program.into(), arguments, limit)
             .await
             .map(drop)

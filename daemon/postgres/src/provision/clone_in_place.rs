@@ -54,7 +54,7 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         self.prepare_clone(upstream, wanted).await?;
         let dirs = self.plan_clone(upstream).await?.dirs;
-        self.set_marker(Marker::Swap, "")?;
+        self.state_dir().set_marker(Marker::Swap, "")?;
         for dir in dirs.all() {
             for old in dir.old_paths() {
                 crate::datadir::tree::remove_tree(&old)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::datadir::state::DataDirKind;
 use crate::marker::Marker;
-use crate::{Error, Postgres, durable_file};
+use crate::{DataDir, Error, Postgres, Tools, durable_file};
 
 /// Long enough for initdb on a slow disk.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -29,77 +29,75 @@ impl Postgres {
     /// Initializes the empty data directory and returns its system identifier.
     pub async fn initdb(&self) -> Result<u64, Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        let problems = self.disallowed_parameters(&Default::default());
+        self.postmaster().require_stopped().await?;
+        let problems = self.config().disallowed_parameters(&Default::default());
         if !problems.is_empty() {
             return Err(Error::Parameters { problems });
         }
-        if self.data_dir_kind().await? != DataDirKind::Empty && !self.has_marker(Marker::Initdb) {
+        if self.data_dir_kind().await? != DataDirKind::Empty
+            && !self.state_dir().has_marker(Marker::Initdb)
+        {
             return Err(Error::NotEmpty);
         }
-        self.cancel_tools().await?;
-        self.set_marker(Marker::Initdb, "")?;
-        self.empty_for_initdb()?;
+        self.tools().cancel().await?;
+        self.state_dir().set_marker(Marker::Initdb, "")?;
+        self.data().empty_for_initdb()?;
         let bootstrap = &self.options().bootstrap;
         if !bootstrap.restore.is_empty() {
             self.bootstrap_from_backup().await?;
         } else if !bootstrap.command.is_empty() {
             self.bootstrap_by_command().await?;
-            self.import_initdb_choices(|name| LOCALE_PARAMETERS.contains(&name))?;
+            self.data()
+                .import_initdb_choices(|name| LOCALE_PARAMETERS.contains(&name))?;
         } else {
-            self.run_initdb().await?;
-            self.import_initdb_choices(|_| true)?;
+            self.tools().run_initdb().await?;
+            self.data().import_initdb_choices(|_| true)?;
         }
-        self.block_starts();
-        self.include_manual_start_conf()?;
+        self.data().block_starts();
+        self.data().include_manual_start_conf()?;
         // A restore records the recovery parameters itself, at the end of the restored WAL.
         if bootstrap.restore.is_empty() {
             self.record_parameters().await?;
         }
-        self.write_standby_signal()?;
+        self.data().write_standby_signal()?;
         durable_file::sync(&self.options().data_dir)?;
-        let control = self.control_data().await?;
+        let control = self.control().read().await?;
         self.mark_bootstrapped()?;
-        self.clear_marker(Marker::Initdb)?;
+        self.state_dir().clear_marker(Marker::Initdb)?;
         Ok(control.system_identifier)
     }
 
+    /// Recovery refuses to start with values below those that initdb recorded (such as
+    /// `max_connections = 50`), so record the lower ones with a single-user run. That is safe here
+    /// because the directory has never been used.
+    async fn record_parameters(&self) -> Result<(), Error> {
+        let control = self.control().read().await?;
+        let wanted = self.config().current_parameters();
+        let needs_lowering = control.recovery_parameters.iter().any(|(name, recorded)| {
+            wanted
+                .get(*name)
+                .and_then(|value| value.parse::<u32>().ok())
+                .is_some_and(|configured| configured < *recorded)
+        });
+        if needs_lowering {
+            self.tools().run_single_user(&wanted).await
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Tools {
     async fn run_initdb(&self) -> Result<(), Error> {
-        let password_file = self.state_path("initdb-password");
+        let password_file = self.state_dir.join("initdb-password");
         let args = self.initdb_arguments(&password_file)?;
-        let result = self.run_tool("initdb", args, Some(LIMIT)).await;
+        let result = self.run("initdb", args, Some(LIMIT)).await;
         durable_file::remove(&password_file)?;
         result.map(drop)
     }
 
-    /// Removes the leftovers of an interrupted initdb. This deletes no foreign data, because the
-    /// marker is only ever set for an empty directory.
-    fn empty_for_initdb(&self) -> Result<(), Error> {
-        let options = self.options();
-        for directory in [Some(&options.data_dir), options.wal_dir.as_ref()]
-            .into_iter()
-            .flatten()
-        {
-            crate::datadir::swap::empty_directory(directory)?;
-            crate::datadir::mounts::remove_if_empty(directory)?;
-            durable_file::make_directory(directory, self.owner())?;
-        }
-        Ok(())
-    }
-
-    /// See `write_manual_start_conf`.
-    fn include_manual_start_conf(&self) -> Result<(), Error> {
-        let path = self.data_path("postgresql.conf");
-        let mut text = durable_file::read(&path)?.unwrap_or_default();
-        text += &format!(
-            "include_if_exists = '{}'\n",
-            crate::conf::config_files::MANUAL_START_CONF
-        );
-        durable_file::write(&path, text.as_bytes(), 0o600, self.owner())
-    }
-
     fn initdb_arguments(&self, password_file: &std::path::Path) -> Result<Vec<String>, Error> {
-        let options = self.options();
+        let options = &self.options;
         let mut args = vec![
             format!("--pgdata={}", options.data_dir.display()),
             format!("--username={}", options.superuser),
@@ -117,30 +115,11 @@ impl Postgres {
         }
         if let Some(password) = &options.superuser_password {
             let line = format!("{}\n", password.expose());
-            durable_file::write(password_file, line.as_bytes(), 0o600, self.owner())?;
+            durable_file::write(password_file, line.as_bytes(), self.owner)?;
             args.push(format!("--pwfile={}", password_file.display()));
         }
         args.extend(options.bootstrap.initdb_options.iter().cloned());
         Ok(args)
-    }
-
-    /// Recovery refuses to start with values below those that initdb recorded (such as
-    /// `max_connections = 50`), so record the lower ones with a single-user run. That is safe here
-    /// because the directory has never been used.
-    async fn record_parameters(&self) -> Result<(), Error> {
-        let control = self.control_data().await?;
-        let wanted = self.user_parameters(&self.inputs());
-        let needs_lowering = control.recovery_parameters.iter().any(|(name, recorded)| {
-            wanted
-                .get(*name)
-                .and_then(|value| value.parse::<u32>().ok())
-                .is_some_and(|configured| configured < *recorded)
-        });
-        if needs_lowering {
-            self.run_single_user(&wanted).await
-        } else {
-            Ok(())
-        }
     }
 
     /// Runs `postgres --single` without input: it recovers if necessary, records the parameters and
@@ -151,7 +130,7 @@ impl Postgres {
     ) -> Result<(), Error> {
         let mut args = vec!["--single".to_owned()];
         args.push("-D".to_owned());
-        args.push(self.options().data_dir.display().to_string());
+        args.push(self.options.data_dir.display().to_string());
         for (name, _) in crate::datadir::control_data::RECOVERY_PARAMETERS {
             if let Some(value) = parameters.get(name) {
                 args.push("-c".to_owned());
@@ -167,8 +146,34 @@ impl Postgres {
             args.push(format!("{name}={value}"));
         }
         args.push("template1".to_owned());
-        self.run_tool("postgres", args, Some(LIMIT))
-            .await
-            .map(|_| ())
+        self.run("postgres", args, Some(LIMIT)).await.map(|_| ())
+    }
+}
+
+impl DataDir {
+    /// Removes the leftovers of an interrupted initdb. This deletes no foreign data, because the
+    /// marker is only ever set for an empty directory.
+    fn empty_for_initdb(&self) -> Result<(), Error> {
+        let options = &self.options;
+        for directory in [Some(&options.data_dir), options.wal_dir.as_ref()]
+            .into_iter()
+            .flatten()
+        {
+            crate::datadir::swap::empty_directory(directory)?;
+            crate::datadir::mounts::remove_if_empty(directory)?;
+            durable_file::make_directory(directory, self.owner)?;
+        }
+        Ok(())
+    }
+
+    /// See `write_manual_start_conf`.
+    fn include_manual_start_conf(&self) -> Result<(), Error> {
+        let path = self.join("postgresql.conf");
+        let mut text = durable_file::read(&path)?.unwrap_or_default();
+        text += &format!(
+            "include_if_exists = '{}'\n",
+            crate::conf::config_files::MANUAL_START_CONF
+        );
+        durable_file::write(&path, text.as_bytes(), self.owner)
     }
 }

@@ -15,7 +15,7 @@ use crate::datadir::swap::{CLONE, SwapDir};
 use crate::datadir::tablespaces;
 use crate::datadir::tree::remove_tree;
 use crate::options::Upstream;
-use crate::{Error, Postgres, durable_file};
+use crate::{DataDir, Error, Postgres, durable_file};
 
 /// Where a copy from the repository is staged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct RebuildTarget {
     pub arguments: Vec<String>,
 }
 
-impl Postgres {
+impl DataDir {
     /// Where to stage the copy that [`Postgres::activate_rebuilt`] activates.
     ///
     /// # Errors
@@ -37,7 +37,9 @@ impl Postgres {
             arguments: self.rebuild_arguments(CLONE),
         })
     }
+}
 
+impl Postgres {
     /// Stages a copy with `postgres.clone_command`, which gets the same arguments as under Patroni.
     /// Returns the copy's timeline.
     ///
@@ -50,14 +52,14 @@ impl Postgres {
         database: Option<u64>,
     ) -> Result<TimelineId, Error> {
         let options = self.options();
-        let staging = self.data_swap_dir()?.staging;
+        let staging = self.data().data_swap_dir()?.staging;
         {
             let _lock = self.inner.change_lock.lock().await;
             // A tool started by an earlier daemon process would write to the same directory.
-            self.cancel_tools().await?;
+            self.tools().cancel().await?;
             remove_tree(&staging)?;
             durable_file::make_directory(&staging, self.owner())?;
-            self.write_config(&self.inputs())?; // creates the passfile
+            self.config().write_passfile()?;
         }
         let Some((program, leading_args)) = options.clone_command.split_first() else {
             let why = "postgres.clone_command is not set".to_owned();
@@ -71,9 +73,10 @@ impl Postgres {
         ];
         let arguments = leading_args.iter().cloned().chain(extra_args).collect();
         tracing::info!(program, "running postgres.clone_command");
-        self.run_program("clone_command", program.into(), arguments, None)
+        self.tools()
+            .run_program("clone_command", program.into(), arguments, None)
             .await?;
-        let control = self.control_data_in(&staging).await?;
+        let control = self.tools().control_data_in(&staging).await?;
         let found = control.system_identifier;
         if let Some(wanted) = database.filter(|wanted| *wanted != found) {
             return Err(Error::WrongSystemIdentifier { found, wanted });
@@ -97,10 +100,10 @@ impl Postgres {
     /// The server is running, or a file operation failed.
     pub async fn activate_rebuilt(&self) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        self.cancel_tools().await?;
-        self.require_mounts().await?;
-        let mut dirs = self.clone_dirs()?;
+        self.postmaster().require_stopped().await?;
+        self.tools().cancel().await?;
+        self.volumes().require_mounts().await?;
+        let mut dirs = self.data().clone_dirs()?;
         // A copy made by `clone_command` may link to tablespace directories of its own.
         let linked = tablespaces::linked(&dirs.data.staging)?;
         dirs.tablespaces
@@ -121,16 +124,11 @@ impl Postgres {
             remove_tree(&copy.join(name))?;
         }
         // `ALTER SYSTEM` settings belong to the member, not to the backup.
-        let auto_conf = durable_file::read(&self.data_path(AUTO_CONF))?.unwrap_or_default();
-        durable_file::write(
-            &copy.join(AUTO_CONF),
-            auto_conf.as_bytes(),
-            0o600,
-            self.owner(),
-        )?;
+        let auto_conf = durable_file::read(&self.data().join(AUTO_CONF))?.unwrap_or_default();
+        durable_file::write(&copy.join(AUTO_CONF), auto_conf.as_bytes(), self.owner())?;
         if let Some(wal) = &dirs.wal {
             remove_tree(&wal.staging)?;
-            self.move_wal_out(copy, &wal.staging)?;
+            self.data().move_wal_out(copy, &wal.staging)?;
         }
         self.activate_staged(&dirs)
     }

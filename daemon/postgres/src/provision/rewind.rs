@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 
 use cluster_core::model::{Lsn, TimelineId};
 use cluster_host::files;
-use cluster_host::wal::{SegmentName, segments_in};
+use cluster_host::wal::SegmentName;
 use clusterd_guard::mutants::{self, Mutant};
 
 use crate::marker::Marker;
 use crate::options::Upstream;
-use crate::{Error, Postgres, ToolExit, durable_file};
+use crate::{DataDir, Error, Postgres, ToolExit, durable_file};
 
 /// The result of a rewind.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,22 +44,24 @@ impl Postgres {
         fork: Lsn,
     ) -> Result<RewindOutcome, Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        if let Some(marker) = self.any_marker() {
+        self.postmaster().require_stopped().await?;
+        if let Some(marker) = self.state_dir().any_marker() {
             return Err(Error::Unfinished { marker });
         }
-        let control = self.control_data().await?;
+        let control = self.control().read().await?;
         let needs_clone = |why: &str| Error::NeedsClone {
             why: why.to_owned(),
         };
         // Save it before any check can demand a clone, which would discard it.
-        let outcome = self.save_divergent_wal(abandoned, fork, control.wal_segment_bytes)?;
-        if self.contains_pre_restore_data()? {
+        let outcome = self
+            .data()
+            .save_divergent_wal(abandoned, fork, control.wal_segment_bytes)?;
+        if self.data().contains_pre_restore_data()? {
             return Err(needs_clone(
                 "it contains the pre-restore data, which pg_rewind would delete",
             ));
         }
-        if self.contains_diverged_copy()? {
+        if self.data().contains_diverged_copy()? {
             return Err(needs_clone(
                 "it contains a copy of diverged data, which pg_rewind would delete",
             ));
@@ -75,14 +77,15 @@ impl Postgres {
                 "neither data checksums nor wal_log_hints are enabled",
             ));
         }
-        self.write_config(&self.inputs())?; // creates the passfile
+        self.config().write_passfile()?;
         // A missing privilege that pg_rewind discovers midway would force a clone.
-        let conninfo = self.check_rewind_login(source).await?;
-        self.require_copyable().await?;
-        self.source_tablespaces(&conninfo).await?;
-        self.block_starts();
+        let conninfo = self.remote().check_rewind_login(source).await?;
+        self.volumes().require_copyable().await?;
+        self.remote().source_tablespaces(&conninfo).await?;
+        self.data().block_starts();
         if !mutants::is_on(Mutant::RewindWithoutMarker) {
-            self.set_marker(Marker::Rewind, &source.member.to_string())?;
+            self.state_dir()
+                .set_marker(Marker::Rewind, &source.member.to_string())?;
         }
         let args = vec![
             format!("--target-pgdata={}", self.options().data_dir.display()),
@@ -90,28 +93,29 @@ impl Postgres {
             "--no-ensure-shutdown".to_owned(),
             "--progress".to_owned(),
         ];
-        match self.run_tool("pg_rewind", args, None).await {
+        match self.tools().run("pg_rewind", args, None).await {
             Ok(output) if output.contains("no rewind required") => {
                 // Nothing was changed although the ledger shows a divergence: two different
                 // histories share one timeline number.
-                self.write_standby_signal()?;
-                self.clear_marker(Marker::Rewind)?;
+                self.data().write_standby_signal()?;
+                self.state_dir().clear_marker(Marker::Rewind)?;
                 Err(needs_clone(
                     "pg_rewind found no divergence, but the cluster's timeline history shows \
                      one",
                 ))
             }
             Ok(_) => {
-                self.remove_placeholders()?;
+                self.wal().remove_placeholders()?;
                 // pg_rewind keeps the divergent records in the segment of the fork. Without the new
                 // timeline's copy of it, recovery would replay them over the source's pages.
                 for timeline in abandoned {
-                    self.truncate_wal_at(*timeline, fork, control.wal_segment_bytes)?;
+                    self.wal()
+                        .truncate_at(*timeline, fork, control.wal_segment_bytes)?;
                 }
-                self.write_standby_signal()?;
-                self.control_data().await?;
+                self.data().write_standby_signal()?;
+                self.control().read().await?;
                 self.set_rewind_flag(&source.member.to_string())?;
-                self.clear_marker(Marker::Rewind)?;
+                self.state_dir().clear_marker(Marker::Rewind)?;
                 Ok(outcome)
             }
             Err(error) => self.classify_rewind_failure(error),
@@ -123,13 +127,14 @@ impl Postgres {
         let Error::ToolFailed { output, exit, .. } = &error else {
             return Err(error); // killed or unknown: keep the marker
         };
-        let log = durable_file::read_lossy(&self.state_path("pg_rewind.log"))?.unwrap_or_default();
+        let log =
+            durable_file::read_lossy(&self.state_dir().join("pg_rewind.log"))?.unwrap_or_default();
         // Missing output proves nothing: the log's volume may be full.
         let has_reported = matches!(exit, ToolExit::Code(_))
             && ["error: ", "fatal: "].iter().any(|word| log.contains(word));
         if has_reported && !log.contains("connected to server") {
-            self.write_standby_signal()?;
-            self.clear_marker(Marker::Rewind)?;
+            self.data().write_standby_signal()?;
+            self.state_dir().clear_marker(Marker::Rewind)?;
             return Err(Error::SourceUnreachable {
                 why: output.clone(),
             });
@@ -138,16 +143,9 @@ impl Postgres {
             why: output.clone(),
         })
     }
+}
 
-    /// The sorted names of the segments in `pg_wal` on the timeline of `first`, starting at
-    /// `first`.
-    pub(crate) fn segments_from(&self, first: SegmentName) -> Result<Vec<SegmentName>, Error> {
-        let wal = self.data_path("pg_wal");
-        let mut names = segments_in(&wal).map_err(Error::file("list", &wal))?;
-        names.retain(|name| name.timeline == first.timeline && *name >= first);
-        Ok(names)
-    }
-
+impl DataDir {
     /// Saves the segments with WAL after the fork, unless that would exceed the size limit.
     fn save_divergent_wal(
         &self,
@@ -155,19 +153,19 @@ impl Postgres {
         fork: Lsn,
         segment_bytes: u64,
     ) -> Result<RewindOutcome, Error> {
-        let wal = self.data_path("pg_wal");
+        let wal = self.wal.path();
         let at_fork = |timeline: &TimelineId| SegmentName::at(*timeline, fork, segment_bytes);
         let mut names = Vec::new();
         for timeline in abandoned {
-            names.append(&mut self.segments_from(at_fork(timeline))?);
+            names.append(&mut self.wal.segments_from(at_fork(timeline))?);
         }
         // Recycled segments contain no WAL of this timeline yet.
         names.retain(|name| has_matching_page_address(&wal, *name, segment_bytes));
-        let root = self.state_path("divergent-wal");
-        durable_file::make_directory(&root, self.owner())?;
+        let root = self.state_dir.join("divergent-wal");
+        durable_file::make_directory(&root, self.owner)?;
         let needed = names.len() as u64 * segment_bytes;
         let kept = files::bytes_below(&root);
-        if kept + needed > self.options().divergent_wal_cap_bytes {
+        if kept + needed > self.options.divergent_wal_cap_bytes {
             tracing::warn!(
                 needed,
                 kept,
@@ -182,11 +180,11 @@ impl Postgres {
             Some(newest) => format!("timeline-{newest}-from-{}", at_fork(newest)),
             None => format!("from-{:016X}", fork.0),
         });
-        durable_file::make_directory(&directory, self.owner())?;
+        durable_file::make_directory(&directory, self.owner)?;
         for name in &names {
             let target = name.path_in(&directory);
             fs::copy(name.path_in(&wal), &target).map_err(Error::file("copy", &target))?;
-            self.owner()
+            self.owner
                 .chown(&target)
                 .map_err(Error::file("change the owner of", &target))?;
             durable_file::sync(&target)?;

@@ -4,8 +4,8 @@ use cluster_core::model::wal::timeline::HistoryLine;
 use cluster_core::model::{Lsn, TimelineId};
 
 use crate::options::Upstream;
-use crate::tool;
 use crate::{Error, Postgres};
+use crate::{Remote, tool};
 
 /// The timeline that pg_rewind takes for the source's, before PostgreSQL 16.
 const CHECKPOINT_TIMELINE: &str = "SELECT timeline_id FROM pg_control_checkpoint()";
@@ -32,23 +32,24 @@ impl Postgres {
         source: &Upstream,
         timeline: TimelineId,
     ) -> Result<Option<RewindPlan>, Error> {
-        let theirs = self.lineage_of(source).await?;
-        if theirs.system_identifier != self.control_data().await?.system_identifier {
+        let theirs = self.remote().lineage_of(source).await?;
+        if theirs.system_identifier != self.control().read().await?.system_identifier {
             return Ok(None);
         }
-        let own = spans(&self.history_of(timeline)?, timeline);
+        let own = spans(&self.wal().history_of(timeline)?, timeline);
         let lines: Vec<HistoryLine> = theirs.history.iter().map(|switch| switch.line).collect();
         Ok(plan(&own, &spans(&lines, theirs.timeline)))
     }
+}
 
+impl Remote {
     /// The timeline of the source's latest checkpoint or restartpoint.
     ///
     /// # Errors
     /// [`Error::SourceUnreachable`] if the rewind role cannot query the source.
     pub async fn checkpoint_timeline_of(&self, source: &Upstream) -> Result<TimelineId, Error> {
         let conninfo = self.check_rewind_login(source).await?;
-        let args = ["-XAtqw", "-d", &conninfo, "-c", CHECKPOINT_TIMELINE].map(str::to_owned);
-        let output = self.read_tool("psql", &args).await?;
+        let output = self.tools.psql(&conninfo, CHECKPOINT_TIMELINE).await?;
         match output.stdout.trim().parse() {
             Ok(timeline) if output.success => Ok(TimelineId(timeline)),
             Ok(_) | Err(_) => Err(Error::SourceUnreachable {

@@ -50,7 +50,7 @@ impl Postgres {
             ("backup_label.old", RewindState::Started),
         ];
         let found = newest.into_iter().find_map(|(name, label)| {
-            let text = durable_file::read_lossy(&self.data_path(name)).ok()??;
+            let text = durable_file::read_lossy(&self.data().join(name)).ok()??;
             Some((text, label))
         });
         let (text, label) = found?;
@@ -67,17 +67,17 @@ impl Postgres {
     /// follows.
     pub(crate) async fn rewound_for(&self) -> Option<Epoch> {
         let is_unfinished = match self.on_disk(Postgres::rewind_state).await.ok()?? {
-            RewindState::Started => self.control_data().await.ok()?.backup_end_required,
+            RewindState::Started => self.control().read().await.ok()?.backup_end_required,
             RewindState::NotStarted | RewindState::Recovering => true,
         };
-        let upstream = self.inputs().upstream;
+        let upstream = self.config().inputs().upstream;
         is_unfinished.then(|| upstream.map_or(Epoch::NONE, |upstream| upstream.epoch))
     }
 
     /// Writes the flag file. Must be called after a rewind, before the directory may be started.
     pub(crate) fn set_rewind_flag(&self, source: &str) -> Result<(), Error> {
-        let path = self.state_path(FLAG_FILE);
-        durable_file::write(&path, source.as_bytes(), 0o600, self.owner())?;
+        let path = self.state_dir().join(FLAG_FILE);
+        durable_file::write(&path, source.as_bytes(), self.owner())?;
         self.inner.is_rewound.store(true, Ordering::Release);
         Ok(())
     }
@@ -89,7 +89,7 @@ impl Postgres {
 
     /// Removes the flag file once the server has accepted a session.
     pub(crate) fn clear_rewind_flag(&self) -> Result<(), Error> {
-        durable_file::remove(&self.state_path(FLAG_FILE))?;
+        durable_file::remove(&self.state_dir().join(FLAG_FILE))?;
         self.inner.is_rewound.store(false, Ordering::Release);
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Postgres {
     pub(crate) fn load_rewind_flag(&self) {
         // Any error other than "not found" counts as present.
         let is_gone = matches!(
-            self.state_path(FLAG_FILE).symlink_metadata(),
+            self.state_dir().join(FLAG_FILE).symlink_metadata(),
             Err(error) if error.kind() == io::ErrorKind::NotFound
         );
         self.inner.is_rewound.store(!is_gone, Ordering::Release);

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::datadir::swap::{SwapDir, SwapDirs};
 use crate::datadir::tree::has_no_data;
 use crate::options::Upstream;
-use crate::tool;
+use crate::{DataDir, Remote, tool};
 use crate::{Error, Postgres};
 
 /// Each tablespace with the directory of its databases.
@@ -82,9 +82,9 @@ impl Postgres {
     /// Plans a clone. The source of a standby cluster may reject the rewind role. pg_basebackup then
     /// creates new tablespaces at their original paths, or reports why it cannot.
     pub(crate) async fn plan_clone(&self, upstream: &Upstream) -> Result<ClonePlan, Error> {
-        self.require_replaceable().await?;
+        self.volumes().require_replaceable().await?;
         let mut plan = ClonePlan {
-            dirs: self.clone_dirs()?,
+            dirs: self.data().clone_dirs()?,
             sizes: Vec::new(),
         };
         match Box::pin(self.add_source_tablespaces(&mut plan, upstream)).await {
@@ -103,24 +103,30 @@ impl Postgres {
         plan: &mut ClonePlan,
         upstream: &Upstream,
     ) -> Result<(), Error> {
-        let conninfo = self.check_rewind_login(upstream).await?;
+        let conninfo = self.remote().check_rewind_login(upstream).await?;
         let known = &mut plan.dirs.tablespaces;
-        for location in self.source_tablespaces(&conninfo).await? {
-            let home = self.local_location(&location);
+        for location in self.remote().source_tablespaces(&conninfo).await? {
+            let home = self.data().local_location(&location);
             // Never move foreign data away: pg_basebackup rejects a non-empty directory instead.
             if !known.iter().any(|dir| dir.current == home) && has_no_data(&home) {
                 known.push(SwapDir::inside(home));
             }
         }
         if !known.is_empty() {
-            for size in self.query_source::<SourceSize>(&conninfo, SIZES).await? {
+            for size in self
+                .remote()
+                .query_source::<SourceSize>(&conninfo, SIZES)
+                .await?
+            {
                 plan.sizes
-                    .push((self.local_location(&size.location), size.bytes));
+                    .push((self.data().local_location(&size.location), size.bytes));
             }
         }
         Ok(())
     }
+}
 
+impl Remote {
     /// The locations of the source's tablespaces. Fails if one lacks its files, because pg_basebackup
     /// would omit them and pg_rewind would delete ours.
     pub(crate) async fn source_tablespaces(&self, conninfo: &str) -> Result<Vec<PathBuf>, Error> {
@@ -137,18 +143,6 @@ impl Postgres {
             .collect())
     }
 
-    /// The default tablespace and in-place ones have no absolute location.
-    fn local_location(&self, remote: &Path) -> PathBuf {
-        let options = self.options();
-        let mapped = options
-            .tablespace_map
-            .iter()
-            .find(|(source, _)| source == remote);
-        options
-            .data_dir
-            .join(mapped.map_or(remote, |(_, local)| local))
-    }
-
     async fn query_source<T: DeserializeOwned>(
         &self,
         conninfo: &str,
@@ -157,10 +151,23 @@ impl Postgres {
         let sql = format!(
             "WITH spaces AS ({TABLESPACES}) SELECT coalesce(json_agg(found), '[]') FROM ({query}) found"
         );
-        let arguments = ["-XAtqw", "-d", conninfo, "-c", &sql].map(str::to_owned);
-        let output = self.read_tool("psql", &arguments).await?;
+        let output = self.tools.psql(conninfo, &sql).await?;
         serde_json::from_str(&output.stdout).map_err(|_| Error::SourceUnreachable {
             why: tool::tail(&output.stderr),
         })
+    }
+}
+
+impl DataDir {
+    /// The default tablespace and in-place ones have no absolute location.
+    fn local_location(&self, remote: &Path) -> PathBuf {
+        let options = &self.options;
+        let mapped = options
+            .tablespace_map
+            .iter()
+            .find(|(source, _)| source == remote);
+        options
+            .data_dir
+            .join(mapped.map_or(remote, |(_, local)| local))
     }
 }

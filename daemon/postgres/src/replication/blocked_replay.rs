@@ -3,14 +3,11 @@
 //! The WAL that it has acknowledged is on disk, so its end of WAL is read from the files. That WAL
 //! may continue on a later timeline than replay has reached.
 
-use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use tokio_postgres::Row;
 
 use crate::conf::config_files::APPLY_DELAY;
-use crate::datadir::state::is_placeholder;
-use crate::options::Gate;
-use crate::{Error, Postgres, sql};
+use crate::{Error, Postgres, Sessions, limits, sql};
 
 /// Whether the startup process waits for a session, according to the columns `startup_wait` and
 /// `startup_wait_type`. Source: the manual's tables of wait events.
@@ -37,9 +34,10 @@ impl Postgres {
                 why: "it may still receive WAL".to_owned(),
             });
         }
-        let segment = self.control_data().await?.wal_segment_bytes;
+        let segment = self.control().read().await?.wal_segment_bytes;
         let replayed = standby.replayed;
         let own = self
+            .wal()
             .timeline_on_disk(replayed, segment)
             .unwrap_or(standby.timeline);
         self.end_of_wal_after(own, replayed, standby.received).await
@@ -52,11 +50,11 @@ impl Postgres {
         replayed: Lsn,
         received: Option<Lsn>,
     ) -> Result<(TimelineId, Lsn), Error> {
-        let segment = self.control_data().await?.wal_segment_bytes;
-        for (timeline, fork) in self.later_timelines(own, replayed)?.into_iter().rev() {
+        let segment = self.control().read().await?.wal_segment_bytes;
+        for (timeline, fork) in self.wal().later_timelines(own, replayed)?.into_iter().rev() {
             // A history file may have arrived without any WAL.
-            if self.has_segment(timeline, fork, segment)
-                && let Some(end) = self.last_record(fork, timeline, segment).await?
+            if self.wal().has_segment(timeline, fork, segment)
+                && let Some(end) = self.wal().last_record(fork, timeline, segment).await?
             {
                 return Ok((timeline, end));
             }
@@ -66,53 +64,27 @@ impl Postgres {
         let received = received.unwrap_or(Lsn::ZERO);
         let last_segment_start = Lsn(received.0.saturating_sub(1) / segment * segment);
         if last_segment_start > replayed
-            && let Some(end) = self.last_record(last_segment_start, own, segment).await?
+            && let Some(end) = self
+                .wal()
+                .last_record(last_segment_start, own, segment)
+                .await?
         {
             return Ok((own, end));
         }
         // If replay ended at a segment boundary, the next segment may not exist.
         let is_at_boundary = replayed.0.is_multiple_of(segment);
-        if is_at_boundary && !self.has_segment(own, replayed, segment) {
+        if is_at_boundary && !self.wal().has_segment(own, replayed, segment) {
             return Ok((own, replayed));
         }
-        let end = self.last_record(replayed, own, segment).await?;
+        let end = self.wal().last_record(replayed, own, segment).await?;
         Ok((own, end.unwrap_or(replayed)))
-    }
-
-    /// The timelines that recovery would switch to from `own`, with their fork LSNs, oldest first.
-    fn later_timelines(
-        &self,
-        own: TimelineId,
-        replayed: Lsn,
-    ) -> Result<Vec<(TimelineId, Lsn)>, Error> {
-        let mut later = Vec::new();
-        for (timeline, text) in self.histories()? {
-            if timeline <= own || is_placeholder(&text) {
-                continue;
-            }
-            let Some(lines) = parse_history(&text) else {
-                continue;
-            };
-            let forks_from_own =
-                |line: &&cluster_core::model::wal::timeline::HistoryLine| line.parent == own;
-            let is_reachable = lines
-                .iter()
-                .find(forks_from_own)
-                .is_some_and(|line| line.end >= replayed);
-            if let Some(last) = lines.last()
-                && is_reachable
-            {
-                later.push((timeline, last.end));
-            }
-        }
-        Ok(later)
     }
 
     /// Whether a parameter is lower here than on the primary whose WAL is being replayed. Recovery
     /// then pauses, and resuming it would shut the server down.
     pub(crate) async fn has_insufficient_parameters(&self) -> Result<bool, Error> {
-        let recorded = self.control_data().await?.recovery_parameters;
-        let runs_with = self.running_recovery_parameters().await?;
+        let recorded = self.control().read().await?.recovery_parameters;
+        let runs_with = self.sessions().running_recovery_parameters().await?;
         let is_lower = |(name, value)| recorded.get(name).is_some_and(|recorded| value < *recorded);
         Ok(runs_with.into_iter().any(is_lower))
     }
@@ -124,25 +96,29 @@ impl Postgres {
     /// The reload or a statement failed.
     pub async fn unblock_replay(&self) -> Result<(), Error> {
         // A value set with `ALTER SYSTEM` would override ours.
-        if self.remove_from_auto_conf(APPLY_DELAY)? {
+        if self.data().remove_from_auto_conf(APPLY_DELAY)? {
             tracing::warn!("removed {APPLY_DELAY} from postgresql.auto.conf");
         }
         self.edit_config(|inputs| inputs.replays_at_once = true)
             .await?;
-        match self.resume_replay().await {
+        match self.sessions().resume_replay().await {
             Err(error) if error.is_refusal() => {
                 // Without SQL the blockers cannot be identified. This also frees a connection slot.
-                self.edit_config(|inputs| inputs.gate = Gate::Closed)
-                    .await?;
-                self.terminate_clients(usize::MAX).await.map(drop)
+                self.close_gate().await?;
+                self.postmaster()
+                    .terminate_clients(usize::MAX)
+                    .await
+                    .map(drop)
             }
             resumed => resumed,
         }
     }
+}
 
+impl Sessions {
     async fn resume_replay(&self) -> Result<(), Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
+        let session = self.shared().await?;
+        let limit = limits::STATEMENT;
         session.batch(limit, sql::RESUME_REPLAY).await?;
         if is_in_conflict(&session.query_one(limit, sql::STARTUP_WAIT, &[]).await?) {
             let sessions: i64 = session

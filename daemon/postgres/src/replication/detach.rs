@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::options::ConfigInputs;
 use crate::server::processes;
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, sql};
+use crate::{Error, Postgres, Sessions, limits, sql};
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
@@ -36,13 +36,13 @@ impl Postgres {
         let inputs = ConfigInputs {
             upstream: None,
             restore_command: None,
-            ..self.inputs()
+            ..self.config().inputs()
         };
         self.apply_config_locked(&inputs).await?;
         if mutants::is_on(Mutant::SealsWithReceiver) {
             return Ok(());
         }
-        let ServerProcess::Running { pid, .. } = self.process().await? else {
+        let ServerProcess::Running { pid, .. } = self.postmaster().process().await? else {
             return Ok(()); // for a stopped server, writing the files is enough
         };
         let before = processes::startup_sleep_count(pid);
@@ -66,7 +66,7 @@ impl Postgres {
             };
             let mut has_reloaded = has_looped;
             if !has_looped && has_sql {
-                let progress = self.startup_progress().await;
+                let progress = self.sessions().startup_progress().await;
                 has_sql = !progress.as_ref().is_err_and(Error::is_refusal);
                 if let Ok((retries, replayed)) = progress {
                     // A busy one need not sleep, but handles signals before each record.
@@ -106,16 +106,17 @@ impl Postgres {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
 
+impl Sessions {
     /// Whether the startup process has run out of WAL and is waiting to retry, and its position.
     async fn startup_progress(&self) -> Result<(bool, Option<i64>), Error> {
-        let session = self.session().await?;
-        let row = session
-            .query_one(self.limits().observe, sql::STARTUP_WAIT, &[])
+        let row = self
+            .query_one(limits::OBSERVE, sql::STARTUP_WAIT, &[])
             .await?;
         let wait: Option<String> = row.get("startup_wait");
         let retries =
-            wait.is_some_and(|event| self.major().retry_wait_events().contains(&event.as_str()));
+            wait.is_some_and(|event| self.major.retry_wait_events().contains(&event.as_str()));
         Ok((retries, row.get("replayed")))
     }
 }

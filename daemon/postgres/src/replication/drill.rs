@@ -4,13 +4,11 @@
 use std::time::Duration;
 
 use cluster_core::model::Lsn;
-use nix::sys::signal::Signal;
 
 use crate::conf::conninfo;
-use crate::server::processes;
 use crate::session::Session;
-use crate::tool;
-use crate::{Error, Postgres, ServerProcess, Upstream};
+use crate::{Error, Postgres, Upstream};
+use crate::{Remote, Sessions, tool};
 
 /// Longer than any fault of a drill blocks a commit.
 const COMMIT_LIMIT: Duration = Duration::from_secs(60);
@@ -33,33 +31,39 @@ pub struct ProbeCommit {
 
 /// Commits on the local server or on another member's.
 pub struct CommitProbe {
-    postgres: Postgres,
+    sessions: Sessions,
     /// `None` for the local server.
-    remote: Option<Upstream>,
+    remote: Option<(Remote, Upstream)>,
     session: Option<Session>,
 }
 
 impl Postgres {
-    /// Sends `SIGKILL` to the postmaster, without telling the guard or the member loop.
-    ///
-    /// # Errors
-    /// The server is not running.
-    pub async fn crash_postmaster(&self) -> Result<(), Error> {
-        let ServerProcess::Running { pid, .. } = self.process().await? else {
-            let why = "there is no postmaster".to_owned();
-            return Err(Error::NotRunning { why });
-        };
-        processes::signal(pid, Signal::SIGKILL);
-        Ok(())
-    }
-
     /// A probe of `remote`, or of the local server. It connects when it is used.
     pub fn commit_probe(&self, remote: Option<Upstream>) -> CommitProbe {
         CommitProbe {
-            postgres: self.clone(),
-            remote,
+            sessions: self.sessions().clone(),
+            remote: remote.map(|primary| (self.remote().clone(), primary)),
             session: None,
         }
+    }
+}
+
+impl Remote {
+    /// Runs a statement whose commit waits for the synchronous standbys.
+    async fn query_synchronously(
+        &self,
+        primary: &Upstream,
+        statement: &str,
+    ) -> Result<String, Error> {
+        // psql has the same libpq settings as pg_rewind, whose login `doctor` checks.
+        let target = conninfo::rewind(&self.options, primary, self.databases.maintenance());
+        let mut args = vec!["-XAtqw", "-v", "ON_ERROR_STOP=1", "-d", &target];
+        args.extend(["-c", WAIT_FOR_STANDBYS, "-c", statement]);
+        let output = self.tools.read("psql", &args).await?;
+        if !output.success {
+            return Err(failed(tool::tail(&output.stderr)));
+        }
+        Ok(output.stdout.trim().to_owned())
     }
 }
 
@@ -91,25 +95,13 @@ impl CommitProbe {
 
     /// Runs a statement that returns one text value.
     async fn query(&mut self, statement: &str) -> Result<String, Error> {
-        let postgres = &self.postgres;
-        if let Some(remote) = &self.remote {
-            // psql has the same libpq settings as pg_rewind, whose login `doctor` checks.
-            let database = postgres.maintenance_database();
-            let target = conninfo::rewind(postgres.options(), remote, database);
-            let mut args = vec!["-XAtqw", "-v", "ON_ERROR_STOP=1", "-d", &target];
-            args.extend(["-c", WAIT_FOR_STANDBYS, "-c", statement]);
-            let args: Vec<String> = args.into_iter().map(str::to_owned).collect();
-            let output = postgres.read_tool("psql", &args).await?;
-            return if output.success {
-                Ok(output.stdout.trim().to_owned())
-            } else {
-                Err(failed(tool::tail(&output.stderr)))
-            };
+        if let Some((remote, primary)) = &self.remote {
+            return remote.query_synchronously(primary, statement).await;
         }
         let session = match self.session.take() {
             Some(session) => session,
             None => {
-                let session = postgres.connect().await?;
+                let session = self.sessions.connect().await?;
                 session.batch(COMMIT_LIMIT, WAIT_FOR_STANDBYS).await?;
                 session
             }

@@ -1,17 +1,17 @@
 //! Tests this member's logins to another member, with the libpq settings that the real clients use.
 
+use crate::Error;
 use crate::conf::conninfo;
 use crate::databases::MAINTENANCE;
 use crate::options::Upstream;
-use crate::tool;
-use crate::{Error, Postgres};
+use crate::{Remote, tool};
 
 /// Fails unless the role may call each function that pg_rewind needs.
 const REWIND_PROBE: &str = "\
 SELECT FROM pg_ls_dir('pg_tblspc', true, false) a, pg_stat_file('PG_VERSION', true) b, \
   pg_read_binary_file('PG_VERSION') c, pg_read_binary_file('PG_VERSION', 0, 1, true) d";
 
-impl Postgres {
+impl Remote {
     /// Opens and closes a replication connection.
     ///
     /// # Errors
@@ -28,12 +28,11 @@ impl Postgres {
     /// [`Error::SourceUnreachable`], with libpq's message for each database.
     pub async fn check_rewind_login(&self, source: &Upstream) -> Result<String, Error> {
         let mut databases = MAINTENANCE;
-        databases.sort_by_key(|name| *name != self.maintenance_database());
+        databases.sort_by_key(|name| *name != self.databases.maintenance());
         let mut errors = Vec::new();
         for database in databases {
-            let conninfo = conninfo::rewind(self.options(), source, database);
-            let args = ["-XAtqw", "-d", &conninfo, "-c", REWIND_PROBE].map(str::to_owned);
-            let output = self.read_tool("psql", &args).await?;
+            let conninfo = conninfo::rewind(&self.options, source, database);
+            let output = self.tools.psql(&conninfo, REWIND_PROBE).await?;
             if output.success {
                 return Ok(conninfo);
             }

@@ -3,13 +3,15 @@
 //! Passwords never appear in SQL, where they could be logged: a SCRAM verifier is computed here and
 //! sent instead.
 
+use std::sync::Arc;
+
 use postgres_protocol::password::scram_sha_256;
 
 use crate::conf::conninfo::{quote_identifier, quote_literal};
 use crate::databases::MAINTENANCE;
 use crate::options::Role;
 use crate::session::Session;
-use crate::{Error, Postgres};
+use crate::{Error, Major, PostgresOptions, Sessions, StateDir, limits};
 
 /// Settings that the members' roles copy from the daemon's session. A role's default overrides
 /// those of the database and the cluster, even for superuser-only settings.
@@ -42,15 +44,41 @@ const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-impl Postgres {
+/// Maintains the roles of the members and of the application.
+#[derive(Clone)]
+pub struct Roles {
+    pub(crate) options: Arc<PostgresOptions>,
+    major: Major,
+    pub(crate) state_dir: StateDir,
+    sessions: Sessions,
+    /// Serializes role changes: PostgreSQL rejects concurrent updates of a catalog row.
+    lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Roles {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        major: Major,
+        state_dir: &StateDir,
+        sessions: &Sessions,
+    ) -> Self {
+        Self {
+            options: Arc::clone(options),
+            major,
+            state_dir: state_dir.clone(),
+            sessions: sessions.clone(),
+            lock: Arc::default(),
+        }
+    }
+
     /// Creates or updates the replication and rewind roles, and creates the application's database.
     /// Idempotent.
-    pub async fn create_roles(&self) -> Result<(), Error> {
-        let limit = self.limits().statement;
-        let session = self.connect().await?;
+    pub async fn create(&self) -> Result<(), Error> {
+        let limit = limits::STATEMENT;
+        let session = self.sessions.connect().await?;
         let statements = self.member_roles(&session).await? + &self.mark_steps_pending_sql()?;
         session.batch(limit, &statements).await?;
-        let Some(app) = &self.options().app else {
+        let Some(app) = &self.options.app else {
             return Ok(());
         };
         session
@@ -74,7 +102,8 @@ impl Postgres {
             );
             // Copying a template may take long on a slow disk.
             let limit = std::time::Duration::from_secs(60);
-            self.connect_with(limit)
+            self.sessions
+                .connect_with(limit)
                 .await?
                 .batch(limit, &statement)
                 .await?;
@@ -87,24 +116,24 @@ impl Postgres {
     ///
     /// # Errors
     /// The server refused; nothing was changed.
-    pub async fn apply_member_roles(&self) -> Result<(), Error> {
-        let _lock = self.inner.roles.lock().await;
-        let session = self.new_or_shared_session().await?;
+    pub async fn apply(&self) -> Result<(), Error> {
+        let _lock = self.lock.lock().await;
+        let session = self.sessions.new_or_shared().await?;
         let statements = self.member_roles(&session).await?;
-        session.batch(self.limits().statement, &statements).await
+        session.batch(limits::STATEMENT, &statements).await
     }
 
     /// Restores the privileges and settings of both roles if any is missing.
     ///
     /// # Errors
     /// The server refused; nothing was changed.
-    pub async fn restore_role_privileges(&self) -> Result<(), Error> {
-        let _lock = self.inner.roles.lock().await;
-        let session = self.session().await?;
+    pub async fn restore_privileges(&self) -> Result<(), Error> {
+        let _lock = self.lock.lock().await;
+        let session = self.sessions.shared().await?;
         if !MAINTENANCE.contains(&session.database()) {
             return Ok(());
         }
-        let (options, limit) = (self.options(), self.limits().statement);
+        let (options, limit) = (&self.options, limits::STATEMENT);
         let (replication, rewind) = (&options.replication.name, &options.rewind.name);
         let (functions, settings) = (&REWIND_FUNCTIONS[..], self.role_settings());
         let row = session
@@ -131,18 +160,18 @@ impl Postgres {
     ///
     /// # Errors
     /// The server does not respond.
-    pub async fn roles_fingerprint(&self) -> Result<String, Error> {
-        let (options, limit) = (self.options(), self.limits().observe);
+    pub async fn fingerprint(&self) -> Result<String, Error> {
+        let (options, limit) = (&self.options, limits::OBSERVE);
         let (replication, rewind) = (&options.replication.name, &options.rewind.name);
-        let session = self.session().await?;
-        Ok(session
+        Ok(self
+            .sessions
             .query_one(limit, FINGERPRINT, &[replication, rewind])
             .await?
             .get(0))
     }
 
     async fn member_roles(&self, session: &Session) -> Result<String, Error> {
-        let options = self.options();
+        let options = &self.options;
         let login = "LOGIN VALID UNTIL 'infinity'";
         let replication = format!("{login} REPLICATION");
         let mut text = self
@@ -155,13 +184,13 @@ impl Postgres {
     }
 
     fn role_settings(&self) -> Vec<&'static str> {
-        let newer = self.major().session_overrides().map(|(name, _)| name);
+        let newer = self.major.session_overrides().map(|(name, _)| name);
         ROLE_SETTINGS.into_iter().chain(newer).collect()
     }
 
     fn privileges(&self, session: &Session) -> String {
-        let replication = quote_identifier(&self.options().replication.name);
-        let rewind = quote_identifier(&self.options().rewind.name);
+        let replication = quote_identifier(&self.options.replication.name);
+        let rewind = quote_identifier(&self.options.rewind.name);
         // Keeps users' DDL event triggers from rejecting the grants.
         let mut text = String::from("SET LOCAL session_replication_role = replica;");
         for role in [&replication, &rewind] {
@@ -172,7 +201,7 @@ impl Postgres {
                 text += &format!("ALTER ROLE {role} SET {name} FROM CURRENT;");
             }
         }
-        if self.major().has_reserved_connections() {
+        if self.major.has_reserved_connections() {
             text += &format!("GRANT pg_use_reserved_connections TO {replication}, {rewind};");
         }
         // A grant in a template would be copied into users' databases.
@@ -195,7 +224,7 @@ impl Postgres {
     ) -> Result<String, Error> {
         let exists = "SELECT FROM pg_roles WHERE rolname = $1::text::name";
         let rows = session
-            .query(self.limits().statement, exists, &[&role.name])
+            .query(limits::STATEMENT, exists, &[&role.name])
             .await?;
         let verb = if rows.is_empty() { "CREATE" } else { "ALTER" };
         let name = quote_identifier(&role.name);

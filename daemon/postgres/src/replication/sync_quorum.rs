@@ -11,7 +11,7 @@ use cluster_core::model::SyncQuorumId;
 use tokio::time::{Instant, sleep};
 
 use crate::session::{Session, Text};
-use crate::{Error, Postgres, sql};
+use crate::{Error, Postgres, Sessions, limits, sql};
 
 /// How often the canary commit is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
@@ -45,7 +45,7 @@ impl Postgres {
     /// names.
     pub async fn set_sync_quorum(&self, rule: SyncQuorumId, names: &str) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
-        let mut inputs = self.inputs();
+        let mut inputs = self.config().inputs();
         if inputs.rule > rule || inputs.rule == rule && inputs.sync_names != names {
             return Err(Error::StaleSyncQuorum {
                 asked: rule,
@@ -63,11 +63,13 @@ impl Postgres {
         self.edit_config(|inputs| inputs.sync_names = crate::FENCE.to_owned())
             .await
     }
+}
 
+impl Sessions {
     /// The loaded sync quorum, as a new session inherits it from the postmaster.
     pub async fn loaded_sync_quorum(&self) -> Result<LoadedSyncQuorum, Error> {
-        let session = self.new_or_shared_session().await?;
-        let limit = self.limits().observe;
+        let session = self.new_or_shared().await?;
+        let limit = limits::OBSERVE;
         let row = session
             .query_one(limit, sql::LOADED_SYNC_QUORUM, &[])
             .await?;
@@ -82,9 +84,7 @@ impl Postgres {
     /// Terminates the walsenders with these application names. Their standbys reconnect at once,
     /// and the new walsenders use the current configuration.
     pub async fn end_walsenders(&self, names: &[String]) -> Result<(), Error> {
-        let session = self.session().await?;
-        session
-            .query(self.limits().observe, sql::END_WALSENDERS, &[&names])
+        self.query(limits::OBSERVE, sql::END_WALSENDERS, &[&names])
             .await?;
         Ok(())
     }
@@ -92,9 +92,8 @@ impl Postgres {
     /// Terminates those of `pids` that do not hold the slot of the member they are named after.
     /// Returns how many were terminated.
     pub async fn end_unknown_walsenders(&self, pids: &[i32]) -> Result<usize, Error> {
-        let session = self.session().await?;
-        let row = session
-            .query_one(self.limits().observe, sql::END_UNKNOWN_WALSENDERS, &[&pids])
+        let row = self
+            .query_one(limits::OBSERVE, sql::END_UNKNOWN_WALSENDERS, &[&pids])
             .await?;
         Ok(usize::try_from(row.get::<_, i64>(0)).unwrap_or(0))
     }
@@ -104,10 +103,10 @@ impl Postgres {
     pub async fn emit_empty_commit(&self) -> Result<(), Error> {
         let session = match self.commit_session() {
             Some(session) => session,
-            None => self.session().await?,
+            None => self.shared().await?,
         };
         session
-            .query_one(self.limits().observe, sql::COMMIT_PROBE, &[])
+            .query_one(limits::OBSERVE, sql::COMMIT_PROBE, &[])
             .await?;
         Ok(())
     }
@@ -118,10 +117,9 @@ impl Postgres {
     /// # Errors
     /// The server does not respond.
     pub async fn commit_overrides(&self) -> Result<CommitOverrides, Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
+        let limit = limits::STATEMENT;
         let mut found = CommitOverrides::default();
-        for row in session.query(limit, sql::COMMIT_OVERRIDES, &[]).await? {
+        for row in self.query(limit, sql::COMMIT_OVERRIDES, &[]).await? {
             let kind = if row.get("is_momentary") {
                 &mut found.transient
             } else {
@@ -136,7 +134,7 @@ impl Postgres {
     /// standby within `limit`. The session is then terminated. No table is modified.
     pub async fn canary_waits(&self, limit: Duration) -> Result<bool, Error> {
         let canary = self.connect().await?;
-        let query_limit = self.limits().observe;
+        let query_limit = limits::OBSERVE;
         canary
             .batch(query_limit, "SET synchronous_commit = on")
             .await?;
@@ -145,7 +143,7 @@ impl Postgres {
             .await?
             .get(0);
         let commit = canary.query_one(limit, sql::COMMIT_PROBE, &[]);
-        let monitor = self.session().await?;
+        let monitor = self.shared().await?;
         let seen = tokio::select! {
             // The commit completed or failed, so it is not waiting.
             ended = commit => ended.map(|_| false),

@@ -3,7 +3,7 @@
 use cluster_core::model::operations::integrity::IntegrityReport;
 
 use super::is_corruption;
-use crate::{Error, Postgres, durable_file, lock};
+use crate::{Error, Scrubber, StateDir, durable_file, limits, lock};
 
 const FILE: &str = "integrity.json";
 
@@ -20,20 +20,20 @@ const LAST_CHECKSUM_FAILURE: &str = "\
 SELECT (extract(epoch FROM max(checksum_last_failure)) * 1000)::int8 FROM pg_stat_database \
 WHERE checksum_last_failure >= pg_postmaster_start_time()";
 
-impl Postgres {
+impl Scrubber {
     /// Notes the error of a failed backup if it points at the data rather than the repository.
     pub fn report_backup_error(&self, error: &str) {
         let mut lines = error.lines();
         if let Some(line) =
             lines.find(|line| READ_ERRORS.iter().any(|pattern| line.contains(pattern)))
         {
-            *lock(&self.inner.backup_read_error) = Some(format!("a backup failed: {line}"));
+            *lock(&self.backup_read_error) = Some(format!("a backup failed: {line}"));
         }
     }
 
     /// Returns that error once.
     pub fn take_backup_read_error(&self) -> Option<String> {
-        lock(&self.inner.backup_read_error).take()
+        lock(&self.backup_read_error).take()
     }
 
     /// Describes the latest checksum failure of the running server, if it came after `unix_ms`.
@@ -41,12 +41,9 @@ impl Postgres {
     /// # Errors
     /// The server does not respond.
     pub async fn checksum_failure_after(&self, unix_ms: u64) -> Result<Option<String>, Error> {
-        let query = async {
-            let session = self.session().await?;
-            session
-                .query_one(self.limits().statement, LAST_CHECKSUM_FAILURE, &[])
-                .await
-        };
+        let query = self
+            .sessions
+            .query_one(limits::STATEMENT, LAST_CHECKSUM_FAILURE, &[]);
         let at: Option<i64> = match query.await {
             Err(error) if is_corruption(&error) => return Ok(Some(error.server_message())),
             row => row?.get(0),
@@ -54,10 +51,12 @@ impl Postgres {
         let is_new = at.is_some_and(|at| at.unsigned_abs() > unix_ms);
         Ok(is_new.then(|| "pg_stat_database shows a checksum failure".to_owned()))
     }
+}
 
+impl StateDir {
     /// The stored report. If it cannot be read, the data is suspect until the next scrub.
     pub fn load_integrity(&self) -> IntegrityReport {
-        let stored = match durable_file::read(&self.state_path(FILE)) {
+        let stored = match durable_file::read(&self.join(FILE)) {
             Ok(None) => Some(IntegrityReport::default()),
             Ok(Some(text)) => serde_json::from_str(&text).ok(),
             Err(_) => None,
@@ -76,9 +75,9 @@ impl Postgres {
     /// # Errors
     /// The file could not be written.
     pub async fn store_integrity(&self, report: &IntegrityReport) -> std::io::Result<()> {
-        let (path, owner) = (self.state_path(FILE), self.owner());
+        let (path, owner) = (self.join(FILE), self.owner);
         let text = serde_json::to_vec(report)?;
-        let write = move || durable_file::write(&path, &text, 0o600, owner);
+        let write = move || durable_file::write(&path, &text, owner);
         tokio::task::spawn_blocking(write)
             .await?
             .map_err(std::io::Error::other)

@@ -4,13 +4,15 @@ mod evidence;
 mod pages;
 mod relations;
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::model::operations::integrity::Coverage;
 use tokio::time::{Instant, sleep_until};
 use tokio_postgres::error::SqlState;
 
-use super::{Error, Postgres};
+use super::Error;
+use crate::{Major, PostgresOptions, Sessions};
 
 /// The limit for connecting and for catalog queries.
 const QUERY_LIMIT: Duration = Duration::from_secs(60);
@@ -53,7 +55,7 @@ fn is_corruption(error: &Error) -> bool {
 
 /// One scrub in progress.
 struct ScrubRun<'a> {
-    postgres: &'a Postgres,
+    scrubber: &'a Scrubber,
     control: &'a dyn ScrubControl,
     coverage: &'a mut Coverage,
     /// When the rate limit allows the next read.
@@ -71,7 +73,26 @@ impl ScrubRun<'_> {
     }
 }
 
-impl Postgres {
+/// Looks for corruption in the data of a running server.
+#[derive(Clone)]
+pub struct Scrubber {
+    options: Arc<PostgresOptions>,
+    major: Major,
+    sessions: Sessions,
+    /// Why a backup could not read the data, until the next scrub takes it.
+    backup_read_error: Arc<Mutex<Option<String>>>,
+}
+
+impl Scrubber {
+    pub(crate) fn new(options: &Arc<PostgresOptions>, major: Major, sessions: &Sessions) -> Self {
+        Self {
+            options: Arc::clone(options),
+            major,
+            sessions: sessions.clone(),
+            backup_read_error: Arc::default(),
+        }
+    }
+
     /// Runs a scrub up to the first damage, and adds what it examined to `coverage`.
     ///
     /// # Errors
@@ -82,7 +103,7 @@ impl Postgres {
         coverage: &mut Coverage,
     ) -> Result<(), ScrubError> {
         let mut run = ScrubRun {
-            postgres: self,
+            scrubber: self,
             control,
             coverage,
             next_read: Instant::now(),

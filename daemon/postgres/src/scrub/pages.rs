@@ -48,7 +48,7 @@ struct BadPage {
 
 impl ScrubRun<'_> {
     pub(super) async fn check_pages(&mut self) -> Result<(), ScrubError> {
-        let session = self.postgres.session().await?;
+        let session = self.scrubber.sessions.shared().await?;
         let row = session.query_one(QUERY_LIMIT, LAYOUT, &[]).await?;
         drop(session);
         let number = |column: usize| row.get::<_, i32>(column).unsigned_abs();
@@ -57,8 +57,8 @@ impl ScrubRun<'_> {
             has_checksums: row.get(2),
         };
         self.coverage.has_checksums = format.has_checksums;
-        let data_dir = &self.postgres.options().data_dir;
-        let version = format!("PG_{}_{}", self.postgres.major().0, number(3));
+        let data_dir = &self.scrubber.options.data_dir;
+        let version = format!("PG_{}_{}", self.scrubber.major.0, number(3));
         for directory in
             blocking(data_dir, move |root| database_directories(root, &version)).await?
         {
@@ -98,7 +98,7 @@ impl ScrubRun<'_> {
             if before.is_empty() {
                 continue;
             }
-            let data_dir = &self.postgres.options().data_dir;
+            let data_dir = &self.scrubber.options.data_dir;
             let file = segment
                 .path
                 .strip_prefix(data_dir)
@@ -125,7 +125,11 @@ impl ScrubRun<'_> {
     /// Returns after a checkpoint or restartpoint that began after the call.
     async fn flush_buffers(&self) -> Result<(), Error> {
         let checkpoint = async || {
-            let session = self.postgres.connect_with(CHECKPOINT_LIMIT).await?;
+            let session = self
+                .scrubber
+                .sessions
+                .connect_with(CHECKPOINT_LIMIT)
+                .await?;
             session.batch(CHECKPOINT_LIMIT, "CHECKPOINT").await?;
             let query = "SELECT CASE WHEN pg_is_in_recovery() THEN checkpoint_lsn::text END FROM pg_control_checkpoint()";
             let row = session.query_one(QUERY_LIMIT, query, &[]).await?;

@@ -38,12 +38,12 @@ WHERE relpersistence = 'p' AND (relkind IN ('r', 'm', 't') AND amname = 'heap' \
 
 impl ScrubRun<'_> {
     pub(super) async fn check_relations(&mut self) -> Result<(), ScrubError> {
-        let names = self.postgres.connectable_databases().await?;
+        let names = self.scrubber.sessions.connectable_databases().await?;
         let mut result = Ok(());
         for name in names {
             let name = String::from_utf8_lossy(&name).into_owned();
             let mut database = Database {
-                session: YieldingSession::new(self.postgres, &name, None),
+                session: YieldingSession::new(&self.scrubber.sessions, &name, None),
             };
             self.coverage.databases += 1;
             let checked = self.check_database(&mut database).await;

@@ -7,18 +7,13 @@ use std::time::Duration;
 
 use cluster_core::model::settings::parameters;
 use cluster_core::model::{Lsn, PostgresStatus};
-use nix::sys::signal::Signal;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::processes;
 use crate::datadir::state::DataDirKind;
 use crate::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
 use crate::supervisor::{Program, ServerProcess};
 use crate::tool::environment;
-use crate::{Error, Postgres, lock, sql};
-
-/// The file the guard appends PostgreSQL's output to.
-const OUTPUT: &str = "postgresql.log";
+use crate::{Error, Postgres, Sessions, durable_file, limits, lock, sql};
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -45,10 +40,10 @@ impl Postgres {
     /// regardless of `inputs`; [`Postgres::open_gate`] admits them later.
     pub async fn start_standby(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
         let _lock = self.inner.change_lock.lock().await;
-        if let Some(marker) = self.any_marker() {
+        if let Some(marker) = self.state_dir().any_marker() {
             return Err(Error::Unfinished { marker });
         }
-        self.require_stopped().await?;
+        self.postmaster().require_stopped().await?;
         match self.data_dir_kind().await? {
             DataDirKind::Adoptable { .. } => {}
             DataDirKind::Empty => {
@@ -63,39 +58,43 @@ impl Postgres {
 
     /// Starts the postmaster. The caller has checked the preconditions.
     pub(crate) async fn launch(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
-        self.require_volumes().await?;
-        self.repair_before_start();
-        let control = self.control_data().await?;
-        self.remove_leftover_comments()?;
-        self.adjust_placeholders(control.checkpoint_timeline)?;
-        self.fill_skipped_timelines()?;
-        self.write_standby_signal()?;
-        self.install_staged_import()?;
-        crate::durable_file::remove(&self.data_path("recovery.signal"))?;
-        crate::durable_file::remove(&self.data_path("promote"))?;
-        let removed = self.remove_managed_from_auto_conf()?;
+        self.volumes().require_all().await?;
+        self.data().repair_before_start();
+        let control = self.control().read().await?;
+        self.wal().remove_leftover_comments()?;
+        self.wal()
+            .adjust_placeholders(control.checkpoint_timeline)?;
+        self.wal().fill_skipped_timelines()?;
+        self.data().write_standby_signal()?;
+        self.data().install_staged_import()?;
+        durable_file::remove(&self.data().join("recovery.signal"))?;
+        durable_file::remove(&self.data().join("promote"))?;
+        let removed = self.data().remove_managed_from_auto_conf()?;
         if !removed.is_empty() {
             tracing::warn!(names = %removed.join(", "), "removed managed parameters from postgresql.auto.conf");
         }
         let mut inputs = inputs.clone();
         inputs.gate = Gate::Closed;
-        self.review_last_start(&inputs);
-        self.write_config(&inputs)?;
-        if let Err(error) = self.install_logical_slots() {
+        self.config().review_last_start(&inputs);
+        self.config().write(&inputs)?;
+        if let Err(error) = self
+            .slots()
+            .install_copies(&self.config().current_parameters())
+        {
             // Starting without the slots is better than not starting.
             tracing::warn!(%error, "could not copy the primary's logical slots; starting PostgreSQL without them");
         }
-        let minimums = self.minimum_recovery_parameters(&control);
-        self.write_manual_start_conf(&minimums)?;
-        let output = self.state_path(OUTPUT);
-        self.note_start(&inputs)?;
+        let minimums = self.config().minimum_recovery_parameters(&control);
+        self.config().write_manual_start_conf(&minimums)?;
+
+        self.config().note_start(&inputs)?;
         let program = Program {
-            program: self.program("postgres"),
-            args: self.server_arguments(&minimums),
-            env: environment(&[]),
-            output,
+            program: self.tools().program("postgres"),
+            args: self.config().server_arguments(&minimums),
+            env: environment(),
+            output: self.log().output_file(),
         };
-        self.drop_session().await;
+        self.sessions().close_shared().await;
         let stays_stopped = self.inner.stays_stopped.lock().await;
         if *stays_stopped {
             return Err(Error::StaysStopped);
@@ -110,54 +109,15 @@ impl Postgres {
         Ok(pid)
     }
 
-    /// The file that receives PostgreSQL's stdout and stderr.
-    pub fn output_file(&self) -> std::path::PathBuf {
-        self.state_path(OUTPUT)
-    }
-
-    /// Appends to `summary` the server's last fatal error, if it logged one, and the path of its
-    /// log.
-    pub fn describe_exit(&self, summary: &str) -> String {
-        let output = self.log_file();
-        match self.failure_cause() {
-            Some(line) => format!("{summary}: {line} (see {})", output.display()),
-            None => format!("{summary}; see {}", output.display()),
-        }
-    }
-
-    /// Fails unless no process of this server exists.
-    pub(crate) async fn require_stopped(&self) -> Result<(), Error> {
-        match self.process().await? {
-            ServerProcess::None => Ok(()),
-            ServerProcess::Running { .. } | ServerProcess::Ending { .. } => Err(Error::IsRunning),
-        }
-    }
-
-    /// The process state from the supervisor, with the statement timeout.
-    pub(crate) async fn process(&self) -> Result<ServerProcess, Error> {
-        self.process_within(self.limits().statement).await
-    }
-
-    /// The process state from the supervisor.
-    pub(crate) async fn process_within(&self, limit: Duration) -> Result<ServerProcess, Error> {
-        timeout(limit, self.supervisor().status())
-            .await
-            .map_err(|_| Error::TimedOut {
-                what: "querying clusterd-guard",
-                limit,
-            })?
-            .map_err(Error::from)
-    }
-
     /// Waits until the server accepts our session, or is a consistent standby that refuses SQL.
     pub async fn wait_until_responding(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
         loop {
-            if let ServerProcess::None = self.process().await? {
-                let why = self.describe_exit("it exited during startup");
+            if let ServerProcess::None = self.postmaster().process().await? {
+                let why = self.log().describe_exit("it exited during startup");
                 return Err(Error::NotRunning { why });
             }
-            if self.session().await.is_ok()
+            if self.sessions().shared().await.is_ok()
                 || (begin.elapsed() > USUAL_START
                     && matches!(self.observe().await, PostgresStatus::Standby(_)))
             {
@@ -175,7 +135,7 @@ impl Postgres {
 
     /// Asks the server to stop and waits until no process of it is left.
     pub async fn stop(&self, mode: StopMode, limit: Duration) -> Result<(), Error> {
-        match self.process().await? {
+        match self.postmaster().process().await? {
             ServerProcess::None => return Ok(()),
             ServerProcess::Running { pid, .. } => {
                 *lock(&self.inner.stopping) = Some(pid);
@@ -183,7 +143,7 @@ impl Postgres {
             }
             ServerProcess::Ending { .. } => {}
         }
-        self.drop_session().await;
+        self.sessions().close_shared().await;
         self.wait_stopped(limit).await
     }
 
@@ -211,13 +171,13 @@ impl Postgres {
 
     /// Kills every process of this server, and returns once that is verified.
     pub async fn kill(&self, reason: &str) -> Result<(), Error> {
-        self.drop_session().await;
+        self.sessions().close_shared().await;
         Ok(self.supervisor().kill(reason).await?)
     }
 
     async fn wait_stopped(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
-        while self.process().await? != ServerProcess::None {
+        while self.postmaster().process().await? != ServerProcess::None {
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
                     what: "stopping",
@@ -232,7 +192,7 @@ impl Postgres {
     /// Admits exactly these members in `pg_hba.conf`, leaving the rest of the configuration as it
     /// is. Returns whether the list changed.
     pub async fn admit_members(&self, members: &[MemberAddress]) -> Result<bool, Error> {
-        if self.inputs().members == members {
+        if self.config().inputs().members == members {
             return Ok(false);
         }
         self.edit_config(|inputs| inputs.members = members.to_vec())
@@ -244,7 +204,7 @@ impl Postgres {
     /// edits never undo each other.
     pub async fn edit_config(&self, edit: impl FnOnce(&mut ConfigInputs)) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
-        let mut inputs = self.inputs();
+        let mut inputs = self.config().inputs();
         edit(&mut inputs);
         self.apply_config_locked(&inputs).await
     }
@@ -262,38 +222,56 @@ impl Postgres {
     }
 
     /// Rejects new client connections. Open sessions continue; see
-    /// [`Postgres::end_client_sessions`].
+    /// [`Sessions::end_client_sessions`].
     pub async fn close_gate(&self) -> Result<(), Error> {
         self.edit_config(|inputs| inputs.gate = Gate::Closed).await
     }
 
+    /// Removes managed parameters from `postgresql.auto.conf` and reloads. Returns the names of all
+    /// managed parameters that were set outside our files, for the event log.
+    pub async fn remove_foreign_settings(&self) -> Result<Vec<String>, Error> {
+        let own = self
+            .state_dir()
+            .join("postgresql.conf")
+            .display()
+            .to_string();
+        let rows = self
+            .sessions()
+            .query(
+                limits::STATEMENT,
+                sql::FOREIGN_SETTINGS,
+                &[&parameters::managed_names(), &own],
+            )
+            .await?;
+        let mut names: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
+        for name in self.data().remove_managed_from_auto_conf()? {
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        if !names.is_empty() {
+            let _lock = self.inner.change_lock.lock().await;
+            self.reload_after(self.sessions().config_loaded().await?)
+                .await?;
+        }
+        Ok(names)
+    }
+}
+
+impl Sessions {
     /// Terminates all client sessions except the daemon's, and returns how many were signalled.
     pub async fn end_client_sessions(&self) -> Result<u64, Error> {
-        let session = self.session().await?;
-        let row = session
-            .query_one(self.limits().statement, sql::END_CLIENT_SESSIONS, &[])
+        let row = self
+            .query_one(limits::STATEMENT, sql::END_CLIENT_SESSIONS, &[])
             .await?;
         Ok(u64::try_from(row.get::<_, i64>(0)).unwrap_or(0))
     }
 
-    /// Terminates up to `max_count` client sessions by signal, idle ones first. Returns how many.
-    pub(crate) async fn terminate_clients(&self, max_count: usize) -> Result<usize, Error> {
-        let ServerProcess::Running { pid, .. } = self.process().await? else {
-            return Ok(0);
-        };
-        let mut clients = processes::clients(pid);
-        clients.truncate(max_count);
-        for client in &clients {
-            processes::signal(*client, Signal::SIGTERM);
-        }
-        Ok(clients.len())
-    }
-
     /// The drain progress, for the standby whose application name starts with `standby`.
     pub async fn drain_progress(&self, standby: &str) -> Result<Drain, Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
-        let row = session.query_one(limit, sql::DRAIN, &[&standby]).await?;
+        let row = self
+            .query_one(limits::STATEMENT, sql::DRAIN, &[&standby])
+            .await?;
         let number = |name: &str| u64::try_from(row.get::<_, i64>(name)).unwrap_or(0);
         Ok(Drain {
             clients: number("clients"),
@@ -308,30 +286,5 @@ impl Postgres {
             .await?
             .batch(limit, "CHECKPOINT")
             .await
-    }
-
-    /// Removes managed parameters from `postgresql.auto.conf` and reloads. Returns the names of all
-    /// managed parameters that were set outside our files, for the event log.
-    pub async fn remove_foreign_settings(&self) -> Result<Vec<String>, Error> {
-        let session = self.session().await?;
-        let own = self.state_path("postgresql.conf").display().to_string();
-        let rows = session
-            .query(
-                self.limits().statement,
-                sql::FOREIGN_SETTINGS,
-                &[&parameters::managed_names(), &own],
-            )
-            .await?;
-        let mut names: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
-        for name in self.remove_managed_from_auto_conf()? {
-            if !names.contains(&name) {
-                names.push(name);
-            }
-        }
-        if !names.is_empty() {
-            let _lock = self.inner.change_lock.lock().await;
-            self.reload_after(self.config_loaded().await?).await?;
-        }
-        Ok(names)
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::processes;
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres};
+use crate::{Error, Postmaster};
 
 /// Without privileges, the kernel allows one change of an autogroup in this time, for the whole
 /// host.
@@ -22,7 +22,7 @@ pub struct Examined {
     children: BTreeSet<i32>,
 }
 
-impl Postgres {
+impl Postmaster {
     /// Raises the priority of the postmaster, and of the startup process, WAL receiver and WAL
     /// senders that are not in `examined` yet. Returns whether the server is running.
     ///
@@ -38,7 +38,7 @@ impl Postgres {
                 return Ok(false);
             };
             if examined.postmaster.replace(pid) != Some(pid) {
-                self.supervisor().raise_priority(pid).await;
+                self.supervisor.raise_priority(pid).await;
             }
             children = processes::children(pid);
         }
@@ -48,14 +48,14 @@ impl Postgres {
             {
                 examined.children.insert(child);
                 if is_replication {
-                    self.supervisor().raise_priority(child).await;
+                    self.supervisor.raise_priority(child).await;
                 }
             }
         }
         Ok(true)
     }
 
-    /// Undoes [`Postgres::raise_replication_priority`], also that of an earlier daemon process.
+    /// Undoes [`Postmaster::raise_replication_priority`], also that of an earlier daemon process.
     ///
     /// # Errors
     /// The guard is unreachable.

@@ -5,8 +5,8 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_backup::local::layout::Part;
@@ -14,7 +14,7 @@ use cluster_host::installation::VERSION_FILE;
 use tokio::time::{Instant, timeout};
 
 use crate::session::Session;
-use crate::{Error, Postgres, durable_file, lock, sql};
+use crate::{Error, Sessions, Volumes, durable_file, lock, sql};
 
 /// The volumes that one probe writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,15 +25,6 @@ pub enum Probed {
     Wal,
 }
 
-/// What the probes keep between calls.
-#[derive(Default)]
-pub(crate) struct Workers {
-    /// Whether a file access by `observe` has not returned yet.
-    pub(crate) files: Arc<AtomicBool>,
-    /// Commits have their own session, so that a slow disk does not keep the server from being observed.
-    commits: Mutex<Option<Arc<Session>>>,
-}
-
 /// The prefix excludes it from base backups, and PostgreSQL ignores it.
 const DATA_FILE: &str = "pgsql_tmp_clusterd_probe";
 /// Base backups skip `pg_wal`, and PostgreSQL ignores files in it that are not segments.
@@ -42,26 +33,26 @@ const WAL_FILE: &str = "clusterd_probe";
 /// How often the device is checked for progress while a probe waits for it.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Postgres {
+impl Volumes {
     /// Writes and syncs one block on each volume, and returns the duration; `None` if WAL has no volume
     /// of its own. There is no timeout, because a write cannot be cancelled. `progress` is called
     /// whenever the storage turns out to be slow but working.
-    pub async fn probe_volumes(
+    pub async fn probe(
         &self,
         probed: Probed,
         progress: impl Fn(),
     ) -> Result<Option<Duration>, Error> {
         let begin = Instant::now();
         let device = Arc::new(AtomicU64::new(0));
-        let (postgres, current) = (self.clone(), Arc::clone(&device));
+        let (volumes, current) = (self.clone(), Arc::clone(&device));
         let mut writing = std::pin::pin!(durable_file::blocking(move || {
-            let files = postgres.probe_files(probed);
+            let files = volumes.probe_files(probed);
             for (index, file) in files.iter().enumerate() {
                 current.store(
                     file.parent().and_then(device_of).unwrap_or(0),
                     Ordering::Relaxed,
                 );
-                match postgres.write_block(file) {
+                match volumes.write_block(file) {
                     // A full or dropped tablespace concerns only its tables, and replicates.
                     Err(error)
                         if index > 0
@@ -95,27 +86,27 @@ impl Postgres {
 
     /// One file on each volume, with those in tablespaces last.
     fn probe_files(&self, probed: Probed) -> Vec<PathBuf> {
-        let wal = self.data_path("pg_wal");
+        let wal = self.wal.path();
         match probed {
             // Before initdb, a probe file must not make the data directory look non-empty.
-            Probed::Data if !self.data_path(VERSION_FILE).exists() => {
-                vec![self.state_path(WAL_FILE)]
+            Probed::Data if !self.data.join(VERSION_FILE).exists() => {
+                vec![self.state_dir.join(WAL_FILE)]
             }
             Probed::Data => {
                 // The check `volumes` reports an unreadable layout or a missing volume.
-                let layout = self.layout();
+                let layout = self.data.layout();
                 let tablespaces = layout.iter().flat_map(|layout| {
                     layout.volumes().into_iter().filter(|volume| {
                         matches!(volume.part, Part::Tablespace(_))
                             && layout.has_contents(volume).unwrap_or(false)
                     })
                 });
-                std::iter::once(self.data_path(DATA_FILE))
+                std::iter::once(self.data.join(DATA_FILE))
                     .chain(tablespaces.map(|volume| volume.path.join(DATA_FILE)))
                     .collect()
             }
             Probed::Wal
-                if !wal.exists() || device_of(&wal) == device_of(&self.options().data_dir) =>
+                if !wal.exists() || device_of(&wal) == device_of(&self.options.data_dir) =>
             {
                 Vec::new()
             }
@@ -131,12 +122,14 @@ impl Postgres {
             .truncate(true)
             .mode(0o600)
             .open(path)?;
-        self.owner().chown(path)?;
+        self.owner.chown(path)?;
         file.write_all(&[0_u8; 8192])?;
         file.sync_data()?;
         fs::remove_file(path)
     }
+}
 
+impl Sessions {
     /// On a primary, makes one commit that is flushed locally and waits for no standby.
     pub async fn probe_commit(&self, limit: Duration) -> Result<Duration, Error> {
         let begin = Instant::now();
@@ -144,24 +137,22 @@ impl Postgres {
             Some(session) => session,
             None => match self.connect_with(Duration::ZERO).await {
                 Err(error) if error.is_refusal() || matches!(error, Error::SqlTimedOut { .. }) => {
-                    self.session().await?
+                    self.shared().await?
                 }
-                connected => {
-                    Arc::clone(lock(&self.inner.probes.commits).insert(Arc::new(connected?)))
-                }
+                connected => Arc::clone(lock(&self.commits).insert(Arc::new(connected?))),
             },
         };
         let committed = session.query(limit, sql::COMMIT_PROBE, &[]).await;
         if committed.is_err() {
-            *lock(&self.inner.probes.commits) = None;
+            *lock(&self.commits) = None;
         }
         committed.map(|_| begin.elapsed())
     }
 
     /// The session of the commit probe, if it is open and in a suitable database.
     pub(crate) fn commit_session(&self) -> Option<Arc<Session>> {
-        let mut session = lock(&self.inner.probes.commits);
-        session.take_if(|session| session.is_closed() || self.should_move(session));
+        let mut session = lock(&self.commits);
+        session.take_if(|session| session.is_closed() || self.databases.should_move(session));
         session.clone()
     }
 }

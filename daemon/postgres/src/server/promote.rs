@@ -10,20 +10,17 @@
 
 use std::time::Duration;
 
-use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
 use cluster_host::files;
 use cluster_host::wal::{SegmentName, timeline_of};
-use clusterd_guard::mutants::{self, Mutant};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
 use super::{priority, processes};
-use crate::datadir::state::{is_placeholder, placeholder};
 use crate::options::{ConfigInputs, Gate};
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, durable_file, sql};
+use crate::{Error, Postgres, Sessions, WalDir, durable_file, limits, sql};
 
 /// How often the end of recovery is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -80,17 +77,24 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         let sealed = self.require_sealed().await?;
         log_step("sealed");
-        if self.inputs().gate == Gate::Open {
+        if self.config().inputs().gate == Gate::Open {
             let closed = ConfigInputs {
                 gate: Gate::Closed,
-                ..self.inputs()
+                ..self.config().inputs()
             };
             self.apply_config_locked(&closed).await?;
         }
-        self.remove_leftover_comments()?;
-        let newest = self.write_placeholders(timeline, sealed.checkpointed)?;
+        self.wal().remove_leftover_comments()?;
+        let newest = self
+            .wal()
+            .write_placeholders(timeline, sealed.checkpointed)?;
         // A gap in the WAL archive is better than a cluster without a primary.
-        if let Err(error) = self.resubmit_wal_for_archiving(newest, sealed.end, sealed.segment) {
+        if self.options().archive_command.is_some()
+            && self.options().resubmits_wal
+            && let Err(error) =
+                self.wal()
+                    .resubmit_for_archiving(newest, sealed.end, sealed.segment)
+        {
             tracing::error!(%error, "could not resubmit WAL for archiving before the promotion; the archive may have \
              a gap");
         }
@@ -101,7 +105,7 @@ impl Postgres {
         log_step("out of recovery");
         if !matches!(promoted, Ok(found) if found == timeline) {
             // A placeholder above the server's own timeline is fatal at its next start.
-            self.remove_placeholders()?;
+            self.wal().remove_placeholders()?;
         }
         let found = promoted?;
         if found != timeline {
@@ -111,8 +115,8 @@ impl Postgres {
                 found,
             });
         }
-        self.write_standby_signal()?;
-        let fork = self.fork_of(timeline)?.ok_or(Error::TimelineTaken {
+        self.data().write_standby_signal()?;
+        let fork = self.wal().fork_of(timeline)?.ok_or(Error::TimelineTaken {
             wanted: timeline,
             why: "its history file is missing".to_owned(),
         })?;
@@ -123,71 +127,17 @@ impl Postgres {
     /// Terminates the client sessions that were opened on the standby, unless
     /// `keep_standby_sessions` is set. They were read-only and could now write.
     pub async fn end_standby_sessions(&self) -> Result<(), Error> {
-        if self.inputs().keeps_sessions {
+        if self.config().inputs().keeps_sessions {
             return Ok(());
         }
-        match self.end_client_sessions().await {
-            Err(error) if error.is_refusal() || error.is_disconnect() => {
-                self.terminate_clients(usize::MAX).await.map(drop)
-            }
+        match self.sessions().end_client_sessions().await {
+            Err(error) if error.is_refusal() || error.is_disconnect() => self
+                .postmaster()
+                .terminate_clients(usize::MAX)
+                .await
+                .map(drop),
             ended => ended.map(drop),
         }
-    }
-
-    /// Runs [`Postgres::copy_parent_segment`] in the background, because it may copy a segment that
-    /// only a lagging standby needs. Idempotent. A failure is only logged.
-    pub fn spawn_parent_segment_copy(&self, timeline: TimelineId) -> JoinHandle<()> {
-        let postgres = self.clone();
-        tokio::task::spawn_blocking(move || {
-            if let Err(error) = postgres.copy_parent_segment(timeline) {
-                tracing::warn!(
-                    %error,
-                    "could not copy the last WAL segment of the previous timeline; a standby \
-                     on an older timeline may need to be cloned"
-                );
-            }
-        })
-    }
-
-    /// Keeps the last segment of the parent timeline available under its normal name.
-    ///
-    /// A promotion renames that segment to `.partial`, so that it is not archived as complete. If
-    /// the parent timeline began in the same segment, a standby on the timeline before it requests
-    /// the segment by its normal name, and could not continue without this copy.
-    fn copy_parent_segment(&self, timeline: TimelineId) -> Result<(), Error> {
-        let wal = self.data_path("pg_wal");
-        let text = durable_file::read_lossy(&wal.join(timeline.history_file()))?;
-        let lines = text
-            .and_then(|text| parse_history(&text))
-            .unwrap_or_default();
-        let [.., begin, end] = lines[..] else {
-            return Ok(());
-        };
-        let mut names = files::names(&wal).into_iter().flatten();
-        let partial =
-            names.find(|name| timeline_of(name) == Some(end.parent) && name.ends_with(PARTIAL));
-        let Some(partial) = partial.map(|name| wal.join(name)) else {
-            return Ok(());
-        };
-        let metadata = partial.metadata().map_err(Error::file("read", &partial))?;
-        let segment = metadata.len().max(1);
-        let name = SegmentName::at(end.parent, end.end, segment);
-        let path = name.path_in(&wal);
-        if begin.end.0 / segment != end.end.0 / segment || path.exists() {
-            return Ok(());
-        }
-        let bytes = std::fs::read(&partial).map_err(Error::file("read", &partial))?;
-        // A copy rather than a hard link, because PostgreSQL recycles segments and the `.partial`
-        // file is still to be archived. The copy is first marked as done, so that it is never
-        // archived.
-        let status = wal.join("archive_status");
-        durable_file::replace(
-            &status.join(format!("{name}.done")),
-            b"",
-            0o600,
-            self.owner(),
-        )?;
-        durable_file::replace(&path, &bytes, 0o600, self.owner())
     }
 
     async fn require_sealed(&self) -> Result<SealedStandby, Error> {
@@ -196,7 +146,7 @@ impl Postgres {
                 why: why.to_owned(),
             })
         };
-        let pid = match self.process().await? {
+        let pid = match self.postmaster().process().await? {
             ServerProcess::Running { pid, .. } => pid,
             ServerProcess::None => {
                 return Err(Error::NotRunning {
@@ -205,7 +155,7 @@ impl Postgres {
             }
             ServerProcess::Ending { why } => return Err(Error::NotRunning { why }),
         };
-        let row = match self.query_row(pid, sql::IS_SEALED).await {
+        let row = match self.sessions().query_row(pid, sql::IS_SEALED).await {
             Err(error) if error.is_refusal() => return self.require_sealed_without_sql().await,
             row => row?,
         };
@@ -231,18 +181,6 @@ impl Postgres {
         })
     }
 
-    async fn query_row(
-        &self,
-        postmaster: i32,
-        statement: &str,
-    ) -> Result<tokio_postgres::Row, Error> {
-        let session = self.session().await;
-        let session = session.map_err(|error| self.explain_timeout(postmaster, error))?;
-        session
-            .query_one(self.limits().statement, statement, &[])
-            .await
-    }
-
     async fn require_sealed_without_sql(&self) -> Result<SealedStandby, Error> {
         match self.observe().await {
             PostgresStatus::Standby(standby)
@@ -250,7 +188,7 @@ impl Postgres {
                     && standby.receiver.is_none()
                     && standby.at_end_of_wal =>
             {
-                let control = self.control_data().await?;
+                let control = self.control().read().await?;
                 Ok(SealedStandby {
                     checkpointed: control.checkpoint_timeline,
                     end: standby.verified_end(),
@@ -263,53 +201,6 @@ impl Postgres {
         }
     }
 
-    /// Writes placeholder history files for the unused numbers below `timeline`. Returns the newest
-    /// real timeline.
-    fn write_placeholders(
-        &self,
-        timeline: TimelineId,
-        checkpointed: TimelineId,
-    ) -> Result<TimelineId, Error> {
-        let taken = |why: String| Error::TimelineTaken {
-            wanted: timeline,
-            why,
-        };
-        let known = self.histories()?;
-        if let Some((highest, _)) = known.last()
-            && *highest >= timeline
-        {
-            return Err(taken(format!(
-                "a history file for timeline {highest} already exists"
-            )));
-        }
-        let own = known
-            .iter()
-            .rev()
-            .find(|(_, text)| !is_placeholder(text))
-            .map_or(checkpointed, |(newest, _)| *newest)
-            .max(checkpointed);
-        if own >= timeline {
-            return Err(taken(format!("the server is already on timeline {own}")));
-        }
-        // Also cover the numbers that an earlier primary skipped.
-        let first = known
-            .iter()
-            .find(|(_, text)| !is_placeholder(text))
-            .map_or(own, |(first, _)| *first);
-        if mutants::is_on(Mutant::TimelineNotChosen) {
-            return Ok(own);
-        }
-        for number in first.next().0..timeline.0 {
-            let path = self
-                .data_path("pg_wal")
-                .join(TimelineId(number).history_file());
-            if !path.exists() {
-                durable_file::write(&path, placeholder().as_bytes(), 0o600, self.owner())?;
-            }
-        }
-        Ok(own)
-    }
-
     /// Like [`Postgres::leave_recovery`], and has the new history file identify this promotion.
     async fn leave_recovery_with_identifier(
         &self,
@@ -317,10 +208,13 @@ impl Postgres {
         checkpointed: TimelineId,
         limit: Duration,
     ) -> Result<TimelineId, Error> {
-        let parents = self.append_promotion_comment(checkpointed)?;
+        let cluster = self.config().inputs().cluster_id;
+        let parents = self
+            .wal()
+            .append_promotion_comment(checkpointed, cluster.as_deref())?;
         let promoted = self.leave_recovery(epoch, limit).await;
         // The archiver and the next start remove it too.
-        if let Err(error) = self.remove_promotion_comment(&parents) {
+        if let Err(error) = self.wal().remove_promotion_comment(&parents) {
             tracing::warn!(%error, "could not restore the history file of the previous timeline");
         }
         promoted
@@ -328,20 +222,20 @@ impl Postgres {
 
     /// Requests the promotion and waits for recovery to end. Returns the new timeline.
     async fn leave_recovery(&self, epoch: Epoch, limit: Duration) -> Result<TimelineId, Error> {
-        let ServerProcess::Running { pid, .. } = self.process().await? else {
-            let why = self.describe_exit("it exited before the promotion");
+        let ServerProcess::Running { pid, .. } = self.postmaster().process().await? else {
+            let why = self.log().describe_exit("it exited before the promotion");
             return Err(Error::NotRunning { why });
         };
-        self.block_starts();
+        self.data().block_starts();
         let startup = processes::startup_sleep_count(pid);
-        durable_file::replace(&self.data_path("promote"), b"", 0o600, self.owner())?;
+        durable_file::replace(&self.data().join("promote"), b"", self.owner())?;
         if let Err(error) = self.supervisor().promote(epoch.0).await {
-            durable_file::remove(&self.data_path("promote"))?;
+            durable_file::remove(&self.data().join("promote"))?;
             return Err(error.into());
         }
         let begin = Instant::now();
         loop {
-            let row = self.query_row(pid, sql::PROMOTED_ONTO).await;
+            let row = self.sessions().query_row(pid, sql::PROMOTED_ONTO).await;
             match row.map(|row| row.get::<_, Option<String>>(0)) {
                 Ok(Some(hex)) => {
                     if let Some((startup, _)) = startup {
@@ -354,13 +248,16 @@ impl Postgres {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    if !matches!(self.process().await?, ServerProcess::Running { .. }) {
-                        let why = self.describe_exit("it exited during the promotion");
+                    if !matches!(
+                        self.postmaster().process().await?,
+                        ServerProcess::Running { .. }
+                    ) {
+                        let why = self.log().describe_exit("it exited during the promotion");
                         return Err(Error::NotRunning { why });
                     }
                     if error.sql_state() == Some(&SqlState::TOO_MANY_CONNECTIONS) {
                         // The server is closed to clients, so they cannot take these slots again.
-                        self.terminate_clients(OWN_SESSIONS).await?;
+                        self.postmaster().terminate_clients(OWN_SESSIONS).await?;
                     } else if let PostgresStatus::Primary(primary) = self.observe().await {
                         return Ok(primary.timeline);
                     }
@@ -375,5 +272,67 @@ impl Postgres {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+impl WalDir {
+    /// Runs [`WalDir::copy_parent_segment`] in the background, because it may copy a segment that
+    /// only a lagging standby needs. Idempotent. A failure is only logged.
+    pub fn spawn_parent_segment_copy(&self, timeline: TimelineId) -> JoinHandle<()> {
+        let wal = self.clone();
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = wal.copy_parent_segment(timeline) {
+                tracing::warn!(
+                    %error,
+                    "could not copy the last WAL segment of the previous timeline; a standby \
+                     on an older timeline may need to be cloned"
+                );
+            }
+        })
+    }
+
+    /// Keeps the last segment of the parent timeline available under its normal name.
+    ///
+    /// A promotion renames that segment to `.partial`, so that it is not archived as complete. If
+    /// the parent timeline began in the same segment, a standby on the timeline before it requests
+    /// the segment by its normal name, and could not continue without this copy.
+    fn copy_parent_segment(&self, timeline: TimelineId) -> Result<(), Error> {
+        let wal = self.path();
+        let lines = self.history_of(timeline)?;
+        let [.., begin, end] = lines[..] else {
+            return Ok(());
+        };
+        let mut names = files::names(&wal).into_iter().flatten();
+        let partial =
+            names.find(|name| timeline_of(name) == Some(end.parent) && name.ends_with(PARTIAL));
+        let Some(partial) = partial.map(|name| wal.join(name)) else {
+            return Ok(());
+        };
+        let metadata = partial.metadata().map_err(Error::file("read", &partial))?;
+        let segment = metadata.len().max(1);
+        let name = SegmentName::at(end.parent, end.end, segment);
+        let path = name.path_in(&wal);
+        if begin.end.0 / segment != end.end.0 / segment || path.exists() {
+            return Ok(());
+        }
+        let bytes = std::fs::read(&partial).map_err(Error::file("read", &partial))?;
+        // A copy rather than a hard link, because PostgreSQL recycles segments and the `.partial`
+        // file is still to be archived. The copy is first marked as done, so that it is never
+        // archived.
+        let status = wal.join("archive_status");
+        durable_file::replace(&status.join(format!("{name}.done")), b"", self.owner)?;
+        durable_file::replace(&path, &bytes, self.owner)
+    }
+}
+
+impl Sessions {
+    async fn query_row(
+        &self,
+        postmaster: i32,
+        statement: &str,
+    ) -> Result<tokio_postgres::Row, Error> {
+        let session = self.shared().await;
+        let session = session.map_err(|error| self.explain_timeout(postmaster, error))?;
+        session.query_one(limits::STATEMENT, statement, &[]).await
     }
 }

@@ -1,16 +1,10 @@
 //! Refuses TCP connections to a standby that is closed to clients.
 
-use crate::options::Gate;
-use crate::{Error, Postgres, lock};
+use crate::{Error, Postgres, Postmaster};
 
 impl Postgres {
-    /// Whether the configuration that was last written rejects clients.
-    pub fn is_closed_to_clients(&self) -> bool {
-        lock(&self.inner.inputs).gate == Gate::Closed
-    }
-
     /// Refuses new TCP connections until the next reload or promotion, or until
-    /// [`Postgres::accept_connections`]. Returns false, and does nothing, if `is_wanted` no
+    /// [`Postmaster::accept_connections`]. Returns false, and does nothing, if `is_wanted` no
     /// longer holds or the server does not listen yet.
     ///
     /// # Errors
@@ -20,12 +14,14 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         Ok(is_wanted() && self.supervisor().refuse_connections().await?)
     }
+}
 
+impl Postmaster {
     /// Undoes [`Postgres::refuse_connections`].
     ///
     /// # Errors
     /// The guard is unreachable, or could not change the sockets.
     pub async fn accept_connections(&self) -> Result<(), Error> {
-        Ok(self.supervisor().accept_connections().await?)
+        Ok(self.supervisor.accept_connections().await?)
     }
 }

@@ -10,24 +10,24 @@ use cluster_host::files::{self, if_exists};
 use cluster_host::pid_file::{PID_FILE, PidFile};
 use cluster_host::process;
 
-use crate::Postgres;
+use crate::DataDir;
 
 /// A starting server creates its lock file before it writes its PID; this is how long that may take.
 const WRITE_GRACE: Duration = Duration::from_secs(2);
 /// Mode bits that PostgreSQL rejects on a data directory: group write, and any access by others.
 const REJECTED_MODE: u32 = 0o027;
 
-impl Postgres {
+impl DataDir {
     /// Runs before a start, once the guard reports no server. If a repair fails, the start reports why.
     pub(crate) fn repair_before_start(&self) {
-        let options = self.options();
+        let options = &self.options;
         if let Err(error) = restrict_mode(&options.data_dir) {
             tracing::warn!(%error, "could not correct the mode of the data directory");
         }
         let socket_lock = options
             .socket_dir
             .join(format!(".s.PGSQL.{}.lock", options.port));
-        for path in [self.data_path(PID_FILE), socket_lock] {
+        for path in [self.join(PID_FILE), socket_lock] {
             if let Err(error) = if_exists(remove_if_stale(&path)) {
                 tracing::warn!(path = %path.display(), %error, "could not check a lock file");
             }

@@ -15,7 +15,8 @@ use cluster_core::model::replication::slots::name_problem;
 use cluster_host::files;
 use tokio::time::{Instant, sleep};
 
-use super::super::{Error, Postgres, durable_file, sql};
+use super::logical_slot_problem_with;
+use crate::{Error, Slots, durable_file, limits, sql};
 
 /// The subdirectory of the state directory with one file per staged slot.
 const STAGING_DIR: &str = "logical-slots";
@@ -27,10 +28,10 @@ const SLOT_MAGIC: u32 = 0x0105_1CA1;
 /// promotion.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Postgres {
+impl Slots {
     /// The slot's state file, in Base64. PostgreSQL replaces the file atomically.
     pub(crate) fn state_of_slot(&self, name: &str) -> Option<String> {
-        if self.has_native_slot_sync() {
+        if self.major.has_failover_slots() {
             return None;
         }
         let bytes = std::fs::read(self.slot_directory(name).join("state")).ok()?;
@@ -38,7 +39,7 @@ impl Postgres {
     }
 
     fn slot_directory(&self, name: &str) -> PathBuf {
-        self.data_path("pg_replslot").join(name)
+        self.data.join("pg_replslot").join(name)
     }
 
     /// Replaces the staged slots: `to_install` at the next start, and `unfinished` to drop before a
@@ -46,12 +47,12 @@ impl Postgres {
     ///
     /// # Errors
     /// A file could not be written.
-    pub fn stage_logical_slots(
+    pub fn stage_copies(
         &self,
         to_install: &BTreeMap<String, String>,
         unfinished: &[String],
     ) -> Result<(), Error> {
-        let directory = self.state_path(STAGING_DIR);
+        let directory = self.state_dir.join(STAGING_DIR);
         let unfinished = unfinished
             .iter()
             .map(|name| (format!("{name}{UNFINISHED}"), ""));
@@ -66,18 +67,18 @@ impl Postgres {
         if wanted.is_empty() {
             return Ok(());
         }
-        durable_file::make_directory(&directory, self.owner())?;
+        durable_file::make_directory(&directory, self.owner)?;
         for (name, text) in wanted {
             let path = directory.join(name);
             if durable_file::read(&path)?.as_deref() != Some(text) {
-                durable_file::write(&path, text.as_bytes(), 0o600, self.owner())?;
+                durable_file::write(&path, text.as_bytes(), self.owner)?;
             }
         }
         Ok(())
     }
 
     fn staged_slot_files(&self) -> Vec<String> {
-        files::names(&self.state_path(STAGING_DIR)).unwrap_or_default()
+        files::names(&self.state_dir.join(STAGING_DIR)).unwrap_or_default()
     }
 
     /// The sorted names of the slots to install. Markers, and temporary files left by a crash, do not
@@ -90,7 +91,7 @@ impl Postgres {
     }
 
     /// The staged slots, as changes that wait for a restart.
-    pub(crate) fn slots_pending_restart(&self) -> Vec<PendingRestart> {
+    pub(crate) fn pending_restart(&self) -> Vec<PendingRestart> {
         let waiting = self.staged_slots().into_iter().map(|name| PendingRestart {
             name: format!("slots.{name}"),
             from: "missing".to_owned(),
@@ -101,18 +102,20 @@ impl Postgres {
     }
 
     /// Installs the staged slots in `pg_replslot` before a start. Existing slots are kept.
-    pub(crate) fn install_logical_slots(&self) -> Result<(), Error> {
-        let parameters = self.user_parameters(&self.inputs());
+    pub(crate) fn install_copies(
+        &self,
+        parameters: &BTreeMap<String, String>,
+    ) -> Result<(), Error> {
         for name in self.staged_slots() {
             let directory = self.slot_directory(&name);
             if directory.exists() {
                 continue;
             }
             // With a lower `wal_level`, the slot would prevent the server from starting.
-            if self.logical_slot_problem_with(&parameters).is_some() {
+            if logical_slot_problem_with(parameters).is_some() {
                 return Ok(());
             }
-            let staged_file = self.state_path(STAGING_DIR).join(&name);
+            let staged_file = self.state_dir.join(STAGING_DIR).join(&name);
             let text = durable_file::read_lossy(&staged_file)?.unwrap_or_default();
             let Some(state) = decode_state(&text) else {
                 tracing::warn!(slot = name, "discarding a damaged copy of a logical slot");
@@ -120,16 +123,17 @@ impl Postgres {
                 continue;
             };
             let marker = self
-                .state_path(STAGING_DIR)
+                .state_dir
+                .join(STAGING_DIR)
                 .join(format!("{name}{UNFINISHED}"));
-            durable_file::write(&marker, b"", 0o600, self.owner())?;
+            durable_file::write(&marker, b"", self.owner)?;
             // A slot directory without a state file prevents startup, but PostgreSQL removes one
             // whose name ends in `.tmp`.
             let temporary = self.slot_directory(&format!("{name}.tmp"));
-            durable_file::make_directory(&temporary, self.owner())?;
-            durable_file::write(&temporary.join("state"), &state, 0o600, self.owner())?;
+            durable_file::make_directory(&temporary, self.owner)?;
+            durable_file::write(&temporary.join("state"), &state, self.owner)?;
             let renamed = std::fs::rename(&temporary, &directory)
-                .and_then(|()| files::sync(&self.data_path("pg_replslot")));
+                .and_then(|()| files::sync(&self.data.join("pg_replslot")));
             renamed.map_err(Error::file("install", &directory))?;
             durable_file::remove(&staged_file)?;
             tracing::info!(
@@ -145,7 +149,7 @@ impl Postgres {
     ///
     /// # Errors
     /// The server could not drop a slot.
-    pub async fn drop_unfinished_slots(&self) -> Result<(), Error> {
+    pub async fn drop_unfinished(&self) -> Result<(), Error> {
         let noted = self.staged_slot_files();
         for name in noted
             .iter()
@@ -164,8 +168,8 @@ impl Postgres {
     /// Terminates the slot's user first. That can only be clusterd, which may be advancing the
     /// slot.
     async fn force_drop_slot(&self, name: &str) -> Result<(), Error> {
-        let session = self.session().await?;
-        let limit = self.limits().statement;
+        let session = self.sessions.shared().await?;
+        let limit = limits::STATEMENT;
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             session

@@ -7,6 +7,7 @@
 mod copies;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::decide::member::slots::SlotStep;
@@ -16,7 +17,8 @@ use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, ObservedSlot, 
 use super::options::ConfigInputs;
 use super::parameters::host::is_true;
 use super::session::Text;
-use super::{Error, Postgres, sql};
+use super::{Error, sql};
+use crate::{ConfigFiles, DataDir, Major, Owner, Sessions, StateDir, limits};
 
 /// Creating a logical slot waits for all running transactions. Longer ones are rare, and creation
 /// is retried.
@@ -47,14 +49,43 @@ impl WantedSlot {
     }
 }
 
-impl Postgres {
+/// Maintains the server's replication slots.
+#[derive(Clone)]
+pub struct Slots {
+    major: Major,
+    owner: Owner,
+    state_dir: StateDir,
+    data: DataDir,
+    sessions: Sessions,
+    /// Serializes the reconciliation of slots.
+    lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Slots {
+    pub(crate) fn new(
+        major: Major,
+        owner: Owner,
+        state_dir: &StateDir,
+        data: &DataDir,
+        sessions: &Sessions,
+    ) -> Self {
+        Self {
+            major,
+            owner,
+            state_dir: state_dir.clone(),
+            data: data.clone(),
+            sessions: sessions.clone(),
+            lock: Arc::default(),
+        }
+    }
+
     /// Creates missing member slots, drops obsolete ones and advances idle ones.
-    pub async fn apply_slots(&self, wanted: &[WantedSlot]) -> Result<(), Error> {
+    pub async fn apply(&self, wanted: &[WantedSlot]) -> Result<(), Error> {
         // The member loop and the background tasks both call this, and could create the same slot
         // twice.
-        let _lock = self.inner.slots.lock().await;
-        let limit = self.limits().statement;
-        let session = self.session().await?;
+        let _lock = self.lock.lock().await;
+        let limit = limits::STATEMENT;
+        let session = self.sessions.shared().await?;
         let mut missing: Vec<_> = wanted.iter().map(|slot| &slot.name).collect();
         let mut behind = Vec::new();
         for row in session.query(limit, sql::SLOTS, &[]).await? {
@@ -99,10 +130,10 @@ impl Postgres {
     ///
     /// # Errors
     /// The server does not respond.
-    pub async fn list_slots(&self) -> Result<Vec<ObservedSlot>, Error> {
-        let session = self.session().await?;
-        let rows = session
-            .query(self.limits().statement, sql::ALL_SLOTS, &[])
+    pub async fn list(&self) -> Result<Vec<ObservedSlot>, Error> {
+        let rows = self
+            .sessions
+            .query(limits::STATEMENT, sql::ALL_SLOTS, &[])
             .await?;
         let number = |value: Option<i64>| value.and_then(|value| u64::try_from(value).ok());
         let found = rows.iter().map(|row| {
@@ -143,15 +174,15 @@ impl Postgres {
     ///
     /// # Errors
     /// The server refused or did not respond.
-    pub async fn apply_slot_step(&self, step: &SlotStep) -> Result<(), Error> {
-        let limit = self.limits().statement;
+    pub async fn apply_step(&self, step: &SlotStep) -> Result<(), Error> {
+        let limit = limits::STATEMENT;
         let result = async {
             match step {
                 SlotStep::Create(name, PermanentSlot::Logical { database, plugin }) => {
-                    let session = self.connect_to(database, LOGICAL_LIMIT).await?;
+                    let session = self.sessions.connect_to(database, LOGICAL_LIMIT).await?;
                     // Creation waits for the lock of every running transaction.
                     session.batch(limit, "SET lock_timeout = 0").await?;
-                    let create = if self.has_native_slot_sync() {
+                    let create = if self.major.has_failover_slots() {
                         sql::CREATE_LOGICAL_SLOT
                     } else {
                         sql::CREATE_LOCAL_LOGICAL_SLOT
@@ -159,58 +190,52 @@ impl Postgres {
                     session.query(LOGICAL_LIMIT, create, &[name, plugin]).await
                 }
                 SlotStep::Create(name, PermanentSlot::Physical) => {
-                    let session = self.session().await?;
+                    let session = self.sessions.shared().await?;
                     let create = sql::CREATE_PHYSICAL_SLOT;
                     session.query(limit, create, &[name]).await
                 }
                 SlotStep::Advance(name, to) => {
-                    let session = self.session().await?;
+                    let session = self.sessions.shared().await?;
                     let to = to.to_string();
                     session.query(limit, sql::ADVANCE_SLOT, &[name, &to]).await
                 }
                 SlotStep::Decode(name, database, to) => {
-                    let session = self.connect_to(database, LOGICAL_LIMIT).await?;
+                    let session = self.sessions.connect_to(database, LOGICAL_LIMIT).await?;
                     let to = to.to_string();
                     let advance = sql::ADVANCE_SLOT;
                     session.query(LOGICAL_LIMIT, advance, &[name, &to]).await
                 }
                 SlotStep::Drop(name) => {
-                    let session = self.session().await?;
+                    let session = self.sessions.shared().await?;
                     session.query(limit, sql::DROP_SLOT, &[name]).await
                 }
             }
         };
         result.await.map(drop)
     }
+}
 
+impl ConfigFiles {
     /// Why a server configured with `wanted` cannot have logical slots that survive a failover, if
     /// it cannot.
     pub fn logical_slot_problem(&self, wanted: &ConfigInputs) -> Option<String> {
-        self.logical_slot_problem_with(&self.wanted_parameters(wanted))
-    }
-
-    pub(crate) fn logical_slot_problem_with(
-        &self,
-        parameters: &BTreeMap<String, String>,
-    ) -> Option<String> {
-        let value_of = |name: &str| parameters.get(name).map(String::as_str);
-        if value_of("wal_level") != Some("logical") {
-            let text = "requires wal_level = logical (set parameters.wal_level=logical, then run \
-             `clusterctl restart --pending`)";
-            return Some(text.to_owned());
-        }
-        let has_feedback = value_of("hot_standby_feedback").is_some_and(is_true);
-        (!has_feedback).then(|| "requires hot_standby_feedback = on".to_owned())
+        logical_slot_problem_with(&self.wanted_parameters(wanted))
     }
 
     /// Whether PostgreSQL's slot synchronization is enabled for a standby that starts now.
     pub(crate) fn copies_logical_slots(&self) -> bool {
-        let parameters = self.user_parameters(&self.inputs());
-        self.has_native_slot_sync() && self.logical_slot_problem_with(&parameters).is_none()
+        let parameters = self.current_parameters();
+        self.major.has_failover_slots() && logical_slot_problem_with(&parameters).is_none()
     }
+}
 
-    /// Whether PostgreSQL can synchronize logical slots itself. Otherwise clusterd copies them.
-    pub fn has_native_slot_sync(&self) -> bool {
-        self.major().has_failover_slots()
+pub(crate) fn logical_slot_problem_with(parameters: &BTreeMap<String, String>) -> Option<String> {
+    let value_of = |name: &str| parameters.get(name).map(String::as_str);
+    if value_of("wal_level") != Some("logical") {
+        let text = "requires wal_level = logical (set parameters.wal_level=logical, then run \
+         `clusterctl restart --pending`)";
+        return Some(text.to_owned());
     }
+    let has_feedback = value_of("hot_standby_feedback").is_some_and(is_true);
+    (!has_feedback).then(|| "requires hot_standby_feedback = on".to_owned())
 }

@@ -22,6 +22,7 @@ use super::datadir::control_data::ControlData;
 use super::datadir::state::DataDirKind;
 use super::supervisor::ServerProcess;
 use super::{Error, Postgres, lock, sql};
+use crate::limits;
 
 /// The timeout for reading files, including the control file.
 const FILES_LIMIT: Duration = Duration::from_secs(1);
@@ -117,13 +118,13 @@ fn unchanged_for<T: PartialEq>(
 impl Postgres {
     /// The current status of this member's PostgreSQL server.
     pub async fn observe(&self) -> PostgresStatus {
-        let process = self.process_within(self.limits().connect).await;
+        let process = self.postmaster().process_within(limits::CONNECT).await;
         self.observe_process(process).await.0
     }
 
     /// The primary as SQL shows it, with its walsenders and its exact flush position.
     pub async fn query_primary(&self) -> Option<Primary> {
-        let process = self.process_within(self.limits().connect).await;
+        let process = self.postmaster().process_within(limits::CONNECT).await;
         match self.observe_process(process).await {
             (PostgresStatus::Primary(primary), None) => Some(primary),
             _ => None,
@@ -178,37 +179,37 @@ impl Postgres {
         observer: &mut Observer,
         pid: i32,
     ) -> Result<PostgresStatus, Error> {
-        let limit = self.limits().observe;
+        let limit = limits::OBSERVE;
         let mut answer = timeout(limit, self.query_server(observer, pid)).await;
         if matches!(&answer, Ok(Err(error)) if error.is_disconnect()) {
-            self.drop_session().await;
+            self.sessions().close_shared().await;
             answer = timeout(limit, self.query_server(observer, pid)).await;
         }
         let answer = answer.unwrap_or(Err(Error::SqlTimedOut { limit }));
         if answer.as_ref().is_err_and(|error| !error.is_refusal()) {
-            self.drop_session().await;
+            self.sessions().close_shared().await;
         }
-        let status = answer.map_err(|error| self.explain_timeout(pid, error))?;
+        let status = answer.map_err(|error| self.sessions().explain_timeout(pid, error))?;
         observer.evidence = Evidence::from_query(pid, &status);
         Ok(status)
     }
 
     async fn observe_stopped(&self, observer: &mut Observer) -> PostgresStatus {
-        self.drop_session().await;
+        self.sessions().close_shared().await;
         observer.last_answer = None;
         observer.evidence = Evidence::default();
         observer.retry_seen = None;
         let inspection = self.on_disk(|postgres| {
-            let is_copy = postgres.data_path("backup_label").is_file();
+            let is_copy = postgres.data().join("backup_label").is_file();
             let flags = (
-                postgres.has_standby_signal(),
+                postgres.data().has_standby_signal(),
                 is_copy,
                 postgres.rewind_state(),
             );
             (
-                postgres.kind_by_files(),
+                postgres.data().kind_by_files(),
                 flags,
-                postgres.cached_control_data().ok(),
+                postgres.control().cached().ok(),
             )
         });
         let (kind, (has_signal, is_copy, rewound), cached) = match inspection.await {
@@ -242,9 +243,9 @@ impl Postgres {
         };
         let control = match cached {
             Some(cached) => Ok(cached),
-            None => self.control_data().await,
+            None => self.control().read().await,
         };
-        match (self.kind_by_control(&control), control) {
+        match (self.data().kind_by_control(&control), control) {
             (
                 DataDirKind::Unusable {
                     why,
@@ -276,7 +277,7 @@ impl Postgres {
             what: "files",
             why: why.to_owned(),
         };
-        let busy = std::sync::Arc::clone(&self.inner.probes.files);
+        let busy = std::sync::Arc::clone(&self.inner.is_reading_files);
         if busy.swap(true, Ordering::AcqRel) {
             return Err(failed("an earlier read has not completed"));
         }
@@ -300,19 +301,14 @@ impl Postgres {
     ) -> Result<PostgresStatus, Error> {
         if let Some(after) = observer.reconnect_after
             && Instant::now() < after
-            && self
-                .shared_session()
-                .lock()
-                .await
-                .as_ref()
-                .is_none_or(|session| session.is_closed())
+            && self.sessions().is_shared_closed().await
         {
             return Err(Error::SqlTimedOut {
-                limit: self.limits().observe,
+                limit: limits::OBSERVE,
             });
         }
-        let limit = self.limits().observe;
-        let session = self.session().await?;
+        let limit = limits::OBSERVE;
+        let session = self.sessions().shared().await?;
         // Read the walsenders before our own flush LSN, so that a walsender that appears ahead
         // really is (`docs/internals/design.md`, section 7). The queries are pipelined and run in
         // order.
@@ -354,8 +350,8 @@ impl Postgres {
     ) -> Result<(), Error> {
         observer.last_answer = Some((pid, Instant::now(), is_primary));
         observer.reconnect_after = None;
-        if self.is_on_trial() {
-            self.on_disk(|postgres| postgres.note_start_succeeded())
+        if self.config().is_on_trial() {
+            self.on_disk(|postgres| postgres.config().note_start_succeeded())
                 .await??;
         }
         if self.has_rewind_flag() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_backup::wal::wal_reader::Next;
-use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Sender, Standby};
+use cluster_core::model::cluster::postgres::{Primary, Receiver, Sender, Standby};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::time::timeout;
@@ -96,7 +96,7 @@ impl Postgres {
                 .is_some_and(|receiver| processes::is_frozen(receiver.pid)),
             receiver,
             at_end_of_wal,
-            follows: follows(&conninfo).or_else(|| follows(&archive_upstream)),
+            follows: conninfo::follows(&conninfo).or_else(|| conninfo::follows(&archive_upstream)),
             lives_on_archive: !archive_upstream.is_empty(),
             started_unix_ms: unsigned(row.get("started")),
         }))
@@ -154,17 +154,17 @@ impl Postgres {
         let segment_bytes = match observer.segment_bytes {
             Some(bytes) => bytes,
             None => {
-                let bytes = self.control_data().await?.wal_segment_bytes;
+                let bytes = self.control().read().await?.wal_segment_bytes;
                 *observer.segment_bytes.insert(bytes)
             }
         };
         let found = self
-            .on_disk(move |postgres| postgres.timeline_on_disk(end, segment_bytes))
+            .on_disk(move |postgres| postgres.wal().timeline_on_disk(end, segment_bytes))
             .await?;
         if let Some(timeline) = found {
             return Ok(timeline);
         }
-        Ok(self.control_data().await?.checkpoint_timeline)
+        Ok(self.control().read().await?.checkpoint_timeline)
     }
 
     pub(super) async fn cached_fork(
@@ -176,7 +176,7 @@ impl Postgres {
             return Ok(Some(*fork));
         }
         let fork = self
-            .on_disk(move |postgres| postgres.fork_of(timeline))
+            .on_disk(move |postgres| postgres.wal().fork_of(timeline))
             .await??;
         // Do not cache the fork of a placeholder history file.
         if let Some(fork) = fork.filter(|fork| *fork != Lsn::ZERO) {
@@ -198,15 +198,14 @@ impl Postgres {
                 .map_err(|_| Error::ControlData {
                     label: format!("timeline `{hex}`"),
                 })?;
-        let path = self.data_path("global/pg_control");
-        let files = self.on_disk(move |postgres| match path.metadata() {
-            Ok(_) => Ok((postgres.hba_is_open(), postgres.has_standby_signal())),
+        let path = self.data().join("global/pg_control");
+        let files = self.on_disk(move |postgres| {
             // An open session keeps answering after the data directory was emptied or unmounted.
-            Err(source) => Err(Error::File {
-                verb: "find",
-                path,
-                source,
-            }),
+            path.metadata().map_err(Error::file("find", &path))?;
+            Ok::<_, Error>((
+                postgres.config().hba_is_open(),
+                postgres.data().has_standby_signal(),
+            ))
         });
         let (is_open, has_signal) = files.await??;
         Ok(PostgresStatus::Primary(Primary {
@@ -270,10 +269,6 @@ fn sender(row: &Row) -> Sender {
         slot: Some(text("slot")),
         pid: row.get("pid"),
     }
-}
-
-fn follows(conninfo: &str) -> Option<Follows> {
-    conninfo::follows(conninfo)
 }
 
 fn lsn(row: &Row, column: &str) -> Option<Lsn> {

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 
 use super::Observer;
 use crate::datadir::control_data::ControlData;
-use crate::datadir::state::is_placeholder;
 use crate::server::processes;
 use crate::server::processes::Replay;
-use crate::{Error, Postgres};
+use crate::wal::history_files::is_placeholder;
+use crate::{ConfigFiles, Error, Postgres};
 
 /// An ordinary start opens hot standby within this time after replay has caught up.
 const HOT_STANDBY_GRACE: Duration = Duration::from_secs(1);
@@ -122,7 +122,7 @@ impl Postgres {
 
     /// Whether the server has left recovery. After a crash the control file alone would mislead.
     pub(super) async fn is_in_production(&self, file: &PidFile) -> Result<bool, Error> {
-        Ok(file.is_ready() && self.control_data().await?.state == "in production")
+        Ok(file.is_ready() && self.control().read().await?.state == "in production")
     }
 
     /// The status of a server that refuses SQL; `None` until recovery is consistent.
@@ -156,7 +156,7 @@ impl Postgres {
         if self.is_in_production(file).await? {
             return self.primary_from_files(observer, started).await.map(Some);
         }
-        let control = self.control_data().await?;
+        let control = self.control().read().await?;
         if control.state != "in archive recovery" || control.backup_end_required {
             return Ok(None);
         }
@@ -175,11 +175,13 @@ impl Postgres {
         let Some(startup) = processes::startup(postmaster) else {
             return Ok(None);
         };
-        let inputs = self.inputs();
+        let inputs = self.config().inputs();
         let loaded_at = self.upstream_loaded_at(postmaster);
         let receiver = processes::receiver(postmaster);
         let received = receiver.and_then(processes::streaming_position);
-        let follows = self.follows_by_config(loaded_at.is_some(), received.is_some());
+        let follows = self
+            .config()
+            .follows_by_config(loaded_at.is_some(), received.is_some());
         let is_sealed = follows.is_none() && receiver.is_none();
 
         let scan = &mut evidence.scan;
@@ -229,7 +231,7 @@ impl Postgres {
             .upstream
             .as_ref()
             .filter(|upstream| !upstream.only_named);
-        let conninfo = streams_from.map(|upstream| self.primary_conninfo(upstream));
+        let conninfo = streams_from.map(|upstream| self.config().primary_conninfo(upstream));
         Ok(Some(Standby {
             timeline,
             received,
@@ -262,23 +264,6 @@ impl Postgres {
         }))
     }
 
-    /// The upstream in force. If the server may still use an older configuration, the result is an
-    /// upstream of no epoch, which makes the member detach before anything else.
-    fn follows_by_config(&self, is_loaded: bool, is_streaming: bool) -> Option<Follows> {
-        let inputs = self.inputs();
-        match inputs.upstream {
-            Some(upstream) if is_loaded || is_streaming => Some(Follows {
-                member: upstream.member,
-                epoch: upstream.epoch,
-            }),
-            None if is_loaded && inputs.restore_command.is_none() => None,
-            Some(_) | None => Some(Follows {
-                member: self.options().member.clone(),
-                epoch: Epoch::NONE,
-            }),
-        }
-    }
-
     async fn primary_from_files(
         &self,
         observer: &mut Observer,
@@ -292,12 +277,12 @@ impl Postgres {
                 was_primary: true,
             });
         }
-        let control = self.control_data().await?;
+        let control = self.control().read().await?;
         let files = self.on_disk(|postgres| {
             (
-                postgres.histories(),
-                postgres.hba_is_open(),
-                postgres.has_standby_signal(),
+                postgres.wal().histories(),
+                postgres.config().hba_is_open(),
+                postgres.data().has_standby_signal(),
             )
         });
         let (histories, is_open, has_signal) = files.await?;
@@ -324,12 +309,31 @@ impl Postgres {
             fork,
             is_open: is_open && !self.is_opening(),
             has_signal,
-            sync_names: self.inputs().sync_names,
+            sync_names: self.config().inputs().sync_names,
             senders: Vec::new(),
             prepared_transactions: 0,
             oldest_transaction_ms: 0,
             oldest_wal: self.oldest_wal(observer).await?,
             started_unix_ms,
         }))
+    }
+}
+
+impl ConfigFiles {
+    /// The upstream in force. If the server may still use an older configuration, the result is an
+    /// upstream of no epoch, which makes the member detach before anything else.
+    fn follows_by_config(&self, is_loaded: bool, is_streaming: bool) -> Option<Follows> {
+        let inputs = self.inputs();
+        match inputs.upstream {
+            Some(upstream) if is_loaded || is_streaming => Some(Follows {
+                member: upstream.member,
+                epoch: upstream.epoch,
+            }),
+            None if is_loaded && inputs.restore_command.is_none() => None,
+            Some(_) | None => Some(Follows {
+                member: self.options.member.clone(),
+                epoch: Epoch::NONE,
+            }),
+        }
     }
 }

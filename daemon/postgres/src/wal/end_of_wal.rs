@@ -6,7 +6,7 @@ use cluster_backup::wal::wal_reader;
 use cluster_backup::wal::wal_reader::Segments;
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::{Error, Postgres, ServerProcess};
+use crate::{Error, Postgres, ServerProcess, WalDir};
 
 /// Long enough to read all WAL since the last checkpoint.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -15,9 +15,9 @@ impl Postgres {
     /// The end of the last valid record of `timeline` on a stopped server. `from` is the start of a
     /// record (such as a checkpoint's REDO location) or the end of one.
     pub async fn end_of_wal_on_disk(&self, from: Lsn, timeline: TimelineId) -> Result<Lsn, Error> {
-        self.require_stopped().await?;
-        let segment = self.control_data().await?.wal_segment_bytes;
-        let end = read_end(self.wal_segments(timeline, segment), from).await?;
+        self.postmaster().require_stopped().await?;
+        let segment = self.control().read().await?.wal_segment_bytes;
+        let end = read_end(self.wal().segments(timeline, segment), from).await?;
         end.ok_or_else(|| Error::EndOfWal {
             from,
             why: "there is no valid record at this position".to_owned(),
@@ -27,15 +27,15 @@ impl Postgres {
     /// Where recovery will end on a standby that is stopped, or was started without an upstream and is
     /// not consistent yet.
     pub async fn end_of_recovery(&self) -> Result<(TimelineId, Lsn), Error> {
-        if let ServerProcess::Running { pid, .. } = self.process().await?
-            && (self.inputs().upstream.is_some() || self.upstream_loaded_at(pid).is_none())
+        if let ServerProcess::Running { pid, .. } = self.postmaster().process().await?
+            && (self.config().inputs().upstream.is_some() || self.upstream_loaded_at(pid).is_none())
         {
             return Err(Error::NotSealed {
                 why: "it may still receive WAL".to_owned(),
             });
         }
-        let is_copy = self.data_path("backup_label").exists();
-        let control = self.control_data().await?;
+        let is_copy = self.data().join("backup_label").exists();
+        let control = self.control().read().await?;
         let from = control.checkpoint;
         let (timeline, end) = self
             .end_of_wal_after(control.checkpoint_timeline, from, None)
@@ -46,7 +46,9 @@ impl Postgres {
         }
         Ok((timeline, end))
     }
+}
 
+impl WalDir {
     /// The end of the last valid record of `timeline`, if that is after `from`, which may be inside a
     /// record. The caller ensures that no WAL is written meanwhile.
     pub(crate) async fn last_record(
@@ -55,20 +57,20 @@ impl Postgres {
         timeline: TimelineId,
         segment: u64,
     ) -> Result<Option<Lsn>, Error> {
-        let end = read_end(self.wal_segments(timeline, segment), from).await?;
+        let end = read_end(self.segments(timeline, segment), from).await?;
         Ok(end.filter(|end| *end > from))
     }
 
     /// Whether the segment of `timeline` that contains `at` may exist. If that cannot be determined,
     /// reading it reports the error.
     pub fn has_segment(&self, timeline: TimelineId, at: Lsn, segment: u64) -> bool {
-        let path = self.wal_segments(timeline, segment).path(at);
+        let path = self.segments(timeline, segment).path(at);
         path.try_exists().unwrap_or(true)
     }
 
-    pub(super) fn wal_segments(&self, timeline: TimelineId, size: u64) -> Segments {
+    pub(super) fn segments(&self, timeline: TimelineId, size: u64) -> Segments {
         Segments {
-            directory: self.data_path("pg_wal"),
+            directory: self.path(),
             timeline,
             size,
         }

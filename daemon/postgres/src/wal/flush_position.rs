@@ -2,7 +2,7 @@
 //! loop on the shared one.
 
 use crate::session::Session;
-use crate::{Error, Postgres, sql};
+use crate::{Error, Sessions, limits, sql};
 
 /// The end of the flushed WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,15 +15,15 @@ pub struct FlushPosition {
 
 /// Polls the flush position of one server.
 pub struct FlushWatch {
-    postgres: Postgres,
+    sessions: Sessions,
     session: Option<Session>,
 }
 
 impl FlushWatch {
     /// Creates a watch that connects on first use.
-    pub fn new(postgres: Postgres) -> FlushWatch {
+    pub fn new(sessions: Sessions) -> FlushWatch {
         FlushWatch {
-            postgres,
+            sessions,
             session: None,
         }
     }
@@ -34,10 +34,10 @@ impl FlushWatch {
     /// The server does not respond. The next call reconnects.
     pub async fn poll(&mut self) -> Result<Option<FlushPosition>, Error> {
         let session = match self.session.take() {
-            Some(session) if !self.postgres.should_move(&session) => session,
-            Some(_) | None => self.postgres.connect().await?,
+            Some(session) if !self.sessions.databases.should_move(&session) => session,
+            Some(_) | None => self.sessions.connect().await?,
         };
-        let limit = self.postgres.limits().observe;
+        let limit = limits::OBSERVE;
         let rows = session.query(limit, sql::FLUSHED, &[]).await?;
         self.session = Some(session);
         Ok(rows.first().map(|row| FlushPosition {

@@ -5,9 +5,9 @@ use cluster_backup::restore::target::LocalWal;
 use cluster_core::model::Lsn;
 use cluster_core::model::site::WalEnd;
 
-use crate::{Error, Postgres};
+use crate::{Error, WalDir};
 
-impl Postgres {
+impl WalDir {
     /// The time of the last commit up to `until`, in Unix milliseconds. `None` if none is found
     /// after `since`. `segment` is `wal_segment_size` in bytes.
     pub async fn last_commit(
@@ -16,21 +16,21 @@ impl Postgres {
         until: WalEnd,
         segment: u64,
     ) -> Result<Option<u64>, Error> {
-        let postgres = self.clone();
+        let wal = self.clone();
         let unusable = |why: String| Error::Unusable { why };
         let search = tokio::task::spawn_blocking(move || -> Result<Option<u64>, Error> {
             let size = SegmentSize::new(segment);
             let size = size.ok_or_else(|| unusable(format!("invalid segment size {segment}")))?;
-            let switches = postgres.switches_of(until.timeline)?;
+            let switches = wal.switches_of(until.timeline)?;
             let lines: Vec<_> = switches.into_iter().map(|switch| switch.line).collect();
             let histories = Histories::from([(until.timeline, lines)]);
-            let wal = LocalWal {
-                directory: postgres.data_path("pg_wal"),
+            let local = LocalWal {
+                directory: wal.path(),
                 size,
                 path: lineage::path(&histories, until.timeline),
             };
-            let found = wal.last_commit(since, until.lsn);
-            found.map_err(Error::file("read", &wal.directory))
+            let found = local.last_commit(since, until.lsn);
+            found.map_err(Error::file("read", &local.directory))
         });
         search.await.map_err(|error| unusable(error.to_string()))?
     }

@@ -10,11 +10,10 @@ use cluster_core::model::replication::standby_cluster;
 use cluster_core::model::wal::timeline::{TimelineSwitch, parse_switches};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 
-use crate::conf::conninfo;
-use crate::datadir::state::is_placeholder;
 use crate::options::Upstream;
-use crate::tool;
+use crate::wal::history_files::is_placeholder;
 use crate::{Error, Postgres, durable_file};
+use crate::{Remote, WalDir, tool};
 
 /// How the local WAL relates to an upstream server's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +134,7 @@ impl Lineage {
     }
 }
 
-impl Postgres {
+impl Remote {
     /// Queries a server's lineage, as a standby does before it streams.
     ///
     /// # Errors
@@ -152,7 +151,9 @@ impl Postgres {
         }
         Ok(lineage)
     }
+}
 
+impl WalDir {
     /// The lineage of the local WAL that ends at `end` on `timeline`. The server need not run.
     ///
     /// # Errors
@@ -163,44 +164,13 @@ impl Postgres {
         timeline: TimelineId,
         end: Lsn,
     ) -> Result<Lineage, Error> {
-        let postgres = self.clone();
-        let history = durable_file::blocking(move || postgres.switches_of(timeline)).await??;
+        let wal = self.clone();
+        let history = durable_file::blocking(move || wal.switches_of(timeline)).await??;
         Ok(Lineage {
             system_identifier,
             timeline,
             end,
             history,
-        })
-    }
-
-    /// Compares this standby's WAL with that of `upstream`.
-    ///
-    /// # Errors
-    /// One of the two servers could not be queried.
-    pub async fn compare_lineage(&self, upstream: &Upstream) -> Result<LineageRelation, Error> {
-        let PostgresStatus::Standby(own) = self.observe().await else {
-            let why = "the local server is not a responding standby".to_owned();
-            return Err(Error::Unusable { why });
-        };
-        let system_identifier = self.control_data().await?.system_identifier;
-        let local = self
-            .local_lineage(system_identifier, own.timeline, own.end_of_wal())
-            .await?;
-        let (postgres, current) = (self.clone(), local.clone());
-        let target = durable_file::blocking(move || postgres.recovery_target(&current)).await??;
-        let lineage = self.lineage_of(upstream).await?;
-        let is_primary = upstream.member.as_str() == standby_cluster::REMOTE;
-        let relation = local.relation_to(&lineage, is_primary);
-        // Recovery would insist on a timeline that the upstream does not have. `pg_rewind` finds
-        // nothing to do, because no WAL of that timeline was replayed.
-        let is_misdirected = target.is_some_and(|target| {
-            !lineage.contains(&target) && (is_primary || !target.contains(&lineage))
-        });
-        Ok(match relation {
-            LineageRelation::Follows if is_misdirected => {
-                LineageRelation::Diverged { can_rewind: false }
-            }
-            relation => relation,
         })
     }
 
@@ -220,23 +190,40 @@ impl Postgres {
         });
         Ok(target.filter(|target| target.contains(current)))
     }
+}
 
-    /// Runs one replication protocol command. Returns the reply's columns, separated by `|`.
-    pub(crate) async fn run_replication_command(
-        &self,
-        upstream: &Upstream,
-        command: &str,
-    ) -> Result<String, Error> {
-        let connection = conninfo::replication_command(self.options(), upstream);
-        let args = ["-XAtqw", "-d", &connection, "-c", command].map(str::to_owned);
-        let output = self.read_tool("psql", &args).await?;
-        if output.success {
-            Ok(output.stdout)
-        } else {
-            Err(Error::SourceUnreachable {
-                why: tool::tail(&output.stderr),
-            })
-        }
+impl Postgres {
+    /// Compares this standby's WAL with that of `upstream`.
+    ///
+    /// # Errors
+    /// One of the two servers could not be queried.
+    pub async fn compare_lineage(&self, upstream: &Upstream) -> Result<LineageRelation, Error> {
+        let PostgresStatus::Standby(own) = self.observe().await else {
+            let why = "the local server is not a responding standby".to_owned();
+            return Err(Error::Unusable { why });
+        };
+        let system_identifier = self.control().read().await?.system_identifier;
+        let local = self
+            .wal()
+            .local_lineage(system_identifier, own.timeline, own.end_of_wal())
+            .await?;
+        let (postgres, current) = (self.clone(), local.clone());
+        let target =
+            durable_file::blocking(move || postgres.wal().recovery_target(&current)).await??;
+        let lineage = self.remote().lineage_of(upstream).await?;
+        let is_primary = upstream.member.as_str() == standby_cluster::REMOTE;
+        let relation = local.relation_to(&lineage, is_primary);
+        // Recovery would insist on a timeline that the upstream does not have. `pg_rewind` finds
+        // nothing to do, because no WAL of that timeline was replayed.
+        let is_misdirected = target.is_some_and(|target| {
+            !lineage.contains(&target) && (is_primary || !target.contains(&lineage))
+        });
+        Ok(match relation {
+            LineageRelation::Follows if is_misdirected => {
+                LineageRelation::Diverged { can_rewind: false }
+            }
+            relation => relation,
+        })
     }
 }
 

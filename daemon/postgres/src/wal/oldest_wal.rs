@@ -22,12 +22,12 @@ impl Postgres {
         }
         let segment_bytes = match observer.segment_bytes {
             Some(bytes) => bytes,
-            None => self.control_data().await?.wal_segment_bytes,
+            None => self.control().read().await?.wal_segment_bytes,
         };
         observer.segment_bytes = Some(segment_bytes);
         let oldest = self
             .on_disk(move |postgres| {
-                let names = segments_in(&postgres.data_path("pg_wal")).ok()?.into_iter();
+                let names = segments_in(&postgres.wal().path()).ok()?.into_iter();
                 names.filter_map(|name| name.start(segment_bytes)).min()
             })
             .await?;

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use super::lineage::Lineage;
 use crate::conf::conninfo;
-use crate::tool;
-use crate::{Error, Postgres, sql};
+use crate::{Error, sql};
+use crate::{Remote, Sessions, limits, tool};
 
 /// The timeout of the first query, which includes libpq's `connect_timeout`.
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);
@@ -47,14 +47,14 @@ pub struct RemoteSession {
     history: Option<(TimelineId, Vec<TimelineSwitch>)>,
 }
 
-impl Postgres {
+impl Remote {
     /// Starts connecting to a server as the replication role.
     ///
     /// # Errors
     /// psql could not be started.
-    pub fn remote_session(&self, host: &str, port: u16) -> Result<RemoteSession, Error> {
-        let connection = conninfo::probe(self.options(), host, port);
-        let mut command = tool::command(&self.program("psql"), self.owner());
+    pub fn open_session(&self, host: &str, port: u16) -> Result<RemoteSession, Error> {
+        let connection = conninfo::probe(&self.options, host, port);
+        let mut command = tool::command(&self.tools.program("psql"), self.owner);
         command
             .args(["-XAtqw", "-v", "ON_ERROR_STOP=1", "-d", &connection])
             .stdin(Stdio::piped())
@@ -71,19 +71,20 @@ impl Postgres {
             child,
             input,
             output: BufReader::new(output),
-            recovery_parameter: self.major().recovery_parameter(),
+            recovery_parameter: self.major.recovery_parameter(),
             history: None,
         })
     }
+}
 
+impl Sessions {
     /// The end of the WAL that this standby has received or replayed.
     ///
     /// # Errors
     /// The server does not respond.
     pub async fn received_position(&self) -> Result<Lsn, Error> {
-        let session = self.session().await?;
-        let row = session
-            .query_one(self.limits().observe, sql::RECEIVED_POSITION, &[])
+        let row = self
+            .query_one(limits::OBSERVE, sql::RECEIVED_POSITION, &[])
             .await?;
         let position: Option<i64> = row.get(0);
         let position = position.and_then(|position| u64::try_from(position).ok());

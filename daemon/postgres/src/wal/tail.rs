@@ -8,12 +8,12 @@ use std::os::unix::fs::FileExt;
 use cluster_backup::wal::wal_reader::{self, Next};
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Lsn, TimelineId};
-use cluster_host::wal::SegmentName;
+use cluster_host::wal::{SegmentName, segments_in};
 use nix::sys::signal::Signal;
 
 use crate::server::processes;
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, durable_file, lock};
+use crate::{Error, Postgres, WalDir, durable_file};
 
 /// The most WAL in one reply to another member, in bytes. It divides every segment size.
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -22,8 +22,8 @@ impl Postgres {
     /// The first bytes of `tail`. They are flushed first: no member may have WAL that its writer can
     /// still lose.
     pub async fn read_wal(&self, tail: WalTail) -> Result<Vec<u8>, Error> {
-        let size = self.segment_bytes().await?;
-        let path = self.wal_segments(tail.timeline, size).path(tail.from);
+        let size = self.control().segment_bytes().await?;
+        let path = self.wal().segments(tail.timeline, size).path(tail.from);
         let length = tail
             .from
             .bytes_behind(tail.until)
@@ -46,8 +46,8 @@ impl Postgres {
     /// Each segment is flushed before it appears, and they appear in order. Recovery therefore replays
     /// only durable WAL, and validates it like any other.
     pub async fn append_wal(&self, tail: WalTail, bytes: Vec<u8>) -> Result<(), Error> {
-        let size = self.segment_bytes().await?;
-        let (segments, owner) = (self.wal_segments(tail.timeline, size), self.owner());
+        let size = self.control().segment_bytes().await?;
+        let (segments, owner) = (self.wal().segments(tail.timeline, size), self.owner());
         let written = durable_file::blocking(move || {
             let (mut at, mut rest) = (tail.from, &bytes[..]);
             while !rest.is_empty() {
@@ -60,7 +60,7 @@ impl Postgres {
                         .map_err(Error::file("read", &path))?;
                 }
                 content[offset..][..part.len()].copy_from_slice(part);
-                durable_file::write(&path, &content, 0o600, owner)?;
+                durable_file::write(&path, &content, owner)?;
                 (at, rest) = (Lsn(at.0 + part.len() as u64), later);
             }
             Ok(())
@@ -68,7 +68,7 @@ impl Postgres {
         .await;
         self.inner.observer.lock().await.forget_end_of_wal();
         // Otherwise recovery looks for new WAL only after `wal_retrieve_retry_interval`.
-        if let ServerProcess::Running { pid, .. } = self.process().await?
+        if let ServerProcess::Running { pid, .. } = self.postmaster().process().await?
             && let Some((startup, _)) = processes::startup_sleep_count(pid)
         {
             processes::signal(startup, Signal::SIGHUP);
@@ -78,7 +78,9 @@ impl Postgres {
 
     /// What the files of `timeline` contain after the record that ends at `end`.
     pub async fn wal_after(&self, timeline: TimelineId, end: Lsn) -> Result<Next, Error> {
-        let segments = self.wal_segments(timeline, self.segment_bytes().await?);
+        let segments = self
+            .wal()
+            .segments(timeline, self.control().segment_bytes().await?);
         let path = segments.path(end);
         durable_file::blocking(move || wal_reader::after(&segments, end))
             .await?
@@ -88,20 +90,22 @@ impl Postgres {
     /// Erases what a stopped server has after its last complete record, which ends at `end`.
     pub async fn erase_torn_record(&self, timeline: TimelineId, end: Lsn) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
-        self.require_stopped().await?;
-        let (postgres, size) = (self.clone(), self.segment_bytes().await?);
-        durable_file::blocking(move || postgres.truncate_wal_at(timeline, end, size)).await?
+        self.postmaster().require_stopped().await?;
+        let (postgres, size) = (self.clone(), self.control().segment_bytes().await?);
+        durable_file::blocking(move || postgres.wal().truncate_at(timeline, end, size)).await?
     }
+}
 
+impl WalDir {
     /// Erases the WAL of a timeline after `end`. The last segment goes first, so that an interruption
     /// leaves no gap.
-    pub(crate) fn truncate_wal_at(
+    pub(crate) fn truncate_at(
         &self,
         timeline: TimelineId,
         end: Lsn,
         segment_bytes: u64,
     ) -> Result<(), Error> {
-        let wal = self.data_path("pg_wal");
+        let wal = self.path();
         let first = SegmentName::at(timeline, end, segment_bytes);
         let kept = end.0 % segment_bytes;
         for name in self.segments_from(first)?.iter().rev() {
@@ -121,14 +125,12 @@ impl Postgres {
         durable_file::sync(&wal)
     }
 
-    /// `wal_segment_size`. It is the same in every copy of the database, so outdated control data will do.
-    async fn segment_bytes(&self) -> Result<u64, Error> {
-        let known = lock(&self.inner.control)
-            .as_ref()
-            .map(|(_, control)| control.wal_segment_bytes);
-        match known {
-            Some(bytes) => Ok(bytes),
-            None => Ok(self.control_data().await?.wal_segment_bytes),
-        }
+    /// The sorted names of the segments in `pg_wal` on the timeline of `first`, starting at
+    /// `first`.
+    pub(crate) fn segments_from(&self, first: SegmentName) -> Result<Vec<SegmentName>, Error> {
+        let wal = self.path();
+        let mut names = segments_in(&wal).map_err(Error::file("list", &wal))?;
+        names.retain(|name| name.timeline == first.timeline && *name >= first);
+        Ok(names)
     }
 }

@@ -42,10 +42,10 @@ pub(crate) async fn run(verifier: Arc<RepositoryVerifier>, durable: DurableRecor
         let (epoch, directory) = match record.aside.filter(|aside| aside.restore == restore.id) {
             Some(aside) => (
                 aside.promoted,
-                verifier.postgres.pre_restore_path().join("pg_wal"),
+                verifier.postgres.data().pre_restore_path().join("pg_wal"),
             ),
             None if matches!(status.own.postgres, PostgresStatus::Primary(_)) => continue,
-            None => (record.promoted, verifier.postgres.wal_directory()),
+            None => (record.promoted, verifier.postgres.wal().path()),
         };
         let job = Some((restore.id.clone(), directory.clone()));
         if done == job {

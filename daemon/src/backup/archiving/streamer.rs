@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{FlushPosition, FlushWatch};
 use cluster_backup::Repository;
 use cluster_backup::format::names::WalName;
 use cluster_backup::wal::partial;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{Epoch, PostgresStatus};
 use cluster_host::error_chain;
+use cluster_postgres::{FlushPosition, FlushWatch};
 use tokio::sync::watch;
 
 use crate::backup::error::BackupError;

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cluster_postgres::{ControlData, Postgres};
 use anyhow::{Context, Result, bail, ensure};
 use cluster_backup::format::lineage::{self, Segment, SegmentSize, TimelineSpan};
 use cluster_backup::format::names::WalName;
@@ -12,6 +11,7 @@ use cluster_backup::wal::wal_reader::{Segments, end_of_wal};
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_postgres::{ControlData, Postgres};
 
 use super::source::{Fetched, Source};
 
@@ -33,12 +33,12 @@ pub async fn stopped_wal_end(postgres: &Postgres, control: &ControlData) -> Resu
     let bytes = control.wal_segment_bytes;
     // A history file alone does not show that the server has followed that timeline.
     let mut own = (control.checkpoint_timeline, control.redo);
-    for (timeline, text) in postgres.histories()? {
+    for (timeline, text) in postgres.wal().histories()? {
         let lines = parse_history(&text).filter(|lines| lineage::was_used(lines));
         if let Some(fork) = lines.and_then(|lines| lines.last().map(|line| line.end))
             && timeline > control.checkpoint_timeline
             && fork >= control.redo
-            && postgres.has_segment(timeline, fork, bytes)
+            && postgres.wal().has_segment(timeline, fork, bytes)
         {
             own = (timeline, fork);
         }
@@ -71,7 +71,7 @@ pub(super) async fn missing_wal(
         bail!("its WAL ends at {end}, which is not in the history of {until}");
     }
     Ok(Some(MissingWal {
-        directory: postgres.wal_directory(),
+        directory: postgres.wal().path(),
         size: SegmentSize::new(control.wal_segment_bytes).context("invalid WAL segment size")?,
         path,
         end,

@@ -8,7 +8,6 @@ mod source;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use anyhow::{Context, Result, bail};
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::identity;
@@ -16,6 +15,7 @@ use cluster_backup::{Options, Repository};
 use cluster_core::decide::quorum_recovery::{ArchiveContents, ArchiveState};
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{ClusterState, Ledger};
+use cluster_postgres::Postgres;
 
 use super::require_own_repository;
 pub use fetch::stopped_wal_end;
@@ -141,7 +141,7 @@ impl RecoveryArchive {
         until: WalEnd,
     ) -> Result<()> {
         postgres.stop_budgeted(STOP_BUDGET).await?;
-        let control = postgres.control_data().await?;
+        let control = postgres.control().read().await?;
         let ancestry = ledger.ancestry(until.timeline);
         let Some(missing) = fetch::missing_wal(postgres, &control, &ancestry, until).await? else {
             return Ok(());

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres, Progress};
 use cluster_backup::Recipient;
 use cluster_backup::snapshot::{self, SnapshotMetadata};
 use cluster_core::change::Command;
@@ -13,6 +12,7 @@ use cluster_core::model::backup::snapshot::{Snapshot, SnapshotFile};
 use cluster_core::model::{ClusterState, SnapshotId};
 use cluster_host::clock::now_signed_ms;
 use cluster_host::{disk_space, error_chain};
+use cluster_postgres::{Postgres, Progress};
 use tokio::sync::watch;
 
 use crate::status::model::ProposeError;
@@ -182,7 +182,7 @@ impl SnapshotJob {
     async fn require_disk_space(&self, postgres: &Postgres) -> Result<(), SnapshotError> {
         let (postgres, directory) = (postgres.clone(), self.context.directory.clone());
         let sizes = tokio::task::spawn_blocking(move || {
-            let size = postgres.data_bytes();
+            let size = postgres.data().bytes();
             (size, disk_space::available([directory.as_path()]))
         });
         let (size, available) = sizes.await?;

@@ -12,9 +12,9 @@ mod steps;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_postgres::{Postgres};
 use anyhow::Context;
 use cluster_core::model::MemberName;
+use cluster_postgres::Postgres;
 use tokio::sync::{Mutex, watch};
 
 use crate::status::model::{LocalStatus, Propose};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{BootstrapOptions};
 use cluster_core::model::{Lsn, MemberKind};
+use cluster_postgres::BootstrapOptions;
 
 use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable, ConfigFile};
 use super::Validator;

@@ -1,8 +1,8 @@
 //! Validates the member list and this member's addresses.
 
-use cluster_postgres::{PostgresOptions};
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::{Addresses, MemberKind, MemberName};
+use cluster_postgres::PostgresOptions;
 
 use crate::config::Listen;
 use crate::config::file::ConfigFile;

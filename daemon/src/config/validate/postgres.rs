@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_postgres::{AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role, Secret};
 use cluster_core::model::cluster::address::without_brackets;
 use cluster_core::model::settings::parameters;
 use cluster_core::model::{MemberKind, MemberName, units};
+use cluster_postgres::{
+    AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role, Secret,
+};
 use nix::unistd::{Uid, User};
 
 use super::super::ReconcileOptions;

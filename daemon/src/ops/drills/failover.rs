@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{CommitProbe, Postgres, ProbeCommit, Upstream};
 use cluster_core::decide::leader::drills::failed_checks;
 use cluster_core::model::backup::drill::{
     Drill, DrillFault, DrillOutcome, DrillResult, FAULT_LEASES,
@@ -17,6 +16,7 @@ use cluster_core::model::units::show_duration;
 use cluster_core::model::{Epoch, Incarnation, MemberName, PostgresStatus};
 use cluster_host::clock::millis;
 use cluster_host::error_chain;
+use cluster_postgres::{CommitProbe, Postgres, ProbeCommit, Upstream};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::fencing::lease::{LeaseKeeper, now};
@@ -176,7 +176,7 @@ impl FailoverDrill<'_> {
         tracing::warn!(fault = self.fault.as_str(), "a drill injects a fault");
         match self.fault {
             DrillFault::KillPostgres => {
-                let killed = self.postgres.crash_postmaster().await;
+                let killed = self.postgres.postmaster().crash().await;
                 killed.map_err(Failure::Injection)?;
             }
             DrillFault::StopRenewals => {
@@ -184,12 +184,12 @@ impl FailoverDrill<'_> {
                 let _ = timeout_at(until, self.end_of(epoch)).await;
             }
             DrillFault::DropReplication => {
-                let dropped = self.postgres.end_walsenders(standbys).await;
+                let dropped = self.postgres.sessions().end_walsenders(standbys).await;
                 dropped.map_err(Failure::Injection)?;
                 while Instant::now() < until && self.holds_epoch(&self.cluster.local_status()) {
                     sleep(DROP_INTERVAL).await;
                     // The cluster may stop the server in response to the fault.
-                    if let Err(error) = self.postgres.end_walsenders(standbys).await {
+                    if let Err(error) = self.postgres.sessions().end_walsenders(standbys).await {
                         tracing::debug!(%error, "could not terminate the walsenders");
                     }
                 }

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use cluster_core::change::Command;
 use cluster_core::change::command::DrillCommand;
 use cluster_core::model::backup::drill::{Drill, DrillResult};
 use cluster_core::model::units::show_duration;
 use cluster_host::error_chain;
+use cluster_postgres::Postgres;
 use tokio::sync::watch;
 
 use super::failover::FailoverDrill;

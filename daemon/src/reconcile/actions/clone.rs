@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{ExpectedSource, Upstream};
 use cluster_core::change::Command;
 use cluster_core::model::cluster::view::{InsufficientSpace, Marker};
 use cluster_core::model::replication::standby_cluster;
@@ -11,7 +10,7 @@ use cluster_core::model::wal::ledger::Relation;
 use cluster_core::model::{
     ClusterState, Epoch, MemberName, RequestId, RequestKind, RequestOutcome,
 };
-
+use cluster_postgres::{ExpectedSource, Upstream};
 
 use super::copy::CopyMethod;
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
@@ -89,7 +88,10 @@ impl ActionExecutor {
         context: ActionContext,
     ) -> Result<ActionOutcome, Error> {
         context.cancellable(self.wait_for_authority()).await?;
-        match (self.postgres.require_replaceable().await, request.clone()) {
+        match (
+            self.postgres.volumes().require_replaceable().await,
+            request.clone(),
+        ) {
             (Err(cluster_postgres::Error::Layout { why }), Some(id)) => {
                 let outcome = RequestOutcome::Failed { why };
                 return self.propose_command(Command::End { id, outcome }).await;

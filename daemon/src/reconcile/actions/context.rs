@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use cluster_postgres::{Progress};
 use cluster_core::decide::member::cancel::Cancellation;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_core::model::cluster::view::Divergence;
 use cluster_core::model::{ClusterState, Lsn, TimelineId};
+use cluster_postgres::Progress;
 use tokio::sync::watch;
-
 
 use super::Error;
 

@@ -1,10 +1,9 @@
 //! Builds a new data directory from the repository or with `clone_command`, while the old server
 //! keeps running.
 
-use cluster_postgres::{Upstream};
 use cluster_core::model::{Epoch, RequestId};
 use cluster_host::error_chain;
-
+use cluster_postgres::Upstream;
 
 use super::{
     ActionContext, ActionExecutor, ActionOutcome, Error, Repository, STOP_BUDGET, failed_to,
@@ -29,7 +28,7 @@ impl ActionExecutor {
         request: Option<&RequestId>,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, String>, Error> {
-        let target = self.postgres.rebuild_target();
+        let target = self.postgres.data().rebuild_target();
         let target = target.map_err(failed_to("choose a directory for the copy"))?;
         let copied = match method {
             CopyMethod::Command(upstream) => {

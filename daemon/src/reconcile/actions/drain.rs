@@ -27,12 +27,12 @@ impl ActionExecutor {
     ) -> Result<ActionOutcome, Error> {
         self.callbacks.before_stop().await;
         context
-            .cancellable(self.postgres.checkpoint(CHECKPOINT_LIMIT))
+            .cancellable(self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT))
             .await?
             .map_err(failed_to("run a checkpoint"))?;
         // The control data does not change until this server restarts, so read it before the
         // outage.
-        if let Err(error) = self.postgres.prefetch_control_data().await {
+        if let Err(error) = self.postgres.control().prefetch().await {
             tracing::debug!(%error, "could not read the control file in advance");
         }
         self.poolers.pause(&request).await;
@@ -56,7 +56,7 @@ impl ActionExecutor {
                 // A terminated session leaves an unflushed abort record. If it reached the disk
                 // after the target was checked, the old primary would have WAL that no other member
                 // has.
-                let flushed = self.postgres.emit_empty_commit().await;
+                let flushed = self.postgres.sessions().emit_empty_commit().await;
                 flushed.map_err(failed_to("flush the WAL of terminated sessions"))?;
                 if let Some(at) = self.wait_until_flushed(to).await? {
                     log_step("flushed");
@@ -76,7 +76,7 @@ impl ActionExecutor {
     /// Terminates client sessions until none is left; a session may finish its commit first.
     async fn end_all_sessions(&self) -> Result<(), Error> {
         loop {
-            let terminated = self.postgres.end_client_sessions().await;
+            let terminated = self.postgres.sessions().end_client_sessions().await;
             if terminated.map_err(failed_to("end client sessions"))? == 0 {
                 return Ok(());
             }
@@ -90,7 +90,7 @@ impl ActionExecutor {
     async fn wait_until_flushed(&self, to: &MemberName) -> Result<Option<Lsn>, Error> {
         let name = format!("{to}~");
         loop {
-            let progress = self.postgres.drain_progress(&name).await;
+            let progress = self.postgres.sessions().drain_progress(&name).await;
             let progress = progress.map_err(failed_to(
                 "check the flush position of the switchover target",
             ))?;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{ConfigInputs};
 use cluster_core::change::Command;
 use cluster_core::decide::Reason;
 use cluster_core::decide::sync::standby_names::first_value;
 use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
+use cluster_postgres::ConfigInputs;
 use tokio::time::{sleep, timeout};
 
 use crate::fencing::lease::now;
@@ -70,8 +70,8 @@ impl ActionExecutor {
             used,
             self.wait_until_armed(epoch, context.times.renew * 4),
             self.postgres.apply_config(&inputs),
-            self.postgres.apply_slots(&wanted),
-            self.postgres.drop_unfinished_slots(),
+            self.postgres.slots().apply(&wanted),
+            self.postgres.slots().drop_unfinished(),
         );
         used?;
         armed?;
@@ -104,7 +104,7 @@ impl ActionExecutor {
             Ok(promotion) if promotion.fork == start => {
                 // The standby may have refused SQL. No consumer can connect before the gate opens.
                 if dropped.is_err()
-                    && let Err(error) = self.postgres.drop_unfinished_slots().await
+                    && let Err(error) = self.postgres.slots().drop_unfinished().await
                 {
                     tracing::error!(%error, "could not drop an incomplete logical slot; its consumer will miss changes");
                 }
@@ -257,13 +257,15 @@ impl ActionExecutor {
     ) -> Result<ActionOutcome, Error> {
         if !has_roles(state, epoch) {
             self.postgres
-                .create_roles()
+                .roles()
+                .create()
                 .await
                 .map_err(failed_to("create the roles"))?;
         }
         let wanted = wanted_slots(&self.me, state, &[], &BTreeMap::new());
         self.postgres
-            .apply_slots(&wanted)
+            .slots()
+            .apply(&wanted)
             .await
             .map_err(failed_to("create the replication slots"))?;
         Ok(self.prepared(epoch, state))
@@ -283,7 +285,7 @@ impl ActionExecutor {
                     .granted()
                     .map(|epoch_state| epoch_state.timeline);
                 if current_timeline == Some(timeline) {
-                    let _ = postgres.spawn_parent_segment_copy(timeline).await;
+                    let _ = postgres.wal().spawn_parent_segment_copy(timeline).await;
                 }
             });
         }

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{ConfigInputs, Gate, Upstream};
 use cluster_backup::wal::wal_reader::Next;
 use cluster_core::decide::WalFrom;
 use cluster_core::model::cluster::address::Address;
@@ -12,8 +11,8 @@ use cluster_core::model::cluster::view::ConflictKind;
 use cluster_core::model::replication::standby_cluster::{self, RemotePrimary};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, TimelineId};
 use cluster_host::error_chain;
+use cluster_postgres::{ConfigInputs, Gate, Upstream};
 use tokio::time::timeout;
-
 
 use super::{
     ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, STOP_BUDGET, failed_to,
@@ -88,7 +87,7 @@ impl ActionExecutor {
                     outcome = ActionOutcome::Conflict(kind);
                 }
                 Some(kind) => {
-                    if self.postgres.inputs().gate != Gate::Open {
+                    if self.postgres.config().inputs().gate != Gate::Open {
                         let opened = self.postgres.open_gate().await;
                         opened.map_err(failed_to("admit clients"))?;
                     }
@@ -115,7 +114,7 @@ impl ActionExecutor {
                 "this member has already promised an epoch newer than {epoch}"
             )));
         }
-        let changes_archive = self.postgres.inputs().restore_command != restore_command;
+        let changes_archive = self.postgres.config().inputs().restore_command != restore_command;
         let inputs = ConfigInputs {
             upstream: Some(upstream),
             gate: Gate::Open,
@@ -156,6 +155,7 @@ impl ActionExecutor {
             );
         let later = self
             .postgres
+            .wal()
             .timelines_after(timeline)
             .await
             .map_err(failed_to("read the timeline history"))?;
@@ -175,7 +175,7 @@ impl ActionExecutor {
             erased.map_err(failed_to("erase an incomplete WAL record"))?;
         }
         if has_abandoned {
-            let removed = self.postgres.remove_histories_after(timeline);
+            let removed = self.postgres.wal().remove_histories_after(timeline);
             removed.map_err(failed_to("remove an abandoned timeline"))?;
         }
         Ok(true)
@@ -189,7 +189,7 @@ impl ActionExecutor {
         upstream: &Upstream,
         has_archive: bool,
     ) -> Result<Option<ConflictKind>, Error> {
-        let is_attached = self.postgres.inputs().upstream.as_ref() == Some(upstream);
+        let is_attached = self.postgres.config().inputs().upstream.as_ref() == Some(upstream);
         match self.conflict_with(upstream).await {
             Err(error) if has_archive && !is_attached => {
                 let why = error_chain(&error);
@@ -213,7 +213,7 @@ impl ActionExecutor {
     async fn upstream_restore_command(&self, to: &MemberName) -> Option<String> {
         let prefix = self.postgres.options().upstream_fetch_command.as_ref();
         let prefix = prefix.filter(|_| to.as_str() == standby_cluster::REMOTE)?;
-        let control = self.postgres.control_data().await.ok()?;
+        let control = self.postgres.control().read().await.ok()?;
         let (database, timeline) = (control.system_identifier, control.checkpoint_timeline);
         Some(format!(
             "{prefix} --database {database} --timeline {timeline} --newest --standby %f \"%p\""
@@ -244,7 +244,7 @@ impl ActionExecutor {
     pub(crate) async fn detach(&self) -> Result<ActionOutcome, Error> {
         // A startup process that uses the archive tries every timeline before it reloads its
         // configuration; only a restart guarantees that it has stopped.
-        if self.postgres.inputs().restore_command.is_some() {
+        if self.postgres.config().inputs().restore_command.is_some() {
             self.stop_receiving().await?;
             return Ok(ActionOutcome::Plain);
         }
@@ -274,7 +274,8 @@ impl ActionExecutor {
         self.record_wal_epoch(epoch).await?;
         let control = self
             .postgres
-            .control_data()
+            .control()
+            .read()
             .await
             .map_err(failed_to("read the control file"))?;
         let timeline = control

@@ -1,10 +1,9 @@
 //! The `reload` request: rereads the member's files and regenerates PostgreSQL's configuration.
 
-use cluster_postgres::{ConfigInputs};
 use cluster_core::change::Command;
 use cluster_core::model::settings::Role;
 use cluster_core::model::{RequestId, RequestOutcome};
-
+use cluster_postgres::ConfigInputs;
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
 use crate::reconcile::background::parameters;
@@ -42,7 +41,7 @@ impl ActionExecutor {
         let reloaded = self.postgres.edit_config(edit).await;
         reloaded.map_err(failed_to("reload PostgreSQL"))?;
         if role == Role::Primary
-            && let Err(error) = self.postgres.apply_member_roles().await
+            && let Err(error) = self.postgres.roles().apply().await
         {
             // The standbys' login checks report it if the roles are now out of date.
             tracing::warn!(

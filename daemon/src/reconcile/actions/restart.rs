@@ -7,10 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{StopMode};
 use cluster_core::model::{ClusterState, Epoch, Lsn, RequestKind, TimelineId};
+use cluster_postgres::StopMode;
 use tokio::time::Instant;
-
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
 
@@ -68,7 +67,7 @@ impl ActionExecutor {
 
     /// Only shortens the outage: a server that refuses connections can still be restarted.
     async fn checkpoint(&self) {
-        if let Err(error) = self.postgres.checkpoint(CHECKPOINT_LIMIT).await {
+        if let Err(error) = self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT).await {
             tracing::warn!(%error, "could not run a checkpoint before the shutdown");
         }
     }

@@ -38,7 +38,7 @@ impl ActionExecutor {
                 record.promoted = Epoch::NONE;
             })
             .await?;
-        let forgotten = self.postgres.clear_markers();
+        let forgotten = self.postgres.state_dir().clear_markers();
         forgotten.map_err(failed_to("clear the marker of an interrupted operation"))?;
         Ok(DATA_DIR_REPLACED)
     }
@@ -92,7 +92,7 @@ impl ActionExecutor {
                 record.aside = None;
             })
             .await?;
-        self.postgres.empty_trash();
+        self.postgres.data().empty_trash();
         Ok(DATA_DIR_REPLACED)
     }
 

@@ -6,13 +6,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_postgres::{Upstream};
 use cluster_core::change::feature::WAL_COPY;
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
+use cluster_postgres::Upstream;
 use tokio::time::{sleep, timeout};
-
 
 use super::{
     ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, POLL_INTERVAL, failed_to,
@@ -72,6 +71,7 @@ impl ActionExecutor {
             Some(timeline) => {
                 let fork = self
                     .postgres
+                    .wal()
                     .fork_of(timeline)
                     .map_err(failed_to("read the timeline history"))?;
                 fork.map(|fork| (timeline, fork))
@@ -106,7 +106,8 @@ impl ActionExecutor {
     ) -> Result<(TimelineId, Lsn), Error> {
         let control = self
             .postgres
-            .control_data()
+            .control()
+            .read()
             .await
             .map_err(failed_to("read the control file"))?;
         let timeline = own.map_or(control.checkpoint_timeline, |(timeline, _)| timeline);
@@ -128,12 +129,12 @@ impl ActionExecutor {
         if timeout(REPLAY_RESUME_TIMEOUT, self.wait_until_replay_resumes())
             .await
             .is_ok()
-            || self.postgres.inputs().keeps_sessions
+            || self.postgres.config().inputs().keeps_sessions
         {
             return Ok(ActionOutcome::Plain);
         }
         // A client query must be blocking replay; a promotion would terminate that session anyway.
-        let ended = self.postgres.end_client_sessions().await;
+        let ended = self.postgres.sessions().end_client_sessions().await;
         ended.map_err(failed_to("end client sessions"))?;
         // If replay is still held, the loop chooses this action again.
         let _ = timeout(REPLAY_RESUME_TIMEOUT, self.wait_until_replay_resumes()).await;

@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{LineageRelation, Upstream};
 use cluster_core::model::cluster::view::{ConflictKind, CopyState, Divergence, InsufficientSpace};
 use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, MemberName, PostgresStatus, TimelineId};
 use cluster_host::clock::now_unix_ms;
+use cluster_postgres::{LineageRelation, Upstream};
 use tokio::time::{Instant, sleep};
-
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
@@ -90,7 +89,11 @@ impl ActionExecutor {
     /// the control file; pg_rewind would otherwise miss records that changed no page.
     pub(crate) async fn stop_diverged(&self, context: &ActionContext) -> Result<(), Error> {
         if context.divergence.is_some()
-            && let Err(error) = self.postgres.checkpoint(RESTARTPOINT_LIMIT).await
+            && let Err(error) = self
+                .postgres
+                .sessions()
+                .checkpoint(RESTARTPOINT_LIMIT)
+                .await
         {
             tracing::debug!(%error, "could not run a restartpoint before the shutdown");
         }
@@ -101,6 +104,7 @@ impl ActionExecutor {
         };
         let removed = self
             .postgres
+            .wal()
             .remove_histories_after(divergence.end.timeline);
         removed.map_err(failed_to("remove the upstream's timeline history files"))
     }
@@ -138,11 +142,11 @@ impl ActionExecutor {
             return Err(Error::Other("there is no diverged data to copy".to_owned()));
         };
         let (of, operation) = ((incarnation, divergence.end), "copy the diverged data");
-        let is_kept = self.postgres.has_diverged_copy(of).await;
+        let is_kept = self.postgres.data().has_diverged_copy(of).await;
         if is_kept.map_err(failed_to(operation))? {
             return Ok(());
         }
-        let fits = self.postgres.require_space_for_diverged_copy().await;
+        let fits = self.postgres.data().require_space_for_diverged_copy().await;
         fits.map_err(failed_to(operation))?;
         self.stop_diverged(context).await?;
         let at_unix_ms = now_unix_ms();
@@ -198,13 +202,15 @@ impl ActionExecutor {
     ) -> Result<(), Error> {
         let deadline = Instant::now() + SOURCE_CHECKPOINT_LIMIT;
         let why = loop {
-            match self.postgres.checkpoint_timeline_of(source).await {
+            match self.postgres.remote().checkpoint_timeline_of(source).await {
                 Ok(found) if found >= timeline => return Ok(()),
                 Ok(_) if Instant::now() < deadline => sleep(SOURCE_POLL_INTERVAL).await,
                 Ok(_) => break format!("the source has no checkpoint on timeline {timeline}"),
                 Err(error) => break format!("the rewind role cannot read the source: {error}"),
             }
         };
-        Err(failed_to("rewind")(cluster_postgres::Error::NeedsClone { why }))
+        Err(failed_to("rewind")(cluster_postgres::Error::NeedsClone {
+            why,
+        }))
     }
 }

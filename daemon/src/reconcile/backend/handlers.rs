@@ -1,12 +1,12 @@
 //! Handles requests from other members.
 
-use cluster_postgres::{ConfigInputs, Postgres};
 use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::replication::slots::PermanentSlot;
 use cluster_core::model::settings::Role;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
+use cluster_postgres::{ConfigInputs, Postgres};
 
 use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
 use crate::raft::RenewRefused;
@@ -111,7 +111,7 @@ async fn validate_locally(
             .slots
             .iter()
             .filter(|(_, slot)| **slot != PermanentSlot::Physical);
-        let decode_problem = postgres.logical_slot_problem(&inputs);
+        let decode_problem = postgres.config().logical_slot_problem(&inputs);
         found.extend(
             logical.filter_map(|(name, _)| {
                 Some(format!("slots.{name}: {}", decode_problem.as_ref()?))
@@ -137,6 +137,7 @@ async fn restart_only_problems(postgres: &Postgres, settings: &Settings) -> Vec<
         let names: Vec<String> = map.keys().cloned().collect();
         // If this server is not running, another member reports the problem.
         let found = postgres
+            .sessions()
             .restart_only_parameters(&names)
             .await
             .unwrap_or_default();

@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use async_trait::async_trait;
 use cluster_core::change::{Command, feature};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::{MemberName, MemberReport, NodeId};
+use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{AccessLines};
 use async_trait::async_trait;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::settings::Role;
 use cluster_core::model::site::RemoteProbe;
 use cluster_core::model::{MemberName, Settings};
+use cluster_postgres::AccessLines;
 use futures_util::future::join_all;
 
 use crate::peer::client::{self, Target};
@@ -76,7 +76,7 @@ impl Backend {
                 hba: settings.access_of(role, true),
                 ident: Vec::new(),
             };
-            match postgres.shadowed_hba_lines(Some(planned)).await {
+            match postgres.config().shadowed_hba_lines(Some(planned)).await {
                 Ok(lines) => {
                     let ineffective = lines.iter().filter(|line| !line.is_redundant);
                     warnings.extend(ineffective.map(ToString::to_string));

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{ShadowedLine};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::{CheckResult, HBA_ORDER};
 use cluster_core::model::cluster::postgres::Sender;
+use cluster_postgres::ShadowedLine;
 
 use crate::reconcile::other_members::member_addresses;
 use crate::sys::timers::interval;
@@ -44,12 +44,12 @@ impl BackgroundTasks {
         let mut checked = None;
         loop {
             tick.tick().await;
-            let inputs = self.postgres.inputs();
+            let inputs = self.postgres.config().inputs();
             let current = Some((inputs.access, inputs.members, inputs.paired_networks));
             if checked == current {
                 continue;
             }
-            let Ok(found) = self.postgres.shadowed_hba_lines(None).await else {
+            let Ok(found) = self.postgres.config().shadowed_hba_lines(None).await else {
                 continue;
             };
             checked = current;

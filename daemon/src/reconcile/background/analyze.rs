@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{AnalyzePass, InheritedCounts};
 use cluster_core::model::cluster::check::{CheckResult, TABLE_STATISTICS};
 use cluster_core::model::operations::request::RequestKind;
 use cluster_core::model::wal::ledger::LedgerEntry;
 use cluster_core::model::{Epoch, PostgresStatus};
+use cluster_postgres::{AnalyzePass, InheritedCounts, analyze_tables, stop_analyze};
 use tokio::time::sleep;
-
 
 use super::BackgroundTasks;
 
@@ -44,7 +43,7 @@ impl BackgroundTasks {
             let result = tokio::select! {
                 biased;
                 () = self.wait_until(|| !self.may_analyze()) => None,
-                result = Box::pin(self.postgres.analyze_tables(counts)) => Some(result),
+                result = Box::pin(analyze_tables(self.postgres.sessions(), counts)) => Some(result),
             };
             let problem = match result {
                 None => {
@@ -77,7 +76,7 @@ impl BackgroundTasks {
 
     async fn interrupt_analyze(&self) {
         let is_up = matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_));
-        if is_up && let Err(error) = self.postgres.stop_analyze().await {
+        if is_up && let Err(error) = stop_analyze(self.postgres.sessions()).await {
             tracing::debug!(%error, "could not terminate the ANALYZE session");
         }
     }

@@ -19,7 +19,7 @@ impl BackgroundTasks {
             tick.tick().await;
             if self.serving_epoch().is_none() {
                 self.findings.set_check(CHECK, None);
-            } else if let Ok(file) = self.postgres.failing_archive_file().await {
+            } else if let Ok(file) = self.postgres.sessions().failing_archive_file().await {
                 let result = file.map_or(CheckResult::Passed, |file| {
                     CheckResult::failed(
                         format!("archive_command fails for {file}"),

@@ -8,17 +8,20 @@ use super::BackgroundTasks;
 impl BackgroundTasks {
     /// Queries the local collations and stores those reported by the primary.
     pub(crate) async fn compare_collations(&self) {
-        match self.postgres.collations().await {
+        match self.postgres.sessions().collations().await {
             Ok(found) => self.findings.set_collations(found),
             Err(error) => tracing::debug!(%error, "could not query the collation versions"),
         }
         let before = match self.findings.collations_of_primary() {
             Some(known) => Some(known),
-            None => self.postgres.collations_of_primary(),
+            None => self.postgres.state_dir().collations_of_primary(),
         };
         let latest = self.reported_by_primary().or_else(|| before.clone());
         if let Some(latest) = latest.as_ref().filter(|_| latest != before)
-            && let Err(error) = self.postgres.store_collations_of_primary(latest)
+            && let Err(error) = self
+                .postgres
+                .state_dir()
+                .store_collations_of_primary(latest)
         {
             tracing::warn!(%error, "could not store the primary's collation versions");
         }

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_postgres::logging::{LogMonitor};
-use cluster_postgres::{CommitOverrides};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_postgres::CommitOverrides;
+use cluster_postgres::logging::LogMonitor;
 use tokio::sync::watch;
 
 use crate::fencing::lease::now;
@@ -60,9 +60,9 @@ impl BackgroundTasks {
             let mut found = self.findings.commits();
             let count = *counted.borrow();
             found.cancelled = count.unwrap_or(found.cancelled);
-            let is_readable = self.postgres.warnings_are_readable().await;
+            let is_readable = self.postgres.sessions().warnings_are_readable().await;
             found.is_count_unknown = count.is_none() || !is_readable.unwrap_or(false);
-            match self.postgres.commit_overrides().await {
+            match self.postgres.sessions().commit_overrides().await {
                 Ok(found_now) => {
                     let overrides = recent.merge(found_now, now());
                     if overrides != found.overrides && !overrides.is_empty() {
@@ -86,7 +86,7 @@ impl BackgroundTasks {
     /// Publishes the number of cancelled waits, or `None` while the log cannot be read. A task of its
     /// own, so that rotation never waits for a query.
     async fn follow_log(self, counted: watch::Sender<Option<u64>>) {
-        let mut monitor = LogMonitor::new(&self.postgres);
+        let mut monitor = LogMonitor::new(self.postgres.log());
         let mut tick = interval(LOG_POLL_INTERVAL);
         // What was logged before this daemon started has been counted by its predecessor.
         let mut count = false;

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{Error, Upstream};
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::{Epoch, PostgresStatus};
 use cluster_host::error_chain;
+use cluster_postgres::{Error, Upstream};
 use tokio::time::Instant;
 
 use crate::sys::timers::interval;
@@ -57,7 +57,7 @@ impl BackgroundTasks {
             else {
                 continue;
             };
-            let conditions = (self.postgres.roles_fingerprint().await.ok(), is_streaming);
+            let conditions = (self.postgres.roles().fingerprint().await.ok(), is_streaming);
             let logins = state.get_or_insert_with(|| Logins {
                 upstream,
                 conditions: conditions.clone(),
@@ -80,17 +80,21 @@ impl BackgroundTasks {
             .receiver
             .as_ref()
             .is_some_and(|receiver| receiver.is_streaming);
-        let upstream = self.postgres.inputs().upstream?;
+        let upstream = self.postgres.config().inputs().upstream?;
         (!upstream.is_forward && !upstream.only_named).then_some((upstream, is_streaming))
     }
 
     async fn test_logins(&self, logins: &mut Logins) {
         let upstream = &logins.upstream;
-        let replication = self.postgres.check_replication_login(upstream).await;
+        let replication = self
+            .postgres
+            .remote()
+            .check_replication_login(upstream)
+            .await;
         let mut results = vec![(REPLICATION_LOGIN, "replication", replication)];
         // Members of a standby cluster are cloned, never rewound.
         if self.state.borrow().state.settings.standby_cluster.is_none() {
-            let rewind = self.postgres.check_rewind_login(upstream).await;
+            let rewind = self.postgres.remote().check_rewind_login(upstream).await;
             results.push((REWIND_LOGIN, "pg_rewind", rewind.map(drop)));
         }
         let has_failed = results.iter().any(|(_, _, result)| result.is_err());
@@ -161,11 +165,14 @@ impl BackgroundTasks {
 
     async fn repair_roles(&self, sets_passwords: &mut bool) -> Result<(), Error> {
         if *sets_passwords {
-            self.postgres.apply_member_roles().await?;
+            self.postgres.roles().apply().await?;
             *sets_passwords = false;
         }
-        self.postgres.ensure_maintenance_database().await?;
-        self.postgres.restore_role_privileges().await
+        self.postgres
+            .sessions()
+            .ensure_maintenance_database()
+            .await?;
+        self.postgres.roles().restore_privileges().await
     }
 
     /// The epoch of this primary, unless writing WAL would disturb a promotion or a switchover.

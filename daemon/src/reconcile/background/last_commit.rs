@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{Error};
 use cluster_core::model::site::{SurvivingWal, WalEnd};
 use cluster_core::model::{Lsn, PostgresStatus};
 use cluster_host::error_chain;
+use cluster_postgres::Error;
 
 use crate::sys::timers::interval;
 
@@ -66,11 +66,11 @@ impl BackgroundTasks {
         let (since, segment) = match known {
             Some(known) => (known.wal.end.lsn, known.segment),
             None => {
-                let control = Box::pin(self.postgres.control_data()).await?;
+                let control = Box::pin(self.postgres.control().read()).await?;
                 (Lsn::ZERO, control.wal_segment_bytes)
             }
         };
-        let found = self.postgres.last_commit(since, end, segment).await?;
+        let found = self.postgres.wal().last_commit(since, end, segment).await?;
         let earlier = known.and_then(|known| known.wal.last_commit_unix_ms);
         let wal = SurvivingWal {
             end,

@@ -18,7 +18,7 @@ impl BackgroundTasks {
         loop {
             let began = Instant::now();
             // The write probe and the `volumes` check report a volume that cannot be read.
-            let obstacles = self.postgres.layout_obstacles().await.ok();
+            let obstacles = self.postgres.volumes().layout_obstacles().await.ok();
             let result = obstacles.map(|obstacles| match obstacles.first() {
                 Some(obstacle) => CheckResult::failed(obstacle.to_string(), REMEDY),
                 None => CheckResult::Passed,

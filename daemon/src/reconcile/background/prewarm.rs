@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{PrewarmError, Upstream};
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::check::{CheckResult, PREWARM};
 use cluster_core::model::{Incarnation, PostgresStatus};
+use cluster_postgres::{PrewarmError, Upstream};
 use tokio::time::sleep;
 
 use super::BackgroundTasks;
@@ -125,9 +125,9 @@ impl BackgroundTasks {
         rate: u64,
     ) -> Result<Vec<PrewarmError>, PrewarmError> {
         let Duty::Standby(primary) = duty else {
-            return Box::pin(self.postgres.install_prewarm_functions()).await;
+            return Box::pin(self.postgres.prewarmer().install_functions()).await;
         };
-        let outcome = Box::pin(self.postgres.prewarm_from(primary, rate)).await?;
+        let outcome = Box::pin(self.postgres.prewarmer().load_from(primary, rate)).await?;
         tracing::info!(
             primary = %primary.member,
             wanted_blocks = outcome.wanted,

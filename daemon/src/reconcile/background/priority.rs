@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Examined};
 use cluster_core::model::ClusterState;
+use cluster_postgres::Examined;
 use tokio::time::{Instant, sleep};
 
 use super::BackgroundTasks;
@@ -28,11 +28,20 @@ impl BackgroundTasks {
             let mut delay = None;
             if is_changing_primary(&state) && !left.is_zero() {
                 let examined = raised.get_or_insert_default();
-                let is_running = self.postgres.raise_replication_priority(examined).await;
+                let is_running = self
+                    .postgres
+                    .postmaster()
+                    .raise_replication_priority(examined)
+                    .await;
                 let is_polling = is_running.unwrap_or(false) && are_standbys_attaching(&state);
                 delay = Some(if is_polling { POLL_INTERVAL } else { left });
             } else if raised.is_some() {
-                match self.postgres.restore_replication_priority().await {
+                match self
+                    .postgres
+                    .postmaster()
+                    .restore_replication_priority()
+                    .await
+                {
                     Ok(()) => raised = None,
                     Err(_) => delay = Some(STEP_LIMIT),
                 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{Probed};
 use cluster_core::model::Lsn;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::Probe;
 use cluster_host::clock::millis;
+use cluster_postgres::Probed;
 
 use crate::fencing::lease::now;
 

@@ -29,7 +29,8 @@ impl BackgroundTasks {
             let is_rejoining = is_rejoining(&self.postgres_status.borrow_and_update());
             let is_standby = matches!(*self.postgres_status.borrow(), PostgresStatus::Standby(_));
             let is_full = is_standby && self.findings.health().is_too_full_for_logins();
-            let rejects_logins = || is_full || is_rejoining && self.postgres.is_closed_to_clients();
+            let rejects_logins =
+                || is_full || is_rejoining && self.postgres.config().is_closed_to_clients();
             let should_refuse = has_other_primary(&self.me, &state) && rejects_logins();
             let interval = std::mem::replace(&mut startup_interval, STARTUP_INTERVAL);
             let delay = if should_refuse {
@@ -50,7 +51,12 @@ impl BackgroundTasks {
                     },
                 )
             } else if may_refuse {
-                may_refuse = self.postgres.accept_connections().await.is_err();
+                may_refuse = self
+                    .postgres
+                    .postmaster()
+                    .accept_connections()
+                    .await
+                    .is_err();
                 may_refuse.then_some(REPEAT_INTERVAL)
             } else {
                 None

@@ -70,7 +70,7 @@ impl BackgroundTasks {
         let kept = match verdict {
             ReplacedData::Needed => return false,
             ReplacedData::Redundant => Vec::new(),
-            ReplacedData::LastCopy => match self.postgres.replaced_paths().await {
+            ReplacedData::LastCopy => match self.postgres.data().replaced_paths().await {
                 Ok(paths) => paths,
                 Err(_) => return false,
             },

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_postgres::{ScrubControl, ScrubError};
 use cluster_core::decide::leader::schedules::started;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::operations::integrity::{IntegrityReport, Scrub};
 use cluster_host::clock::now_unix_ms;
 use cluster_host::error_chain;
+use cluster_postgres::{ScrubControl, ScrubError};
 use tokio::sync::watch;
 
 use crate::sys::timers::interval;
@@ -32,7 +32,7 @@ pub struct Scrubber {
 impl Scrubber {
     /// Loads the stored report, so that the member's first report already shows known corruption.
     pub fn new(tasks: BackgroundTasks, durable: DurableRecord) -> Self {
-        let report = watch::Sender::new(tasks.postgres.load_integrity());
+        let report = watch::Sender::new(tasks.postgres.state_dir().load_integrity());
         let scrubber = Self {
             tasks,
             durable,
@@ -106,7 +106,7 @@ impl Scrubber {
     }
 
     fn collect_evidence(&self) {
-        match self.tasks.postgres.take_backup_read_error() {
+        match self.tasks.postgres.scrubber().take_backup_read_error() {
             Some(error) => self.suspect(&error),
             None => self.update(|_| {}),
         }
@@ -121,7 +121,12 @@ impl Scrubber {
         };
         tracing::info!("scrub started");
         let work = async {
-            let result = self.tasks.postgres.scrub(self, &mut scrub.coverage).await;
+            let result = self
+                .tasks
+                .postgres
+                .scrubber()
+                .scrub(self, &mut scrub.coverage)
+                .await;
             if result.is_err() {
                 // If the server is stopping, that is noticed meanwhile and the result is discarded.
                 tokio::time::sleep(POLL_INTERVAL * 2).await;
@@ -188,6 +193,7 @@ impl Scrubber {
             match self
                 .tasks
                 .postgres
+                .scrubber()
                 .checksum_failure_after(scrubbed_at.unwrap_or(0).max(reported_at))
                 .await
             {
@@ -223,7 +229,13 @@ impl Scrubber {
             if requests.is_empty() || self.tasks.serving_epoch().is_none() {
                 continue;
             }
-            match self.tasks.postgres.checkpoint(CHECKPOINT_LIMIT).await {
+            match self
+                .tasks
+                .postgres
+                .sessions()
+                .checkpoint(CHECKPOINT_LIMIT)
+                .await
+            {
                 Ok(()) => served.extend(requests),
                 Err(error) => tracing::debug!(%error, "checkpoint for a standby's scrub failed"),
             }
@@ -234,7 +246,13 @@ impl Scrubber {
         let mut changes = self.report.subscribe();
         loop {
             let report = changes.borrow_and_update().clone();
-            if let Err(error) = self.tasks.postgres.store_integrity(&report).await {
+            if let Err(error) = self
+                .tasks
+                .postgres
+                .state_dir()
+                .store_integrity(&report)
+                .await
+            {
                 tracing::warn!(
                     error = error_chain(&error),
                     "could not store the scrub result"

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{ConfigInputs};
 use cluster_core::decide::member::slots::WalVolumeSpace;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
@@ -20,6 +19,7 @@ use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::disk_space::FreeSpace;
+use cluster_postgres::ConfigInputs;
 use tokio::time::{Instant, timeout};
 
 use crate::sys::timers::interval;
@@ -96,10 +96,15 @@ impl BackgroundTasks {
             };
             let silent = unreachable.durations(&self, &state);
             let wanted = wanted_slots(&self.me, &state, &self.member_positions(), &silent);
-            if let Err(error) = self.postgres.apply_slots(&wanted).await {
+            if let Err(error) = self.postgres.slots().apply(&wanted).await {
                 tracing::debug!(%error, "could not maintain the members' replication slots");
             }
-            if let Err(error) = self.postgres.prepare_switchover_statements().await {
+            if let Err(error) = self
+                .postgres
+                .sessions()
+                .prepare_switchover_statements()
+                .await
+            {
                 tracing::debug!(%error, "could not prepare the statements for a switchover");
             }
         }
@@ -167,24 +172,26 @@ impl BackgroundTasks {
         state: &ClusterState,
         known: &SlotRecords,
     ) -> Result<SlotPlan, cluster_postgres::Error> {
-        let found = self.postgres.list_slots().await?;
+        let found = self.postgres.slots().list().await?;
         self.free_wal_space(state, &found).await;
         let primary = self.slots_of_primary(state);
         let mut wanted = ConfigInputs::default();
         parameters::for_member(&self.me, &state.settings, role).apply_to(&mut wanted);
         let mut plan = permanent_slots(&SlotsView {
             me: &self.me,
-            has_native_sync: self.postgres.has_native_slot_sync(),
+            has_native_sync: self.postgres.major().has_failover_slots(),
             state,
             role,
             found: &found,
             primary: &primary,
             members: &self.slots_of_members(),
             known,
-            cannot_decode: self.postgres.logical_slot_problem(&wanted),
+            cannot_decode: self.postgres.config().logical_slot_problem(&wanted),
         });
         let (begins_with, unfinished) = (&plan.install_at_start, &plan.unfinished);
-        self.postgres.stage_logical_slots(begins_with, unfinished)?;
+        self.postgres
+            .slots()
+            .stage_copies(begins_with, unfinished)?;
         for step in &plan.steps {
             match step {
                 SlotStep::Create(name, kind) => {
@@ -198,7 +205,7 @@ impl BackgroundTasks {
             let result = if let SlotStep::Create(name, PermanentSlot::Logical { .. }) = step {
                 self.create_logical_slot(step, name, &mut plan.known).await
             } else {
-                let result = self.postgres.apply_slot_step(step).await;
+                let result = self.postgres.slots().apply_step(step).await;
                 result.map_err(|error| error.short_message())
             };
             let Err(error) = result else {
@@ -210,7 +217,7 @@ impl BackgroundTasks {
                 // This server's WAL starts after the slot's position; drop the slot so that it is
                 // recreated at a later one.
                 let drop = SlotStep::Drop(name.clone());
-                let _ = self.postgres.apply_slot_step(&drop).await;
+                let _ = self.postgres.slots().apply_step(&drop).await;
             }
             let (SlotStep::Create(name, _)
             | SlotStep::Advance(name, _)
@@ -242,7 +249,7 @@ impl BackgroundTasks {
         let mut created = known.clone();
         created.entry(name.to_owned()).or_default().was_made = true;
         write(&file, &created).await.map_err(describe)?;
-        if let Err(error) = self.postgres.apply_slot_step(step).await {
+        if let Err(error) = self.postgres.slots().apply_step(step).await {
             write(&file, known).await.map_err(describe)?;
             return Err(error.short_message());
         }
@@ -276,7 +283,7 @@ impl BackgroundTasks {
     /// Drops an unused slot if the WAL volume is nearly full, because PostgreSQL stops when it
     /// fills up.
     async fn free_wal_space(&self, state: &ClusterState, found: &[ObservedSlot]) {
-        let volume = self.postgres.wal_directory();
+        let volume = self.postgres.wal().path();
         let task = tokio::task::spawn_blocking(move || FreeSpace::of(&volume));
         let Ok(Ok(Ok(space))) = timeout(DISK_SPACE_TIMEOUT, task).await else {
             return;
@@ -295,12 +302,12 @@ impl BackgroundTasks {
             "the WAL volume is nearly full; dropping an unused replication slot"
         );
         let step = SlotStep::Drop(slot.name.clone());
-        if let Err(error) = self.postgres.apply_slot_step(&step).await {
+        if let Err(error) = self.postgres.slots().apply_step(&step).await {
             let why = error.short_message();
             tracing::warn!(why, "could not drop the replication slot");
             return;
         }
-        if let Err(error) = self.postgres.checkpoint(CHECKPOINT_LIMIT).await {
+        if let Err(error) = self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT).await {
             tracing::warn!(%error, "could not run a checkpoint to remove the dropped slot's WAL");
         }
     }

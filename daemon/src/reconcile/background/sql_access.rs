@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{Error};
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_host::clock::millis;
+use cluster_postgres::Error;
 
 use crate::sys::timers::interval;
 
@@ -83,7 +83,7 @@ impl BackgroundTasks {
         } else {
             PROBE_STUCK_AFTER
         };
-        match self.postgres.probe_commit(limit).await {
+        match self.postgres.sessions().probe_commit(limit).await {
             Err(Error::SqlTimedOut { .. }) => None,
             Err(error) if error.is_refusal() => {
                 self.reset_commit_probe();

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use cluster_core::decide::sync::standby_names::{SetterStep, SetterView, next_step};
 use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::replication::sync_standbys::VerifiedQuorum;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, MemberReport, PostgresStatus, SyncQuorumId};
+use cluster_postgres::Postgres;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -193,11 +193,15 @@ impl QuorumApplier {
     }
 
     /// Starts tracking a server process that is new to this daemon, by reading back its quorum.
-    async fn begin(&self, epoch: Epoch, primary: &Primary) -> Result<ServerState, cluster_postgres::Error> {
+    async fn begin(
+        &self,
+        epoch: Epoch,
+        primary: &Primary,
+    ) -> Result<ServerState, cluster_postgres::Error> {
         if !self.is_waited_for() {
             sleep(RECONNECT_GRACE).await;
         }
-        let given = self.postgres.loaded_sync_quorum().await?;
+        let given = self.postgres.sessions().loaded_sync_quorum().await?;
         Ok(ServerState {
             status: QuorumStatus {
                 epoch,
@@ -255,7 +259,7 @@ impl QuorumApplier {
                 self.postgres.set_fence().await?;
             }
             SetterStep::Canary => {
-                server.canary_waited = self.postgres.canary_waits(CANARY_LIMIT).await?;
+                server.canary_waited = self.postgres.sessions().canary_waits(CANARY_LIMIT).await?;
                 if !server.canary_waited {
                     tracing::warn!(
                         "a test commit did not wait: not all backends have reloaded \
@@ -266,7 +270,7 @@ impl QuorumApplier {
             SetterStep::Set { rule, text } => {
                 server.status.proven = None;
                 self.postgres.set_sync_quorum(rule, &text).await?;
-                let given = self.postgres.loaded_sync_quorum().await?;
+                let given = self.postgres.sessions().loaded_sync_quorum().await?;
                 server.status.given = given.rule;
                 server.reloaded_unix_ms = Some(given.loaded_unix_ms);
                 server.canary_waited = false;
@@ -327,6 +331,7 @@ impl QuorumApplier {
         } else if server.suspected_at.elapsed() >= SUSPECTED_FOR {
             let ended = self
                 .postgres
+                .sessions()
                 .end_unknown_walsenders(&server.suspects)
                 .await?;
             if ended > 0 {
@@ -372,7 +377,7 @@ impl QuorumApplier {
                 names = names.join(", "),
                 "terminating WAL senders that still use an older sync quorum"
             );
-            self.postgres.end_walsenders(&names).await?;
+            self.postgres.sessions().end_walsenders(&names).await?;
             server.ended_at = Instant::now();
         }
         Ok(())
@@ -410,7 +415,7 @@ impl QuorumApplier {
         if open.any(|request| request.kind.moves_primary()) {
             return;
         }
-        if let Err(error) = self.postgres.emit_empty_commit().await {
+        if let Err(error) = self.postgres.sessions().emit_empty_commit().await {
             tracing::debug!(%error, "could not write a test commit");
         }
     }

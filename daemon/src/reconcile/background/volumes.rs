@@ -1,8 +1,8 @@
 //! Write probes and free space of the data and WAL volumes.
 
-use cluster_postgres::{Probed};
 use cluster_host::disk_space::FreeSpace;
 use cluster_host::error_chain;
+use cluster_postgres::Probed;
 use tokio::time::timeout;
 
 use crate::sys::timers::interval;
@@ -18,7 +18,7 @@ impl BackgroundTasks {
         loop {
             tick.tick().await;
             let progress = || self.findings.lock().probes.note_progress(probed);
-            let outcome = self.postgres.probe_volumes(probed, progress).await;
+            let outcome = self.postgres.volumes().probe(probed, progress).await;
             match (
                 probed,
                 outcome.map_err(|error| error_chain(&error)).transpose(),

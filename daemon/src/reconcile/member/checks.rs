@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use cluster_core::decide::Reason;
 use cluster_core::decide::member::rejoin::REJOIN_CHECK;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::{CheckResult, LAST_ACTION};
+use cluster_postgres::Postgres;
 
 use crate::fencing::lease::now;
 
@@ -65,7 +65,7 @@ impl MemberLoop {
             let error = self
                 .executor
                 .as_ref()
-                .and_then(|actor| actor.postgres.receiver_error());
+                .and_then(|actor| actor.postgres.log().receiver_error());
             let error = error.as_deref().unwrap_or("the server log shows no error");
             let failed = CheckResult::failed(
                 format!("the standby cannot stream WAL: {error}"),
@@ -78,11 +78,11 @@ impl MemberLoop {
     /// Adds the state of the volumes to an observation. A directory without its WAL is unusable, so
     /// that a failover does not wait for its seal.
     pub(super) async fn check_volumes(&self, postgres: &Postgres, status: &mut PostgresStatus) {
-        let missing = postgres.missing_volume(status.is_running()).await;
+        let missing = postgres.volumes().missing(status.is_running()).await;
         let mut result = CheckResult::Passed;
         if let Some(missing) = &missing {
             let remedy = if missing.is_unmounted {
-                let record = postgres.volume_record_path();
+                let record = postgres.volumes().record_path();
                 format!(
                     "mount it, and the member recovers by itself; if it was removed on purpose, delete {}",
                     record.display()
@@ -112,7 +112,7 @@ impl MemberLoop {
         let actor = self.executor.as_ref();
         actor.map_or_else(
             || what.to_owned(),
-            |actor| actor.postgres.describe_exit(what),
+            |actor| actor.postgres.log().describe_exit(what),
         )
     }
 }

@@ -4,10 +4,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use cluster_core::model::site::DivergedCopy;
 use cluster_core::model::{MemberName, PostgresStatus};
 use cluster_host::error_chain;
+use cluster_postgres::Postgres;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -75,7 +75,7 @@ impl DivergedCopies {
 
     fn update(&self, postgres: &Postgres, before: u64) -> Result<(), cluster_postgres::Error> {
         let removed = postgres.discard_diverged(before);
-        let listed = postgres.diverged_copies()?;
+        let listed = postgres.data().diverged_copies()?;
         *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = listed;
         for path in removed? {
             tracing::info!(path, "removed a discarded copy of diverged data");
@@ -104,13 +104,13 @@ pub(crate) async fn restartpoint_each_timeline(
         let Some((timeline, _)) = current.filter(|_| current != done) else {
             continue;
         };
-        let control = postgres.control_data().await;
+        let control = postgres.control().read().await;
         if control.is_ok_and(|control| control.checkpoint_timeline >= timeline) {
             done = current;
             continue;
         }
         // This has no effect until the source's first checkpoint has been replayed.
-        if let Err(error) = postgres.checkpoint(RESTARTPOINT_LIMIT).await {
+        if let Err(error) = postgres.sessions().checkpoint(RESTARTPOINT_LIMIT).await {
             tracing::debug!(%error, "could not run a restartpoint on the new timeline");
         }
         sleep(RESTARTPOINT_INTERVAL).await;

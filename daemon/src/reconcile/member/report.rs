@@ -1,9 +1,9 @@
 //! Publishes each iteration's results: the report to the leader, the local status, and the input
 //! for callbacks.
 
-use cluster_postgres::{intact_links};
 use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
+use cluster_postgres::intact_links;
 
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_core::model::cluster::member::LongOperation;
@@ -139,7 +139,7 @@ impl MemberLoop {
         );
         let executor = self.executor.as_ref().filter(|_| is_running);
         executor
-            .and_then(|executor| executor.postgres.server_version())
+            .and_then(|executor| executor.postgres.sessions().server_version())
             .or(self.identity.server_version)
     }
 

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster_postgres::{Progress};
 use cluster_core::decide::Action;
 use cluster_core::decide::member::cancel::{Cancellation, cancellation};
 use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::member::LongOperation;
 use cluster_core::model::cluster::view::MemberView;
 use cluster_host::clock::millis;
+use cluster_postgres::Progress;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-
 
 /// The action name of a requested restart.
 pub(crate) const RESTARTING: &str = "restart";

@@ -1,7 +1,6 @@
 //! The takeover checks that apply only to a standby.
 
-
-use cluster_postgres::{UnmanagedStandby};
+use cluster_postgres::UnmanagedStandby;
 
 use super::{AssessmentInput, Findings, add_blocker};
 

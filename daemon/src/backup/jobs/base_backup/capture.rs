@@ -4,7 +4,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cluster_postgres::{Progress};
 use anyhow::{Context, Result, ensure};
 use cluster_backup::blocks::{self, FullIndexer, Scan, Source, Stamps, Stopped};
 use cluster_backup::format::lineage::SegmentSize;
@@ -13,6 +12,7 @@ use cluster_backup::{Error, Extent, Manifest, Repository};
 use cluster_core::model::ClusterState;
 use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
+use cluster_postgres::Progress;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -73,11 +73,15 @@ impl Backups {
         parent: Parent,
     ) -> Result<Captured> {
         self.clear_spool().await;
-        let spool = self.postgres.spool(SPOOL);
+        let spool = self.postgres.state_dir().join(SPOOL);
         let created = std::fs::DirBuilder::new().mode(0o700).create(&spool);
         created.with_context(|| format!("could not create {}", spool.display()))?;
         let stamps = self.stamps().await?;
-        let mode = self.postgres.start_backup_mode(&manifest.id).await?;
+        let mode = self
+            .postgres
+            .sessions()
+            .start_backup_mode(&manifest.id)
+            .await?;
         ensure!(
             mode.block_size == blocks::BLOCK as u64,
             "block_size is not 8 kB"
@@ -93,7 +97,7 @@ impl Backups {
             segment_blocks: mode.segment_blocks,
         };
         let scanned = spawn_blocking(move || scan.run()).await??;
-        self.postgres.require_volumes().await?;
+        self.postgres.volumes().require_all().await?;
         let ended = mode.stop().await?;
         let stopped = Stopped {
             label: ended.label,
@@ -120,7 +124,10 @@ impl Backups {
     ) -> Result<Captured> {
         // The files of an earlier attempt must not be taken for new ones.
         self.clear_spool().await;
-        let (manifest, spool) = (upload.manifest.clone(), self.postgres.spool(SPOOL));
+        let (manifest, spool) = (
+            upload.manifest.clone(),
+            self.postgres.state_dir().join(SPOOL),
+        );
         let (written, is_written) = watch::channel(false);
         let indexed = Arc::new(AtomicU64::new(0));
         let mut indexer = None;
@@ -157,7 +164,7 @@ impl Backups {
                 .store_while_writing(repository, &spool, BASE, is_written, &hold, &indexed)
                 .await
         };
-        let pacing = self.postgres.pace_copy(SPOOL, is_held);
+        let pacing = self.postgres.state_dir().pace_copy(SPOOL, is_held);
         let (copied, stored, index, ()) = tokio::join!(copying, storing, indexing, pacing);
         if let Err(error) = stored {
             let why = error_chain(&error);

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use cluster_postgres::{Postgres};
 use async_trait::async_trait;
 use cluster_backup::storage::chain::BackupType;
 use cluster_backup::storage::chunks;
@@ -20,6 +19,7 @@ use cluster_backup::{Extent, Manifest, Repository};
 use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
 use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
+use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
@@ -87,7 +87,7 @@ impl Backups {
         if self.status.borrow().own.health.is_corrupt() {
             return Err(BackupError::Corrupt(self.me.clone()));
         }
-        self.postgres.require_volumes().await?;
+        self.postgres.volumes().require_all().await?;
         let repository = self.verifier.repository().await?;
         let stored = match repository.stanza() {
             Some(stanza) => {
@@ -101,8 +101,11 @@ impl Backups {
                 taken
             }
         };
-        let stored =
-            stored.inspect_err(|error| self.postgres.report_backup_error(&error_chain(error)))?;
+        let stored = stored.inspect_err(|error| {
+            self.postgres
+                .scrubber()
+                .report_backup_error(&error_chain(error))
+        })?;
         self.catalog_updates.stored(stored.entry());
         let kind = stored.kind();
         tracing::info!(id = stored.id, by, end = %stored.end, kind, "base backup stored");
@@ -176,7 +179,9 @@ impl Backups {
             }
         };
         match &stored {
-            Err(error) if chunks::abandoned_for(&self.postgres.spool(SPOOL)).is_some() => {
+            Err(error)
+                if chunks::abandoned_for(&self.postgres.state_dir().join(SPOOL)).is_some() =>
+            {
                 tracing::warn!(
                     why = error_chain(error),
                     "could not upload the backup; keeping the copy for an hour so that the \
@@ -214,11 +219,11 @@ impl Backups {
             files: Vec::new(),
         };
         let postgres = self.postgres.clone();
-        let bytes = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
+        let bytes = tokio::task::spawn_blocking(move || postgres.data().bytes()).await;
         let bytes = bytes.unwrap_or(0);
         let mut upload = BackupUpload::begin(repository, manifest.clone(), bytes).await?;
         self.set_progress(Some((upload.counter(), bytes)));
-        let spool = self.postgres.spool(SPOOL);
+        let spool = self.postgres.state_dir().join(SPOOL);
         let captured = Box::pin(self.capture(repository, &mut upload, state, requested)).await;
         if captured.is_err() {
             parent::remove_index(self.index_dir(repository, &manifest.id)).await;
@@ -239,7 +244,7 @@ impl Backups {
         state: &ClusterState,
         requested: RequestedBackupType,
     ) -> Option<BackupUpload> {
-        let spool = self.postgres.spool(SPOOL);
+        let spool = self.postgres.state_dir().join(SPOOL);
         if chunks::abandoned_for(&spool)? > RESUME_WINDOW {
             return None;
         }
@@ -262,8 +267,8 @@ impl Backups {
     /// Cleans up what an earlier daemon left in the spool.
     pub(crate) async fn clear_left_over(self) {
         let guard = self.backup_lock.clone().lock_owned().await;
-        self.postgres.kill_leftover_backup(SPOOL);
-        if chunks::abandoned_for(&self.postgres.spool(SPOOL)).is_none() {
+        self.postgres.state_dir().kill_leftover_backup(SPOOL);
+        if chunks::abandoned_for(&self.postgres.state_dir().join(SPOOL)).is_none() {
             self.clear_spool().await;
         }
         drop(guard);
@@ -272,7 +277,7 @@ impl Backups {
 
     /// Removes an interrupted backup once it has expired.
     async fn clear_spool_when_expired(self) {
-        let spool = self.postgres.spool(SPOOL);
+        let spool = self.postgres.state_dir().join(SPOOL);
         while let Some(age) = chunks::abandoned_for(&spool) {
             let until_expiry = RESUME_WINDOW.saturating_sub(age);
             tokio::time::sleep(until_expiry.max(Duration::from_secs(60))).await;
@@ -284,7 +289,7 @@ impl Backups {
     }
 
     pub(crate) async fn clear_spool(&self) {
-        let spool = self.postgres.spool(SPOOL);
+        let spool = self.postgres.state_dir().join(SPOOL);
         let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(spool)).await;
         if let Ok(Err(error)) = removed
             && error.kind() != std::io::ErrorKind::NotFound
@@ -298,7 +303,7 @@ impl Backups {
         repository: &Repository,
         upload: BackupUpload,
     ) -> Result<Manifest, BackupError> {
-        let spool = self.postgres.spool(SPOOL);
+        let spool = self.postgres.state_dir().join(SPOOL);
         self.set_progress(Some((upload.counter(), upload.bytes())));
         let stored = upload.store(repository, &spool).await?;
         self.require_parent(&stored).await?;

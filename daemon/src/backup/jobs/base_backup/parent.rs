@@ -139,14 +139,18 @@ impl Backups {
     /// The name depends on the repository and its recipients, so that no chain continues unchecked
     /// after either has changed.
     pub(crate) fn index_dir(&self, writer: &Repository, id: &str) -> PathBuf {
-        self.postgres.spool(INDEXES).join(writer.cache_key(id))
+        self.postgres
+            .state_dir()
+            .join(INDEXES)
+            .join(writer.cache_key(id))
     }
 
     /// Removes the indexes except those of `newest` and its full backup.
     pub(crate) async fn prune_indexes(&self, writer: &Repository, newest: &Manifest) {
         let full = newest.builds_on().first().unwrap_or(&newest.id);
         let kept = [full, &newest.id].map(|id| self.index_dir(writer, id));
-        let mut obsolete = files::list(&self.postgres.spool(INDEXES)).unwrap_or_default();
+        let mut obsolete =
+            files::list(&self.postgres.state_dir().join(INDEXES)).unwrap_or_default();
         obsolete.retain(|path| !kept.contains(path));
         for path in obsolete {
             remove_index(path).await;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_postgres::parameters::{LastPassed};
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_host::error_chain;
+use cluster_postgres::parameters::LastPassed;
 
 use crate::reconcile::background::BackgroundTasks;
 use crate::sys::timers::interval;
@@ -55,7 +55,8 @@ impl BackgroundTasks {
         loop {
             tick.tick().await;
             let postgres = self.postgres.clone();
-            let removed = tokio::task::spawn_blocking(move || postgres.remove_lost_and_found());
+            let removed =
+                tokio::task::spawn_blocking(move || postgres.data().remove_lost_and_found());
             let result = removed.await.ok().map(|removed| match removed {
                 Ok(()) => CheckResult::Passed,
                 Err(error) => CheckResult::failed(

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Error};
 use cluster_core::model::cluster::check::{CheckResult, PAIRED_ADDRESSES};
+use cluster_postgres::Error;
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use tokio::time::timeout;
@@ -79,7 +79,7 @@ impl BackgroundTasks {
                 Err(error) => failures.push(format!("could not resolve {name}: {error}")),
             }
         }
-        *needs_reload |= self.postgres.record_addresses(resolved).await?;
+        *needs_reload |= self.postgres.config().record_addresses(resolved).await?;
         if *needs_reload && role(&self.postgres_status.borrow()).is_some() {
             self.postgres.edit_config(|_| {}).await?;
             *needs_reload = false;

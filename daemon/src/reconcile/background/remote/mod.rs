@@ -6,12 +6,12 @@ mod tracker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_postgres::{Error, Lineage, Postgres, RemoteSession, RemoteStatus};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::RemoteProbe;
 use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
 use cluster_host::clock::now_unix_ms;
 use cluster_host::error_chain;
+use cluster_postgres::{Error, Lineage, Postgres, RemoteSession, RemoteStatus};
 use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -82,7 +82,7 @@ fn answer(host: &str, result: Result<RemoteStatus, Error>) -> Answer {
 /// stopped.
 async fn active_lineage(postgres: &Postgres, state: &ClusterState) -> Option<Lineage> {
     let (database, timeline) = (state.system_identifier?, state.reign.as_ref()?.timeline);
-    let lineage = postgres.local_lineage(database, timeline, Lsn::ZERO);
+    let lineage = postgres.wal().local_lineage(database, timeline, Lsn::ZERO);
     lineage.await.ok()
 }
 
@@ -93,7 +93,7 @@ pub(in crate::reconcile) async fn probe_once(
     target: &RemotePrimary,
 ) -> RemoteProbe {
     let results = join_all(target.hosts.iter().map(|host| async move {
-        let mut session = postgres.remote_session(host, target.port)?;
+        let mut session = postgres.remote().open_session(host, target.port)?;
         session.status().await
     }));
     let results: Vec<Result<RemoteStatus, Error>> = results.await;
@@ -171,12 +171,13 @@ impl BackgroundTasks {
         };
         // The last observation is older than the answers, and would overstate the lag.
         let current = match self.postgres.sql_refusal() {
-            None => self.postgres.received_position().await.ok(),
+            None => self.postgres.sessions().received_position().await.ok(),
             Some(_) => None,
         };
         let end = current.unwrap_or(observed);
         let lineage = self
             .postgres
+            .wal()
             .local_lineage(state.system_identifier?, timeline, end);
         lineage.await.ok()
     }
@@ -211,7 +212,7 @@ impl BackgroundTasks {
     ) -> Result<RemoteStatus, Error> {
         let mut session = match kept.take() {
             Some(session) => session,
-            None => self.postgres.remote_session(host, port)?,
+            None => self.postgres.remote().open_session(host, port)?,
         };
         let status = session.status().await?;
         *kept = Some(session);

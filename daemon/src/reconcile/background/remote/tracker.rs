@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use cluster_postgres::{Lineage, RemoteStatus};
 use cluster_core::model::Lsn;
 use cluster_core::model::site::{Lag, RemoteProbe, RemoteServer, WalEnd};
 use cluster_host::clock::millis;
+use cluster_postgres::{Lineage, RemoteStatus};
 use tokio::time::Instant;
-
 
 /// An older answer says nothing about the server's current state.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(3);

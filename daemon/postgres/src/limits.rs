@@ -1,0 +1,12 @@
+//! Timeouts of operations on the server.
+
+use std::time::Duration;
+
+/// One statement of `observe`.
+pub const OBSERVE: Duration = Duration::from_millis(500);
+/// One connection attempt.
+pub const CONNECT: Duration = Duration::from_millis(400);
+/// A statement that changes something.
+pub const STATEMENT: Duration = Duration::from_secs(10);
+/// A short tool such as `pg_controldata`.
+pub const SHORT_TOOL: Duration = Duration::from_secs(10);

@@ -1,0 +1,74 @@
+//! Finds and signals the server's processes, without SQL.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use tokio::time::timeout;
+
+use crate::server::processes;
+use crate::{Error, ServerProcess, Supervisor, limits};
+
+/// The server's processes, as their supervisor reports them.
+#[derive(Clone)]
+pub struct Postmaster {
+    pub(crate) supervisor: Arc<dyn Supervisor>,
+}
+
+impl Postmaster {
+    pub(crate) fn new(supervisor: &Arc<dyn Supervisor>) -> Self {
+        Self {
+            supervisor: Arc::clone(supervisor),
+        }
+    }
+
+    /// Sends `SIGKILL` to the postmaster, without telling the guard or the member loop.
+    ///
+    /// # Errors
+    /// The server is not running.
+    pub async fn crash(&self) -> Result<(), Error> {
+        let ServerProcess::Running { pid, .. } = self.process().await? else {
+            let why = "there is no postmaster".to_owned();
+            return Err(Error::NotRunning { why });
+        };
+        processes::signal(pid, Signal::SIGKILL);
+        Ok(())
+    }
+
+    /// Fails unless no process of this server exists.
+    pub(crate) async fn require_stopped(&self) -> Result<(), Error> {
+        match self.process().await? {
+            ServerProcess::None => Ok(()),
+            ServerProcess::Running { .. } | ServerProcess::Ending { .. } => Err(Error::IsRunning),
+        }
+    }
+
+    /// The process state from the supervisor, with the statement timeout.
+    pub(crate) async fn process(&self) -> Result<ServerProcess, Error> {
+        self.process_within(limits::STATEMENT).await
+    }
+
+    /// The process state from the supervisor.
+    pub(crate) async fn process_within(&self, limit: Duration) -> Result<ServerProcess, Error> {
+        timeout(limit, self.supervisor.status())
+            .await
+            .map_err(|_| Error::TimedOut {
+                what: "querying clusterd-guard",
+                limit,
+            })?
+            .map_err(Error::from)
+    }
+
+    /// Terminates up to `max_count` client sessions by signal, idle ones first. Returns how many.
+    pub(crate) async fn terminate_clients(&self, max_count: usize) -> Result<usize, Error> {
+        let ServerProcess::Running { pid, .. } = self.process().await? else {
+            return Ok(0);
+        };
+        let mut clients = processes::clients(pid);
+        clients.truncate(max_count);
+        for client in &clients {
+            processes::signal(*client, Signal::SIGTERM);
+        }
+        Ok(clients.len())
+    }
+}

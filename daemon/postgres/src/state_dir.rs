@@ -1,0 +1,91 @@
+//! The state directory: generated files, records that survive a restart, and the markers of
+//! unfinished operations. Markers are kept here because those operations replace PGDATA.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::marker::Marker;
+use crate::{Error, Owner, durable_file};
+
+/// The directory for the files that the daemon keeps outside PGDATA.
+#[derive(Clone)]
+pub struct StateDir {
+    path: Arc<Path>,
+    pub(crate) owner: Owner,
+}
+
+impl StateDir {
+    pub(crate) fn new(path: &Path, owner: Owner) -> Self {
+        Self {
+            path: path.into(),
+            owner,
+        }
+    }
+
+    /// The path of an entry.
+    pub fn join(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// Replaces a file durably.
+    pub(crate) fn write(&self, name: &str, content: &[u8]) -> Result<(), Error> {
+        durable_file::write(&self.join(name), content, self.owner)
+    }
+
+    /// Replaces a file without fsync.
+    pub(crate) fn replace(&self, name: &str, content: &[u8]) -> Result<(), Error> {
+        durable_file::replace(&self.join(name), content, self.owner)
+    }
+
+    /// The content of the JSON file `name` that holds `value`.
+    pub(crate) fn encode(&self, name: &str, value: &impl Serialize) -> Result<Vec<u8>, Error> {
+        let json = serde_json::to_vec_pretty(value).map_err(io::Error::from);
+        json.map_err(Error::file("write", &self.join(name)))
+    }
+
+    /// Reads a record that the daemon can rebuild. A missing or damaged one gives the default.
+    pub(crate) fn read_json<T: DeserializeOwned + Default>(&self, name: &str) -> T {
+        let text = durable_file::read(&self.join(name)).ok().flatten();
+        text.and_then(|text| serde_json::from_str(&text).ok())
+            .unwrap_or_default()
+    }
+
+    /// Removes the markers of interrupted operations, once the directory they describe has been
+    /// moved away.
+    ///
+    /// # Errors
+    /// A marker could not be removed.
+    pub fn clear_markers(&self) -> Result<(), Error> {
+        Marker::ALL
+            .into_iter()
+            .try_for_each(|marker| self.clear_marker(marker))
+    }
+
+    /// Whether the operation was started and has not finished.
+    pub fn has_marker(&self, marker: Marker) -> bool {
+        // Any error other than "not found" counts as present.
+        !matches!(
+            self.join(marker.file()).symlink_metadata(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound
+        )
+    }
+
+    /// The first marker found.
+    pub fn any_marker(&self) -> Option<Marker> {
+        Marker::ALL
+            .into_iter()
+            .find(|marker| self.has_marker(*marker))
+    }
+
+    pub(crate) fn set_marker(&self, marker: Marker, content: &str) -> Result<(), Error> {
+        self.write(marker.file(), content.as_bytes())
+    }
+
+    pub(crate) fn clear_marker(&self, marker: Marker) -> Result<(), Error> {
+        durable_file::remove(&self.join(marker.file()))
+    }
+}
