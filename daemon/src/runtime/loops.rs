@@ -4,62 +4,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::member::ArchiveReport;
-use cluster_postgres::Postgres;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::backup;
+use super::components::Components;
 use crate::backup::snapshot;
-use crate::config::Config;
 use crate::fencing::guard_client::Guard;
-use crate::fencing::supervisor::GuardSupervisor;
-use crate::notify::callbacks::Callbacks;
-use crate::notify::pgbouncer::PgBouncers;
 use crate::peer::client::Peers;
-use crate::raft::{ClusterStore, Reserve};
+use crate::raft::ClusterStore;
 use crate::reconcile::backend::{Backend, LeaderStatus, Reports};
 use crate::reconcile::background::Findings;
 use crate::reconcile::background::sync_quorum::QuorumStatus;
-use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::member::LoopStatus;
-use crate::runtime::deferred::DeferredBackend;
-use crate::runtime::startup::Prepared;
-use crate::status::model::LocalStatus;
-use crate::sys::reexec::Reexec;
-use crate::sys::secret::ClusterSecret;
-use crate::sys::telemetry::Telemetry;
-use crate::sys::tls::Tls;
 use crate::takeover::RuntimeHold;
 
 use super::from_config::{backs_up_primary_only, reads_repository};
 use super::subsystems::Subsystems;
-
-/// The components that `start_loops` connects.
-pub(super) struct Components<'a> {
-    pub(super) config: &'a Config,
-    pub(super) prepared: Prepared,
-    pub(super) store: ClusterStore,
-    pub(super) server: Option<(Postgres, Arc<GuardSupervisor>, Guard)>,
-    pub(super) durable: DurableRecord,
-    pub(super) secret: ClusterSecret,
-    pub(super) tls: Tls,
-    pub(super) deferred: DeferredBackend,
-    pub(super) status: watch::Sender<Arc<LocalStatus>>,
-    pub(super) leaving: watch::Sender<bool>,
-    pub(super) daemon_start: String,
-    pub(super) shutdown: watch::Receiver<bool>,
-    pub(super) telemetry: Telemetry,
-    pub(super) io_runtime: &'a Handle,
-    pub(super) archive: Option<watch::Receiver<Option<ArchiveReport>>>,
-    pub(super) backup_lock: Arc<tokio::sync::Mutex<()>>,
-    pub(super) backups: Option<backup::Backups>,
-    pub(super) planner: Option<backup::RestorePlanner>,
-    pub(super) callbacks: Callbacks,
-    pub(super) poolers: PgBouncers,
-    pub(super) reexec: Reexec,
-    pub(super) reserve: Reserve,
-}
 
 /// Handles to the running components.
 pub(super) struct Running {
@@ -112,14 +71,9 @@ impl Running {
 /// is released.
 pub(super) fn start_loops(
     components: Components,
+    store: ClusterStore,
 ) -> (Running, RuntimeHold, snapshot::SnapshotContext) {
-    let Components {
-        config,
-        prepared,
-        store,
-        server,
-        ..
-    } = components;
+    let (config, prepared, server) = (&components.config, components.prepared, components.server);
     let backend = Arc::new(Backend {
         me: config.name.clone(),
         daemon_start: components.daemon_start.clone(),

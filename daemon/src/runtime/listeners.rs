@@ -1,0 +1,147 @@
+//! Opens the gRPC and HTTP listeners, and connects them to the components that answer requests.
+
+use std::sync::Arc;
+
+use tokio::task::JoinHandle;
+
+use super::components::Components;
+use super::from_config::backup_recipients;
+use super::{from_config, quorum_recovery};
+use crate::api;
+use crate::api::Listeners;
+use crate::audit;
+use crate::audit::AuditLog;
+use crate::backup::control::{BackupControl, RestoreControl};
+use crate::backup::snapshot;
+use crate::ops::local::LocalOperations;
+use crate::ops::quorum_recovery::Recoverer;
+use crate::raft::Inbox;
+use crate::reconcile::leader::forecast::DecisionForecast;
+use crate::sys::secret::{AdminToken, Redactor};
+
+/// The running servers, and what they share with the rest of the daemon.
+pub(super) struct Apis {
+    pub(super) serving: JoinHandle<Result<(), api::Error>>,
+    pub(super) recoverer: Arc<Recoverer>,
+    pub(super) audit_log: AuditLog,
+}
+
+/// Starts the audit log and begins to serve requests.
+pub(super) async fn start(parts: &Components<'_>, inbox: &Inbox) -> anyhow::Result<Apis> {
+    let (config, options) = (&parts.config, options(parts));
+    crate::certificates::load_saved(&config.state_dir, &parts.tls);
+    let mut listeners = Listeners::open(&options).await?;
+    listeners.open_local(&config.state_dir);
+    let recoverer = quorum_recovery::recoverer(
+        config,
+        parts.status.subscribe(),
+        &parts.durable,
+        &parts.reexec,
+        parts.server.as_ref().map(|server| server.0.clone()),
+        parts.io_runtime,
+    );
+    let audit_log = AuditLog::new(&config.state_dir);
+    let proposer = Arc::new(parts.deferred.clone());
+    audit::start(
+        &audit_log,
+        parts.status.subscribe(),
+        proposer,
+        parts.io_runtime,
+    );
+    if let Some(backups) = &parts.backups {
+        let copying = audit::copy_to_repository(audit_log.clone(), backups.clone());
+        backups.runtime.spawn(copying);
+    }
+    let dependencies = dependencies(parts, inbox, &recoverer, &audit_log);
+    let serving = tokio::spawn(listeners.serve(options, dependencies, parts.shutdown.clone()));
+    Ok(Apis {
+        serving,
+        recoverer,
+        audit_log,
+    })
+}
+
+fn options(parts: &Components) -> api::Options {
+    let (config, security) = (&parts.config, &parts.config.security);
+    api::Options {
+        http: config.listen.http.to_string(),
+        grpc: config.listen.grpc.to_string(),
+        headers: config.http_headers.clone(),
+        tls: parts.tls.clone(),
+        token: security
+            .admin_token
+            .as_ref()
+            .map(|token| AdminToken::new(token.expose())),
+        access: api::access::Policy {
+            alternate_token: security
+                .alternate_admin_token
+                .as_ref()
+                .map(|token| AdminToken::new(token.expose())),
+            require_viewer: security.require_viewer,
+            write_allowlist: security.write_allowlist.clone(),
+            enrollment: crate::ops::enrollment::Enrollment::from_config(config),
+        },
+        secret: parts.secret.clone(),
+    }
+}
+
+fn dependencies(
+    parts: &Components,
+    inbox: &Inbox,
+    recoverer: &Arc<Recoverer>,
+    audit_log: &AuditLog,
+) -> api::Dependencies {
+    let config = &parts.config;
+    let recovery_service = api::grpc::recovery::RecoveryService {
+        recoverer: Arc::clone(recoverer),
+        secret: parts.secret.clone(),
+    };
+    api::Dependencies {
+        local_status: parts.status.subscribe(),
+        lease: Arc::new(parts.prepared.lease.clone()),
+        propose: Arc::new(parts.deferred.clone()),
+        peer: Arc::new(parts.deferred.clone()),
+        validator: Arc::new(parts.deferred.clone()),
+        local: Arc::new(LocalOperations {
+            me: config.name.clone(),
+            status: parts.status.subscribe(),
+            propose: Arc::new(parts.deferred.clone()),
+            postgres: parts.server.as_ref().map(|server| server.0.clone()),
+            io_runtime: parts.io_runtime.clone(),
+            leaving: parts.leaving.clone(),
+            callbacks: parts.callbacks.clone(),
+            telemetry: parts.telemetry.clone(),
+            config: config.dump(),
+            masks: Redactor::new(config.secrets()),
+            advisor: crate::ops::advisories::Advisor::new(config, parts.tls.clone()),
+        }),
+        replication_roles: config.postgres.as_ref().map(|postgres| {
+            crate::ops::sites::ReplicationRoles {
+                replication: postgres.replication.name.clone(),
+                rewind: postgres.rewind.name.clone(),
+            }
+        }),
+        forecast: Arc::new(DecisionForecast),
+        backups: parts
+            .backups
+            .clone()
+            .map(|backups| Arc::new(backups) as Arc<dyn BackupControl>),
+        restores: parts
+            .planner
+            .clone()
+            .map(|planner| Arc::new(planner) as Arc<dyn RestoreControl>),
+        upstream: from_config::followed_programs(config),
+        snapshots: crate::ops::snapshots::SnapshotStore {
+            directory: snapshot::directory(&config.state_dir),
+            recipients: backup_recipients(config),
+        },
+        audit: audit_log.clone(),
+        extend: {
+            let inbox = inbox.clone();
+            Box::new(move |routes| {
+                routes.add_service(api::grpc::raft::service(inbox));
+                recovery_service.add_to(routes);
+            })
+        },
+    }
+}
