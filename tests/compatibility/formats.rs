@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use cluster_backup as backup;
 use cluster_core::{change, model};
+use cluster_postgres as postgres;
 use clusterd::{config, raft};
 use clusterd_guard::protocol as guard;
 use serde::Serialize;
@@ -102,9 +103,9 @@ formats! {
     member_record: model::cluster::view::DurableState, Extensible;
     known_slot: model::replication::slots::SlotRecord, Extensible;
     restored_note: model::backup::snapshot::RestoredNote, Extensible;
-    postgres_access: cluster_postgres::AccessLines, Extensible;
-    postgres_config_inputs: cluster_postgres::ConfigInputs, Extensible;
-    postgres_imported: cluster_postgres::Imported, Extensible;
+    postgres_access: postgres::AccessLines, Extensible;
+    postgres_config_inputs: postgres::ConfigInputs, Extensible;
+    postgres_imported: postgres::Imported, Extensible;
 
     backup_manifest: backup::Manifest, Extensible;
     backup_unfinished: backup::storage::chunks::BackupUpload, Extensible;

@@ -1,4 +1,4 @@
-//! Tests `clusterd::postgres` against real servers under the real guard, for each major version.
+//! Tests `cluster-postgres` against real servers under the real guard, for each major version.
 //!
 //! The versions come from `MATRIARCH_PG_BINS` (colon-separated `bin` directories), or else from
 //! `/usr/lib/postgresql/*/bin` and what `cargo xtask` installed under `target/postgres`. The tests
