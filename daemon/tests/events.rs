@@ -364,8 +364,8 @@ async fn web_page_state_matches_status_and_omits_private_details() {
 async fn one_member_is_explained_and_an_unknown_one_is_refused() {
     let mut board = in_sync(board("a", primary()));
     let mut state = (*board.state).clone();
-    state.live_rules[0].set.clear();
-    state.live_rules[0].k = 0;
+    state.live_quorums[0].set.clear();
+    state.live_quorums[0].k = 0;
     board.state = Arc::new(state);
     board.own.sync = None;
     board.own.busy = None;

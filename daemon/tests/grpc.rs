@@ -256,11 +256,11 @@ async fn status_reports_sync_standbys_and_possible_data_loss() {
     // A sync quorum that is only proposed guarantees nothing, so it changes no member's role.
     let mut proposed = in_sync(board("a", primary()));
     let mut state = (*proposed.state).clone();
-    let mut next = state.live_rules[0].clone();
+    let mut next = state.live_quorums[0].clone();
     next.id.0 = 3;
     next.k = 0;
     next.set.clear();
-    state.live_rules.push(next);
+    state.live_quorums.push(next);
     proposed.state = Arc::new(state);
     world.show(proposed);
     let status = ask().await;
@@ -285,12 +285,14 @@ async fn status_reports_sync_standbys_and_possible_data_loss() {
 async fn status_reports_missing_members_and_how_to_proceed() {
     let mut lost = in_sync(board("a", stopped()));
     let mut state = (*lost.state).clone();
-    let epoch_state = state.reign.as_mut().expect("an epoch");
+    let epoch_state = state.latest_epoch.as_mut().expect("an epoch");
     (epoch_state.holder, epoch_state.incarnation) = (name("b"), Incarnation(0x62));
     epoch_state.phase = cluster_core::model::Phase::Revoked;
     state.ledger.entries[0].member = name("b");
     state.ledger.entries[0].incarnation = Incarnation(0x62);
-    state.live_rules[0].set.insert(name("c"), Incarnation(0x63));
+    state.live_quorums[0]
+        .set
+        .insert(name("c"), Incarnation(0x63));
     lost.state = Arc::new(state);
     let mut reports = (*lost.reports).clone();
     reports.get_mut(&name("b")).expect("b").age = Duration::from_secs(8);
@@ -815,7 +817,7 @@ async fn members_report_propose_and_renew() {
         confirmed,
         RenewAnswer::Confirmed {
             lease,
-            newest_rule: SyncQuorumId(1)
+            newest_quorum: SyncQuorumId(1)
         }
     );
     let refused = peers.renew(to, &renewal(9), LIMIT).await.expect("answered");

@@ -394,7 +394,7 @@ fn first_grant() -> Grant {
         timeline: TimelineId(2),
         parent: TimelineId(1),
         start: Lsn(100),
-        first_rule: SyncQuorum {
+        first_quorum: SyncQuorum {
             id: SyncQuorumId(1),
             epoch: Epoch(1),
             k: 0,
@@ -460,7 +460,7 @@ async fn leader_renews_lease_only_for_the_epoch_holder() {
         .unwrap();
     // The lease duration is a cluster setting, independent of the Raft timers.
     assert_eq!(answer.lease, Preset::Lan.times().lease);
-    assert_eq!(answer.newest_rule, SyncQuorumId(1));
+    assert_eq!(answer.newest_quorum, SyncQuorumId(1));
     assert!(!leader.granter(|granter, _| granter.lease_waited_out()));
     for (member, epoch, incarnation) in [("b", 1, 1), ("a", 2, 1), ("a", 0, 1), ("a", 1, 2)] {
         let refused = leader

@@ -243,9 +243,9 @@ fn new_primary_archives_segments_the_failed_one_missed() -> Result<()> {
     fixture.cluster.ctl(&["backup", "create"])?;
     let old = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     // Archiving fails from here on.
-    let aside = fixture.cluster.folder.join("aside");
+    let moved = fixture.cluster.folder.join("aside");
     let program = fixture.cluster.backup_program();
-    std::fs::rename(&program, &aside)?;
+    std::fs::rename(&program, &moved)?;
     for from in [1, 101, 201] {
         fixture.fill(from, from + 99)?;
         fixture.run("SELECT pg_switch_wal()")?;
@@ -258,7 +258,7 @@ fn new_primary_archives_segments_the_failed_one_missed() -> Result<()> {
         .any(|entry| entry.file_name().to_string_lossy().ends_with(".ready"));
     ensure!(is_waiting, "inconclusive: everything was already archived");
     fixture.cluster.members[old].kill_host()?;
-    std::fs::rename(&aside, &program)?;
+    std::fs::rename(&moved, &program)?;
     fixture.cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     let (lsn, _) = fixture.fill(301, 400)?;
     fixture.cluster.wait_archived()?;
@@ -310,9 +310,9 @@ fn standby_retains_wal_until_the_primary_has_archived_it() -> Result<()> {
     let fixture = Fixture::new("backlog")?;
     let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % fixture.cluster.members.len();
-    let aside = fixture.cluster.folder.join("aside");
+    let moved = fixture.cluster.folder.join("aside");
     let program = fixture.cluster.backup_program();
-    std::fs::rename(&program, &aside)?;
+    std::fs::rename(&program, &moved)?;
     fixture.fill(1, 1)?;
     let first = fixture.one("SELECT pg_walfile_name(pg_current_wal_insert_lsn())")?;
     let first = fixture.cluster.members[standby]
@@ -329,7 +329,7 @@ fn standby_retains_wal_until_the_primary_has_archived_it() -> Result<()> {
         checkpoint()?;
     }
     ensure!(first.exists(), "the standby removed unarchived WAL");
-    std::fs::rename(&aside, &program)?;
+    std::fs::rename(&moved, &program)?;
     fixture.cluster.wait_archived()?;
     wait_until("the standby removes archived WAL", WAIT_TIMEOUT, || {
         checkpoint().map_err(|error| error.to_string())?;
@@ -347,9 +347,9 @@ fn unavailable_repository_stops_neither_daemon_nor_commits() -> Result<()> {
     let mut fixture = Fixture::new("away")?;
     fixture.fill(1, 100)?;
     let repository = fixture.cluster.repository();
-    let aside = fixture.cluster.folder.join("aside");
+    let moved = fixture.cluster.folder.join("aside");
     // The PostgreSQL user has no permission to recreate it.
-    std::fs::rename(&repository, &aside)?;
+    std::fs::rename(&repository, &moved)?;
     let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     fixture.cluster.members[primary].kill_daemon()?;
     fixture.cluster.members[primary].start()?;
@@ -384,7 +384,7 @@ fn unavailable_repository_stops_neither_daemon_nor_commits() -> Result<()> {
             Err(status)
         }
     })?;
-    std::fs::rename(&aside, &repository)?;
+    std::fs::rename(&moved, &repository)?;
     fixture.cluster.wait_archived()?;
     wait_until(
         "status reports that archiving resumed",

@@ -75,8 +75,8 @@ fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
         }
     })?;
 
-    let aside = cluster.folder.join("lost");
-    std::fs::rename(&near, &aside)?;
+    let moved = cluster.folder.join("lost");
+    std::fs::rename(&near, &moved)?;
     wait_until(
         "a member reports that mirroring fails",
         WAIT_TIMEOUT,
@@ -108,6 +108,6 @@ fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
         let output = orphans::output(&mut command)?;
         ensure!(output.status.success(), "{output:?}");
     }
-    std::fs::rename(&aside, &near)?;
+    std::fs::rename(&moved, &near)?;
     cluster.finish()
 }

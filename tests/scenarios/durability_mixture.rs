@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE};
 use crate::durability_faults::walsender_of;
-use crate::durability_steps::live_rules;
+use crate::durability_steps::live_quorums;
 
 /// Upper bound for each step.
 const SOON: Duration = Duration::from_secs(2);
@@ -151,7 +151,7 @@ fn x27_row_acknowledged_by_mixed_sync_quorums_is_not_lost() -> Result<()> {
     drill.primary = old;
     // No walsender of `gone` has loaded the new quorum, so it is not active and the older one is
     // still live.
-    let live = live_rules(&cluster, gone)?;
+    let live = live_quorums(&cluster, gone)?;
     ensure!(live.len() > 1, "{live:?}");
     cluster.members[old].kill_host()?;
     cluster.members[gone].kill_host()?;

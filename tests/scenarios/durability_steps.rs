@@ -50,7 +50,7 @@ fn durability(cluster: &Cluster, member: usize) -> Result<Value> {
 }
 
 /// IDs of the live sync quorums on one member. There are several during a change.
-pub fn live_rules(cluster: &Cluster, member: usize) -> Result<Vec<u64>> {
+pub fn live_quorums(cluster: &Cluster, member: usize) -> Result<Vec<u64>> {
     let durability = durability(cluster, member)?;
     let ids = durability["live_rules"].as_array();
     let ids = ids.with_context(|| format!("{durability}"))?;
@@ -137,7 +137,7 @@ impl Round<'_> {
             Step::Active => {
                 self.change()?;
                 wait_until("it is active", SOON, || {
-                    match live_rules(self.cluster, self.third) {
+                    match live_quorums(self.cluster, self.third) {
                         Ok(now) if now.len() == 1 && now != self.rules => Ok(()),
                         other => Err(format!("{other:?}, before {:?}", self.rules)),
                     }
@@ -174,7 +174,7 @@ impl Round<'_> {
     fn wait_open(&self, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<()> {
         wait_until(what, SOON, || {
             let to_text = |error| format!("{error:#}");
-            let now = live_rules(self.cluster, self.third).map_err(to_text)?;
+            let now = live_quorums(self.cluster, self.third).map_err(to_text)?;
             let seen = durability(self.cluster, self.third).map_err(to_text)?;
             let is_open = now.len() > 1 && now.starts_with(&self.rules);
             if is_open && is_wanted(&seen) {
@@ -204,7 +204,7 @@ fn crash_in_time(
             Victim::RaftLeader => leader,
         };
         let mut round = Round {
-            rules: live_rules(cluster, primary)?,
+            rules: live_quorums(cluster, primary)?,
             primary,
             third: 3 - primary - leader,
             victim,

@@ -38,7 +38,7 @@ fn leave(cluster: &mut Cluster, members: &[usize]) -> Result<()> {
 }
 
 /// Renames every member's data directory and discards its cluster state.
-fn set_aside(cluster: &Cluster, major: &str) -> Result<()> {
+fn save_previous_data(cluster: &Cluster, major: &str) -> Result<()> {
     for member in &cluster.members {
         let data = member.data_dir();
         std::fs::rename(&data, data.with_extension(major)).context("set the data aside")?;
@@ -142,7 +142,7 @@ fn major_upgrade_and_rollback_succeed() -> Result<()> {
     run(&cluster, primary, &new.bin.join("pg_upgrade"), &upgrade)?;
     std::fs::rename(&kept, &signal)?;
 
-    set_aside(&cluster, "15")?;
+    save_previous_data(&cluster, "15")?;
     std::fs::rename(&new.data, &old.data)?;
     start_with(&mut cluster, &old.bin, &new.bin)?;
     ensure!(cluster.wait_healthy(2 * WAIT_TIMEOUT)? == primary);
@@ -165,7 +165,7 @@ fn major_upgrade_and_rollback_succeed() -> Result<()> {
 
     // Roll back, which is possible until something is written that must be kept.
     leave(&mut cluster, &[&standbys[..], &[primary]].concat())?;
-    set_aside(&cluster, "17")?;
+    save_previous_data(&cluster, "17")?;
     for member in &cluster.members {
         let data = member.data_dir();
         std::fs::rename(data.with_extension("15"), &data)?;

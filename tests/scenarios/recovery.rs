@@ -120,7 +120,7 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
         cluster.sql(primary, "INSERT INTO more VALUES (1)")?;
     }
     cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
-    let aside = cluster.repository().join("aside");
+    let moved = cluster.repository().join("aside");
     wait_until("the segment in the archive", WAIT_TIMEOUT, || {
         let archived = std::fs::read_dir(wal.join(&lost[..8]));
         let archived = archived.map_err(|error| error.to_string())?;
@@ -132,7 +132,7 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
             Err(format!("{} and what follows", folder.display()))
         }
     })?;
-    std::fs::rename(&folder, &aside)?;
+    std::fs::rename(&folder, &moved)?;
     let found = wait_audit(cluster, "the gap", |audit| audit["missing"] == 1)?;
     ensure!(
         found["missing_names"][0] == lost.as_str() && found["first_backup"].is_null(),
@@ -157,7 +157,7 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
         found["first_backup"] != backup && found["missing"] == 1,
         "{found}"
     );
-    std::fs::rename(&aside, &folder)?;
+    std::fs::rename(&moved, &folder)?;
     wait_audit(cluster, "the segment put back", |audit| {
         audit["missing"] == 0 && audit["first_backup"] == backup
     })?;

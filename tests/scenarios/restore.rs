@@ -98,8 +98,8 @@ fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
     ensure!(output.contains("a DELETE too many"), "{output}");
     let primary = cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "200 200")?;
-    let aside = restore_leftovers(&cluster);
-    ensure!(aside.len() == 3, "{aside:?}");
+    let moved = restore_leftovers(&cluster);
+    ensure!(moved.len() == 3, "{moved:?}");
 
     // The restored cluster works normally: writes, a backup, and no gap in the archive.
     cluster.sql(primary, "INSERT INTO kept VALUES (201)")?;
@@ -111,11 +111,11 @@ fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
         "the pre-restore data directories are removed",
         WAIT_TIMEOUT,
         || {
-            let aside = restore_leftovers(&cluster);
-            if aside.is_empty() {
+            let moved = restore_leftovers(&cluster);
+            if moved.is_empty() {
                 Ok(())
             } else {
-                Err(format!("{aside:?}"))
+                Err(format!("{moved:?}"))
             }
         },
     )?;
@@ -151,8 +151,8 @@ fn reverting_a_restore_recovers_all_previous_data() -> Result<()> {
     wait_rows(&cluster, "52 1000")?;
     cluster.sql(primary, "INSERT INTO kept VALUES (1001)")?;
     wait_rows(&cluster, "53 1001")?;
-    let aside = restore_leftovers(&cluster);
-    ensure!(aside.is_empty(), "{aside:?}");
+    let moved = restore_leftovers(&cluster);
+    ensure!(moved.is_empty(), "{moved:?}");
     cluster.wait_archived()?;
     audit(&cluster)?;
     let again = cluster.ctl(&["restore", "confirm", "--yes"]);

@@ -175,8 +175,8 @@ fn restore_with_tablespaces_is_reverted_after_a_failover() -> Result<()> {
     // those directories.
     let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     fixture.run("INSERT INTO in_fast VALUES (0)")?;
-    let aside = volume(&fixture.cluster.members[primary]).join("fast/pgsql_tmp_clusterd_aside");
-    let kept = fingerprint(&aside)?;
+    let moved = volume(&fixture.cluster.members[primary]).join("fast/pgsql_tmp_clusterd_aside");
+    let kept = fingerprint(&moved)?;
     fixture.cluster.isolate(primary)?;
     let _ = Host::run(fixture.write_a_tail(primary));
     fixture.cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
@@ -185,7 +185,7 @@ fn restore_with_tablespaces_is_reverted_after_a_failover() -> Result<()> {
     fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1502")?;
 
-    ensure!(fingerprint(&aside)? == kept, "the pre-restore data changed");
+    ensure!(fingerprint(&moved)? == kept, "the pre-restore data changed");
     let log = std::fs::read_to_string(fixture.cluster.members[primary].log())?;
     ensure!(
         log.contains("which pg_rewind would delete"),

@@ -227,7 +227,7 @@ fn child_error(stderr: &[u8]) -> RestoreError {
 /// The restore that is waiting for this member's copy.
 fn pending_restore<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a Restore> {
     let restore = state.restore.as_ref()?;
-    let is_mine = restore.wish.member == *me && restore.stage == RestoreStage::Copying;
+    let is_mine = restore.spec.member == *me && restore.stage == RestoreStage::Copying;
     is_mine.then_some(restore)
 }
 
@@ -235,7 +235,7 @@ fn pending_restore<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a R
 fn is_needed(state: &ClusterState, me: &MemberName) -> bool {
     let restore = state.restore.as_ref();
     let has_copy = |open_restore: &Restore| {
-        open_restore.wish.member == *me
+        open_restore.spec.member == *me
             && matches!(
                 open_restore.stage,
                 RestoreStage::Copying | RestoreStage::Copied(_)
@@ -304,7 +304,7 @@ impl RestoreRunner {
         if let Err(error) = self.planner.require_replaceable().await {
             return Some(Err(error));
         }
-        let request = &restore.wish;
+        let request = &restore.spec;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
         let backup = request.backup.as_deref();
         let into = self.planner.postgres.data().restored_path();

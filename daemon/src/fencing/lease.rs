@@ -52,7 +52,7 @@ pub enum RenewOutcome {
         /// Lease duration granted by the leader.
         lease: Duration,
         /// The epoch's latest live sync quorum known to the leader.
-        newest_rule: SyncQuorumId,
+        newest_quorum: SyncQuorumId,
     },
     /// A ready, confirmed leader answered that this member does not hold the epoch.
     Refused,
@@ -94,7 +94,7 @@ struct Shared {
     priority_refused: std::sync::OnceLock<String>,
     first_renewal: std::sync::OnceLock<Duration>,
     /// The latest sync quorum named by a confirmed renewal, with its epoch.
-    newest_rule: watch::Sender<(Epoch, SyncQuorumId)>,
+    newest_quorum: watch::Sender<(Epoch, SyncQuorumId)>,
 }
 
 impl LeaseView for LeaseKeeper {
@@ -128,7 +128,7 @@ impl LeaseKeeper {
             request_count: std::sync::atomic::AtomicU64::default(),
             priority_refused: std::sync::OnceLock::new(),
             first_renewal: std::sync::OnceLock::new(),
-            newest_rule: watch::Sender::new((Epoch::NONE, SyncQuorumId::default())),
+            newest_quorum: watch::Sender::new((Epoch::NONE, SyncQuorumId::default())),
         });
         let (ready, is_ready) = sync_channel(1);
         let keeper = LeaseKeeper {
@@ -193,16 +193,16 @@ impl LeaseKeeper {
 
     /// The latest sync quorum of `epoch` named by a confirmed renewal; `None` if there was no such
     /// renewal or the lease has expired.
-    pub fn newest_rule(&self, epoch: Epoch) -> Option<SyncQuorumId> {
-        let (rule_epoch, rule) = *self.shared.newest_rule.borrow();
+    pub fn newest_quorum(&self, epoch: Epoch) -> Option<SyncQuorumId> {
+        let (rule_epoch, rule) = *self.shared.newest_quorum.borrow();
         let holder = *self.shared.holder.borrow();
         let is_held = holder.epoch == epoch && now() < holder.valid_until;
         (is_held && rule_epoch == epoch).then_some(rule)
     }
 
     /// Subscribes to the latest sync quorum named by a confirmed renewal.
-    pub fn watch_rule(&self) -> watch::Receiver<(Epoch, SyncQuorumId)> {
-        self.shared.newest_rule.subscribe()
+    pub fn watch_quorum(&self) -> watch::Receiver<(Epoch, SyncQuorumId)> {
+        self.shared.newest_quorum.subscribe()
     }
 
     /// Why the thread runs without real-time priority, if it does.
@@ -389,7 +389,10 @@ impl LeaseThread {
             return;
         };
         match outcome {
-            RenewOutcome::Confirmed { lease, newest_rule } => {
+            RenewOutcome::Confirmed {
+                lease,
+                newest_quorum,
+            } => {
                 let clock_jump_ms = (clock_shift_ms() - pending.shift_ms).unsigned_abs();
                 if clock_jump_ms > lease.as_millis() / 4 {
                     // A host pause that the boot clock missed must not keep or start a primary.
@@ -397,7 +400,7 @@ impl LeaseThread {
                     return;
                 }
                 self.confirmed(pending.epoch, pending.sent, lease);
-                self.learn_rule(pending.epoch, newest_rule);
+                self.learn_quorum(pending.epoch, newest_quorum);
             }
             RenewOutcome::Refused => {
                 if pending.epoch >= self.holder.epoch {
@@ -432,8 +435,8 @@ impl LeaseThread {
     }
 
     /// Answers may arrive out of order; sync quorum ids only increase within an epoch.
-    fn learn_rule(&self, epoch: Epoch, rule: SyncQuorumId) {
-        self.shared.newest_rule.send_if_modified(|current| {
+    fn learn_quorum(&self, epoch: Epoch, rule: SyncQuorumId) {
+        self.shared.newest_quorum.send_if_modified(|current| {
             let is_newer = (epoch, rule) > *current;
             if is_newer {
                 *current = (epoch, rule);
@@ -532,7 +535,7 @@ mod tests {
     fn confirmed(lease: Duration) -> RenewOutcome {
         RenewOutcome::Confirmed {
             lease,
-            newest_rule: SyncQuorumId(4),
+            newest_quorum: SyncQuorumId(4),
         }
     }
 

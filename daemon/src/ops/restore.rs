@@ -45,7 +45,7 @@ pub(crate) async fn begin(
 ) -> Result<(), OpError> {
     let command = Command::BeginRestore {
         id: request_id(id)?,
-        wish: Box::new(spec),
+        spec: Box::new(spec),
     };
     cluster.change(command, false).await
 }

@@ -63,13 +63,13 @@ pub async fn begin(
         )?),
     };
     let local_status = cluster.local_status();
-    let taker = local_status.with_view(now, |view| choose_member(view, wanted.as_ref()));
-    let taker = taker.map_err(OpError::Refused)?;
+    let backup_member = local_status.with_view(now, |view| choose_member(view, wanted.as_ref()));
+    let backup_member = backup_member.map_err(OpError::Refused)?;
     let id = SnapshotId::from_random(rand::random());
     let command = Command::BeginSnapshot {
         id: id.clone(),
-        wish: SnapshotSpec {
-            taker,
+        spec: SnapshotSpec {
+            backup_member,
             recipients,
             by: request.by,
         },
@@ -165,14 +165,17 @@ pub fn local_file_size(
         let text = format!("snapshot {id} is {}{reason}", status.as_str());
         return Err(FileUnavailable::Missing(text));
     };
-    if snapshot.taker == local_status.me {
+    if snapshot.backup_member == local_status.me {
         return Ok(file.bytes);
     }
-    let member = local_status.state.members.get(&snapshot.taker);
+    let member = local_status.state.members.get(&snapshot.backup_member);
     let address = member
         .map(|member| member.addresses.http.clone())
         .unwrap_or_default();
-    Err(FileUnavailable::Elsewhere(snapshot.taker.clone(), address))
+    Err(FileUnavailable::Elsewhere(
+        snapshot.backup_member.clone(),
+        address,
+    ))
 }
 
 /// Streams a snapshot file in chunks, reading the next only when the previous one has been

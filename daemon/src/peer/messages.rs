@@ -126,7 +126,7 @@ pub enum RenewAnswer {
         /// Lease duration. The holder counts it from just before it sent the request.
         lease: Duration,
         /// The id of the latest sync quorum.
-        newest_rule: SyncQuorumId,
+        newest_quorum: SyncQuorumId,
     },
     /// The lease was not renewed.
     Refused {

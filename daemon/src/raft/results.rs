@@ -61,7 +61,7 @@ pub struct LeaseRenewal {
     /// The lease duration, counted from just before the request was sent.
     pub lease: Duration,
     /// The latest live sync quorum of the epoch.
-    pub newest_rule: SyncQuorumId,
+    pub newest_quorum: SyncQuorumId,
 }
 
 /// Why a lease renewal was refused.

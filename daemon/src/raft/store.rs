@@ -148,11 +148,11 @@ impl ClusterStore {
         inner.granter.confirm(lease);
         // Only live sync quorums of this epoch count: the primary must not wait for a withdrawn
         // one.
-        let of_epoch = inner.state.live_rules.iter().rev();
+        let of_epoch = inner.state.live_quorums.iter().rev();
         let newest = of_epoch.into_iter().find(|rule| rule.epoch == epoch);
         Ok(LeaseRenewal {
             lease,
-            newest_rule: newest.map_or(inner.state.last_rule, |rule| rule.id),
+            newest_quorum: newest.map_or(inner.state.last_quorum, |rule| rule.id),
         })
     }
 

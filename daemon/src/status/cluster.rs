@@ -43,7 +43,7 @@ pub fn build(
         system_identifier: state.system_identifier.unwrap_or(0),
         answered_by: local_status.me.to_string(),
         epoch: state.epoch().0,
-        reign: state.reign.as_ref().map(wire::reign),
+        reign: state.latest_epoch.as_ref().map(wire::latest_epoch),
         primary: primary
             .map(|facts| facts.name.to_string())
             .unwrap_or_default(),
@@ -51,7 +51,7 @@ pub fn build(
             .iter()
             .map(|facts| member(local_status, facts, &confirming))
             .collect(),
-        rules: state.live_rules.iter().map(wire::rule).collect(),
+        rules: state.live_quorums.iter().map(wire::rule).collect(),
         lease_left_ms: lease_left,
         lease_ms: millis(local_status.times.lease),
         preset: state.settings.preset.as_str().to_owned(),

@@ -159,7 +159,10 @@ struct LocalEvidence {
 
 /// Whether the standby streams from the primary of the newest epoch, under any of its host names.
 async fn follows_primary(state: &ClusterState, standby: &UnmanagedStandby) -> bool {
-    let holder = state.reign.as_ref().map(|epoch_state| &epoch_state.holder);
+    let holder = state
+        .latest_epoch
+        .as_ref()
+        .map(|epoch_state| &epoch_state.holder);
     let primary = holder.and_then(|holder| state.members.get(holder));
     let (Some(primary), Some(upstream)) = (primary, &standby.upstream) else {
         return false;

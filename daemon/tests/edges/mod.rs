@@ -143,7 +143,7 @@ pub fn formed_state(primary: &str) -> (ClusterState, u64) {
         timeline: TimelineId(2),
         parent: TimelineId(1),
         start: Lsn(0x300_0000),
-        first_rule: SyncQuorum {
+        first_quorum: SyncQuorum {
             id: SyncQuorumId(1),
             epoch: Epoch(1),
             k: 0,
@@ -178,7 +178,7 @@ pub fn with_rule(state: &mut ClusterState, k: u32, also: &[&str]) {
         .chain(&["a"])
         .map(|member| (name(member), incarnation_of(member)))
         .collect();
-    state.live_rules = vec![SyncQuorum {
+    state.live_quorums = vec![SyncQuorum {
         id: SyncQuorumId(2),
         epoch: Epoch(1),
         k,
@@ -191,13 +191,13 @@ pub fn with_rule(state: &mut ClusterState, k: u32, also: &[&str]) {
 pub fn in_sync(mut board: LocalStatus) -> LocalStatus {
     let mut state = (*board.state).clone();
     state.settings.mode = Mode::Sync;
-    state.live_rules = vec![SyncQuorum {
+    state.live_quorums = vec![SyncQuorum {
         id: SyncQuorumId(2),
         epoch: Epoch(1),
         k: 1,
         set: BTreeMap::from([(name("b"), incarnation_of("b"))]),
     }];
-    state.last_rule = SyncQuorumId(2);
+    state.last_quorum = SyncQuorumId(2);
     board.state = Arc::new(state);
     board.own.sync = Some(SyncReport {
         epoch: Epoch(1),
@@ -259,12 +259,12 @@ pub fn standby(is_streaming: bool, replayed: u64) -> PostgresStatus {
         replay_paused: false,
         replay_is_held: false,
         replay_is_slow: false,
-        has_too_little: false,
+        has_low_parameter: false,
         is_out_of_wal: false,
         has_frozen_receiver: false,
         unattached_for_ms: None,
         archive_silent_for_ms: None,
-        lives_on_archive: false,
+        is_archive_only: false,
         receiver: Some(Receiver {
             pid: 1,
             is_streaming,
@@ -452,7 +452,7 @@ impl World {
     fn move_primary(&self, to: &MemberName) {
         let mut board = (*self.now()).clone();
         let mut state = (*board.state).clone();
-        if let Some(epoch_state) = &mut state.reign {
+        if let Some(epoch_state) = &mut state.latest_epoch {
             epoch_state.epoch = epoch_state.epoch.next();
             epoch_state.holder = to.clone();
         }
@@ -645,7 +645,7 @@ impl PeerBackend for World {
             let lease = Duration::from_millis(3000);
             return RenewAnswer::Confirmed {
                 lease,
-                newest_rule: SyncQuorumId(1),
+                newest_quorum: SyncQuorumId(1),
             };
         }
         RenewAnswer::Refused {

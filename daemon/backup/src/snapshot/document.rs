@@ -56,7 +56,8 @@ pub struct Document {
     /// The cluster's name.
     pub name: ClusterName,
     /// The member that was backed up.
-    pub taker: MemberName,
+    #[serde(rename = "taker")]
+    pub backup_member: MemberName,
     /// System identifier of the database.
     pub database: u64,
     /// Major version of PostgreSQL.

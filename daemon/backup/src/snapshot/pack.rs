@@ -32,7 +32,7 @@ pub struct SnapshotMetadata {
     /// The cluster state at the end of the base backup.
     pub state: ClusterState,
     /// The member that was backed up.
-    pub taker: MemberName,
+    pub backup_member: MemberName,
     /// Major version of PostgreSQL.
     pub major: u32,
     /// The timeline of its WAL.
@@ -112,7 +112,7 @@ pub fn pack(
         },
         origin,
         name,
-        taker: metadata.taker.clone(),
+        backup_member: metadata.backup_member.clone(),
         database,
         major: metadata.major,
         began_unix_ms: metadata.began_unix_ms,

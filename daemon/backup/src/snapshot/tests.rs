@@ -29,7 +29,7 @@ fn metadata(recipients: Vec<Recipient>) -> SnapshotMetadata {
             system_identifier: Some(7),
             ..ClusterState::default()
         },
-        taker: "b".parse().expect("a name"),
+        backup_member: "b".parse().expect("a name"),
         major: 15,
         timeline: TimelineId(1),
         end: Lsn(200),

@@ -25,7 +25,7 @@ impl World {
     /// is required again.
     pub fn note_generation(&mut self) {
         let newest = Rc::clone(self.log.newest());
-        let (Some(restore), Some(trunk)) = (&newest.restore, &newest.trunk) else {
+        let (Some(restore), Some(lineage)) = (&newest.restore, &newest.lineage) else {
             return;
         };
         match &restore.stage {
@@ -33,14 +33,14 @@ impl World {
                 let acknowledged = std::mem::take(&mut self.history.acknowledged);
                 self.history
                     .acknowledged_before
-                    .push((trunk.after, acknowledged));
+                    .push((lineage.after, acknowledged));
                 let position = (copy.timeline, copy.end);
-                self.history.acknowledged.insert(trunk.after, position);
+                self.history.acknowledged.insert(lineage.after, position);
             }
             _ => {
                 if let Some((last, acknowledged)) = self.history.acknowledged_before.pop() {
                     self.history.acknowledged = acknowledged;
-                    self.history.undone.push((last, trunk.after));
+                    self.history.undone.push((last, lineage.after));
                 }
             }
         }
@@ -195,13 +195,13 @@ impl World {
 
     /// S9: compares the live sync quorums before and after `command`.
     pub fn check_live_quorums(&mut self, before: &ClusterState, command: &Command) {
-        let after = &self.log.newest().live_rules;
+        let after = &self.log.newest().live_quorums;
         let is_lost = |rule: &&SyncQuorum| !after.contains(rule);
-        let lost = before.live_rules.iter().find(is_lost).cloned();
+        let lost = before.live_quorums.iter().find(is_lost).cloned();
         if let Some(lost) = lost
             && !matches!(
                 command,
-                Command::Activate { .. } | Command::TurnGeneration { .. }
+                Command::Activate { .. } | Command::BeginGeneration { .. }
             )
         {
             self.violated(&format!(
@@ -221,9 +221,9 @@ impl World {
             return;
         }
         let newest = self.log.newest();
-        if let Some(trunk) = &newest.trunk
-            && let LineageRoot::Undone { epoch: last, .. } = trunk.root
-            && (last.next()..=trunk.after).contains(&epoch)
+        if let Some(lineage) = &newest.lineage
+            && let LineageRoot::Undone { epoch: last, .. } = lineage.root
+            && (last.next()..=lineage.after).contains(&epoch)
         {
             // The undo discards everything acknowledged in that generation.
             return;
@@ -232,11 +232,11 @@ impl World {
             // The pre-restore sync quorums become live again on undo. A primary that has not yet
             // seen the restore may still set one.
             Some(RestoreStage::Turned { before, .. } | RestoreStage::Undoing(before)) => {
-                before.live_rules.as_slice()
+                before.live_quorums.as_slice()
             }
             _ => &[],
         };
-        let mut live = newest.live_rules.iter().chain(kept);
+        let mut live = newest.live_quorums.iter().chain(kept);
         if !live.any(|quorum| quorum.id == rule) {
             let text = format!(
                 "S12: {} sets sync quorum {rule}, which is not live",

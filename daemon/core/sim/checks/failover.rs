@@ -48,7 +48,7 @@ impl World {
                 if grant.loss.is_some() || before.settings.mode == Mode::Async {
                     self.history.accepted_loss.insert(grant.epoch);
                 }
-                self.note_k_min(&before, &grant.first_rule);
+                self.note_k_min(&before, &grant.first_quorum);
                 // A member whose data directory has changed since its seal refuses the grant.
                 let has_granted_data =
                     |node: &usize| self.nodes[*node].durable.incarnation == Some(grant.incarnation);
@@ -57,7 +57,7 @@ impl World {
                 }
                 self.check_grant(&before, grant);
             }
-            Command::TurnGeneration { .. } => self.note_generation(),
+            Command::BeginGeneration { .. } => self.note_generation(),
             Command::Revoke { .. } => self.history.revoked_by = Some(vote),
             Command::Release { epoch, member, .. } => {
                 // A repeated release can commit after the next epoch was granted to another member.
@@ -89,10 +89,10 @@ impl World {
 
     /// Counts the hazards that this failover encountered.
     fn note_hazards(&mut self, before: &ClusterState, grant: &Grant) {
-        let Some(epoch_state) = &before.reign else {
+        let Some(epoch_state) = &before.latest_epoch else {
             return;
         };
-        let of_epoch = before.live_rules.iter();
+        let of_epoch = before.live_quorums.iter();
         if of_epoch
             .filter(|rule| rule.epoch == epoch_state.epoch)
             .count()
@@ -134,7 +134,7 @@ impl World {
         };
         let step = id.map(|id| (labels::step(before, id), labels::step(newest, id)));
         if from != to {
-            self.coverage.count_transition("reign", from, to);
+            self.coverage.count_transition("epoch phase", from, to);
         }
         match step {
             // Ended requests are pruned immediately.
@@ -159,7 +159,7 @@ impl World {
         let holder = self
             .log
             .newest()
-            .reign
+            .latest_epoch
             .as_ref()
             .map(|epoch_state| epoch_state.holder.clone());
         if let Some(node) = holder.and_then(|name| self.index_of(&name)) {
@@ -174,7 +174,9 @@ impl World {
         if self.kind.jumps {
             return;
         }
-        let Some(old) = &before.reign else { return };
+        let Some(old) = &before.latest_epoch else {
+            return;
+        };
         if old.holder == grant.member {
             return;
         }

@@ -36,7 +36,7 @@ impl World {
             problems.push("L1: the epoch is not activated".to_owned());
         }
         if self.is_sync() {
-            let newest = state.live_rules.last();
+            let newest = state.live_quorums.last();
             let able = state
                 .databases()
                 .filter(|(name, _)| **name != self.names[primary] && state.sync_priority(name) > 0);
@@ -45,7 +45,7 @@ impl World {
                 problems.push(format!(
                     "L5: {wanted} standbys could be synchronous: {newest:?}"
                 ));
-            } else if state.live_rules.len() > 1 {
+            } else if state.live_quorums.len() > 1 {
                 problems.push(format!("L5: a sync quorum is not activated: {newest:?}"));
             } else if self.commits_wait(primary) {
                 problems.push(format!("L5: commits are blocked: {newest:?}"));
@@ -222,7 +222,7 @@ impl World {
                 "not healthy within {} s: {}; {:?}, incarnations {incarnations:?}",
                 RECOVERY_DEADLINE / SECOND,
                 problems.join("; "),
-                self.log.newest().live_rules
+                self.log.newest().live_quorums
             );
             self.violated(&text);
             return;

@@ -26,7 +26,7 @@ impl World {
                 let holder = self
                     .log
                     .newest()
-                    .reign
+                    .latest_epoch
                     .as_ref()
                     .map(|epoch_state| &epoch_state.holder);
                 let text = format!(

@@ -24,7 +24,7 @@ impl World {
             .any(|request| request.is_open() && is_moving(&request.step));
         // A request cancelled after the epoch ended still needs a new primary.
         let was_asked = state.granted().is_none()
-            && state.reign.as_ref().is_some_and(|epoch_state| {
+            && state.latest_epoch.as_ref().is_some_and(|epoch_state| {
                 let cause = epoch_state.ended_because.as_ref();
                 cause.is_some_and(Cause::is_requested)
             });

@@ -198,7 +198,7 @@ impl StateCache {
                 },
             });
         }
-        let rule = state.last_rule;
+        let rule = state.last_quorum;
         assert!(commit(
             &mut state,
             Command::Activate {
@@ -306,7 +306,7 @@ impl StateCache {
     fn proposed(&self, state: &mut ClusterState, content: Quorum) -> bool {
         let epoch = state.epoch();
         let rule = SyncQuorum {
-            id: SyncQuorumId(state.last_rule.0 + 1),
+            id: SyncQuorumId(state.last_quorum.0 + 1),
             epoch,
             k: u32::from(content.k()),
             set: set(content),
@@ -318,12 +318,12 @@ impl StateCache {
         if self.mutant == Wrong::ProposalSupersedes {
             // Keep only the epoch's first sync quorum and the newest one.
             let first = state
-                .live_rules
+                .live_quorums
                 .iter()
                 .find(|rule| rule.epoch == epoch)
                 .map(|rule| rule.id);
             state
-                .live_rules
+                .live_quorums
                 .retain(|rule| rule.epoch != epoch || rule.id == id || Some(rule.id) == first);
         }
         true
@@ -337,7 +337,7 @@ impl StateCache {
         sealed: [Option<ReceivedSeal>; MAX_MEMBERS],
         first: Quorum,
     ) -> bool {
-        let live = state.live_rules.clone();
+        let live = state.live_quorums.clone();
         let (oldest, newest) = (live.first().cloned(), live.last().cloned());
         let one_by_one: Vec<Vec<SyncQuorum>> = match self.mutant {
             Wrong::OldRuleNotBlocked => vec![newest.into_iter().collect()],
@@ -348,9 +348,9 @@ impl StateCache {
         let mut after = None;
         for seen in one_by_one {
             let mut tried = state.clone();
-            tried.live_rules = seen;
+            tried.live_quorums = seen;
             if self.mutant == Wrong::NamesWithoutLife {
-                use_current_incarnations(&mut tried.live_rules, &sealed);
+                use_current_incarnations(&mut tried.live_quorums, &sealed);
             }
             let grant = grant(&tried, member, self.seen(sealed, member), first);
             if !commit(&mut tried, grant) {
@@ -360,12 +360,12 @@ impl StateCache {
         }
         let Some(after) = after else { return false };
         *state = after;
-        let given = state.live_rules.pop();
-        state.live_rules = live;
+        let given = state.live_quorums.pop();
+        state.live_quorums = live;
         if self.mutant == Wrong::LiveDroppedAtGrant {
-            state.live_rules.clear();
+            state.live_quorums.clear();
         }
-        state.live_rules.extend(given);
+        state.live_quorums.extend(given);
         true
     }
 
@@ -415,7 +415,7 @@ impl Interned {
 impl StateSummary {
     fn of(state: ClusterState) -> StateSummary {
         let epoch_state = state
-            .reign
+            .latest_epoch
             .as_ref()
             .expect("an epoch exists from the start");
         StateSummary {
@@ -424,7 +424,7 @@ impl StateSummary {
             is_granted: epoch_state.phase == Phase::Granted,
             is_activated: epoch_state.is_activated,
             live: state
-                .live_rules
+                .live_quorums
                 .iter()
                 .map(|rule| (rule.id.0 as u8, rule.epoch.0 as u8, content(rule)))
                 .collect(),
@@ -470,8 +470,8 @@ fn grant(
         timeline: state.ledger.highest().next(),
         parent: timeline(own.line),
         start: Lsn(u64::from(own.end)),
-        first_rule: SyncQuorum {
-            id: SyncQuorumId(state.last_rule.0 + 1),
+        first_quorum: SyncQuorum {
+            id: SyncQuorumId(state.last_quorum.0 + 1),
             epoch,
             k: u32::from(first.k()),
             set: set(first),
@@ -479,7 +479,7 @@ fn grant(
         sealed: (0..MAX_MEMBERS)
             .filter_map(|other| Some(seal(other, sealed[other]?)))
             .collect(),
-        live: state.live_rules.iter().map(|rule| rule.id).collect(),
+        live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::PrimarySilent,
         loss: None,
     }))

@@ -335,7 +335,7 @@ impl FaultGenerator {
     fn replacement(&mut self, world: &World, node: usize) -> Vec<Fault> {
         let state = world.log.newest();
         let is_holder = state
-            .reign
+            .latest_epoch
             .as_ref()
             .is_some_and(|epoch_state| epoch_state.holder == world.names[node]);
         let is_well = state

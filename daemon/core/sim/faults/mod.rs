@@ -231,7 +231,10 @@ impl World {
             self.nodes[node].storage_stuck = None;
             self.nodes[node].postgres.wedged_since = None;
             let postgres = &mut self.nodes[node].postgres;
-            let kept = postgres.aside.as_mut().map(|(_, unusable)| unusable);
+            let kept = postgres
+                .previous_data
+                .as_mut()
+                .map(|(_, unusable)| unusable);
             for unusable in kept.into_iter().chain([&mut postgres.unusable]) {
                 if *unusable == Some(false) {
                     *unusable = None;

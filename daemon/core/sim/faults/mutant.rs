@@ -119,7 +119,7 @@ impl World {
         let leader_state = &mut self.nodes[node].leader_state;
         let is_over = leader_state.granter.lease_waited_out();
         let is_released = actual
-            .reign
+            .latest_epoch
             .as_ref()
             .is_none_or(|epoch_state| epoch_state.phase == Phase::Released);
         leader_state.over_since = match leader_state.over_since {
@@ -142,7 +142,7 @@ impl World {
                 }
             }
             Mutant::LeaseReplacesBlocking if is_over && actual.granted().is_none() => {
-                Rc::make_mut(&mut state).live_rules.clear();
+                Rc::make_mut(&mut state).live_quorums.clear();
             }
             Mutant::StrictDegrades => Rc::make_mut(&mut state).settings.mode = Mode::Sync,
             _ => {}
@@ -160,10 +160,10 @@ pub fn apply_as(
 ) -> Result<Applied, Rejected> {
     match (mutant, &stamp.command) {
         (Mutant::LeaseReplacesBlocking, Command::Grant(grant)) if grant.live.is_empty() => {
-            let mut live = std::mem::take(&mut state.live_rules);
+            let mut live = std::mem::take(&mut state.live_quorums);
             let outcome = apply(state, index, stamp);
-            live.append(&mut state.live_rules);
-            state.live_rules = live;
+            live.append(&mut state.live_quorums);
+            state.live_quorums = live;
             outcome
         }
         (Mutant::StrictDegrades, Command::Propose { .. }) => {

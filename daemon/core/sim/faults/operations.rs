@@ -109,14 +109,14 @@ impl World {
         self.coverage.count("fault", "snapshot");
         self.next_number += 1;
         let id = SnapshotId::from_random(u128::from(self.next_number));
-        let taker = self.names[node].clone();
+        let backup_member = self.names[node].clone();
         let (recipients, by) = (Vec::new(), "operator".to_owned());
         let spec = SnapshotSpec {
-            taker,
+            backup_member,
             recipients,
             by,
         };
-        self.operator(Command::BeginSnapshot { id, wish: spec })
+        self.operator(Command::BeginSnapshot { id, spec })
     }
 
     /// Changes the parameter for all servers, effective at their next start.
@@ -214,7 +214,7 @@ impl World {
     fn advance_backup(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let me = &self.names[node];
         let run = state.open_run(RunKind::Backup);
-        let run = run.filter(|run| run.taker == *me)?;
+        let run = run.filter(|run| run.backup_member == *me)?;
         let is_interrupted = run.daemon_start != self.nodes[node].start.to_string();
         let outcome = if is_interrupted || self.random.chance(100) {
             BackupOutcome::Failed {
@@ -243,11 +243,11 @@ impl World {
             return None;
         };
         let is_known = state.catalogue.iter().any(|backup| backup.id == *id);
-        let is_mine = run.taker == self.names[node];
-        (is_mine && !is_known).then(|| Command::TellBackups {
+        let is_mine = run.backup_member == self.names[node];
+        (is_mine && !is_known).then(|| Command::ReportBackups {
             stored: vec![CataloguedBackup {
                 id: id.clone(),
-                member: run.taker.clone(),
+                member: run.backup_member.clone(),
                 epoch: run.epoch,
                 timeline: TimelineId(1),
                 end: Lsn::ZERO,
@@ -271,7 +271,7 @@ impl World {
         let id = id.clone();
         let data = self.nodes[node].postgres.data.as_ref();
         if !snapshot.is_open() {
-            let is_gone = snapshot.taker == member && snapshot.file().is_some();
+            let is_gone = snapshot.backup_member == member && snapshot.file().is_some();
             let why = "its file was removed".to_owned();
             return (is_gone && self.random.chance(50))
                 .then_some(Command::LoseSnapshot { id, why });
@@ -300,7 +300,7 @@ impl World {
             end: data.end,
             major: 15,
         });
-        let file = file.filter(|_| snapshot.taker == member)?;
+        let file = file.filter(|_| snapshot.backup_member == member)?;
         match self.random.below(10) {
             0..4 => Some(Command::CompleteSnapshot { id, member, file }),
             4 => {

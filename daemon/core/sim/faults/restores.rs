@@ -30,7 +30,7 @@ impl World {
             by: "operator".to_owned(),
         };
         let spec = Box::new(spec);
-        self.operator(Command::BeginRestore { id, wish: spec })
+        self.operator(Command::BeginRestore { id, spec })
     }
 
     pub fn open_restore(&self) -> Option<RequestId> {
@@ -94,7 +94,7 @@ impl World {
     /// Advances the copy on the member that prepares it.
     pub fn advance_restore(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let restore = state.restore.as_ref()?;
-        let is_mine = restore.wish.member == self.names[node];
+        let is_mine = restore.spec.member == self.names[node];
         if restore.stage != RestoreStage::Copying || !is_mine {
             return None;
         }
@@ -155,7 +155,12 @@ impl World {
         None
     }
 
-    pub fn set_aside(&mut self, node: usize, restore: &RequestId, step: u8) -> Option<Micros> {
+    pub fn save_previous_data(
+        &mut self,
+        node: usize,
+        restore: &RequestId,
+        step: u8,
+    ) -> Option<Micros> {
         if let Some(pause) = self.stop_for_swap(node, step) {
             return Some(pause);
         }
@@ -164,8 +169,8 @@ impl World {
             return None;
         }
         let unusable = host.postgres.unusable.take();
-        host.postgres.aside = host.postgres.data.take().map(|data| (data, unusable));
-        host.durable.aside = Some(PreRestoreData {
+        host.postgres.previous_data = host.postgres.data.take().map(|data| (data, unusable));
+        host.durable.previous_data = Some(PreRestoreData {
             restore: restore.clone(),
             incarnation: host.durable.incarnation.take(),
             promoted: host.durable.promoted,
@@ -187,7 +192,11 @@ impl World {
         if step == 0 {
             return Some(self.random.between(MS, 20 * MS));
         }
-        let after = self.state_of(node).trunk.as_ref().map(|trunk| trunk.after);
+        let after = self
+            .state_of(node)
+            .lineage
+            .as_ref()
+            .map(|lineage| lineage.after);
         let host = &mut self.nodes[node];
         let is_expected =
             |(_, copy, _): &(RequestId, RestoredCopy, Data)| copy.incarnation == incarnation;
@@ -212,13 +221,13 @@ impl World {
         if !host.postgres.set_is_empty() {
             return None;
         }
-        let aside = host.durable.aside.take()?;
-        let (data, unusable) = host.postgres.aside.take().unzip();
+        let previous_data = host.durable.previous_data.take()?;
+        let (data, unusable) = host.postgres.previous_data.take().unzip();
         (host.postgres.data, host.postgres.unusable) = (data, unusable.flatten());
-        host.durable.incarnation = aside.incarnation;
-        host.durable.promoted = aside.promoted;
-        host.durable.line = aside.line;
-        host.durable.marker = aside.marker;
+        host.durable.incarnation = previous_data.incarnation;
+        host.durable.promoted = previous_data.promoted;
+        host.durable.line = previous_data.line;
+        host.durable.marker = previous_data.marker;
         self.on_data_replaced(node);
         None
     }

@@ -411,7 +411,11 @@ impl State {
         let applied_state = self.log[usize::from(own.applied)];
         let state = states.get(applied_state);
         let epoch = states.epoch(applied_state);
-        match state.reign.as_ref().map(|epoch_state| epoch_state.phase) {
+        match state
+            .latest_epoch
+            .as_ref()
+            .map(|epoch_state| epoch_state.phase)
+        {
             Some(Phase::Granted) => commit(Change::Revoke),
             Some(phase) if epoch < bounds.epochs => {
                 for member in 0..MEMBERS as u8 {

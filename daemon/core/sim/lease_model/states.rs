@@ -138,7 +138,7 @@ impl StateCache {
     pub fn holder(&self, id: u16) -> usize {
         let holder = self
             .get(id)
-            .reign
+            .latest_epoch
             .as_ref()
             .map(|epoch_state| epoch_state.holder.as_str());
         usize::from(holder == Some("b"))
@@ -184,11 +184,11 @@ impl StateCache {
         apply_command(&mut state, command);
         // Older sync quorums are irrelevant to the lease.
         if state
-            .reign
+            .latest_epoch
             .as_ref()
             .is_some_and(|epoch_state| epoch_state.phase == Phase::Granted)
         {
-            state.live_rules.drain(..state.live_rules.len() - 1);
+            state.live_quorums.drain(..state.live_quorums.len() - 1);
         }
         let after = self.intern(state);
         self.after.insert((id, change), after);
@@ -198,7 +198,7 @@ impl StateCache {
 
 fn grant(state: &ClusterState, member: usize) -> Command {
     let epoch = state.epoch().next();
-    let id = SyncQuorumId(state.last_rule.0 + 1);
+    let id = SyncQuorumId(state.last_quorum.0 + 1);
     Command::Grant(Box::new(Grant {
         epoch,
         member: member_name(member),
@@ -206,14 +206,14 @@ fn grant(state: &ClusterState, member: usize) -> Command {
         timeline: state.ledger.highest().next(),
         parent: TimelineId::FIRST,
         start: Lsn(1),
-        first_rule: SyncQuorum {
+        first_quorum: SyncQuorum {
             id,
             epoch,
             k: 0,
             set: BTreeMap::new(),
         },
         sealed: Vec::new(),
-        live: state.live_rules.iter().map(|rule| rule.id).collect(),
+        live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::PrimarySilent,
         loss: None,
     }))

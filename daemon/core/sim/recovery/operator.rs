@@ -101,7 +101,7 @@ impl World {
     fn mutate(&self, made: &mut RecoveryPlan, reports: &BTreeMap<MemberName, Survivor>) {
         let old = &reports[&made.source].state;
         if self.mutant == Mutant::StaleQuorumProvesNoLoss {
-            let mut quorums = old.live_rules.iter();
+            let mut quorums = old.live_quorums.iter();
             made.record.is_lossless = quorums.all(|quorum| {
                 quorum.k > 0 && quorum.set.keys().all(|name| reports.contains_key(name))
             });
@@ -110,7 +110,7 @@ impl World {
             let entries = &mut made.state.ledger.entries;
             let last = entries.last_mut().expect("the recovery's epoch");
             last.timeline = TimelineId(last.parent.0 + 1);
-            made.state.reign.as_mut().expect("an epoch").timeline = last.timeline;
+            made.state.latest_epoch.as_mut().expect("an epoch").timeline = last.timeline;
         }
     }
 

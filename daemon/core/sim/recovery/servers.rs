@@ -19,7 +19,7 @@ impl World {
     pub fn step(&mut self, group: &[usize], index: usize) {
         let state = self.state_of(group);
         let member = &mut self.hosts[index].member;
-        match &state.reign {
+        match &state.latest_epoch {
             Some(epoch) if epoch.holder == member.name && epoch.phase != Phase::Released => {
                 self.hold(group, index, epoch);
             }
@@ -117,8 +117,8 @@ impl World {
         let last = self.hosts[index].member.wal.last();
         let flushed = self.standbys(group, epoch.epoch, Some(last));
         let streaming = self.standbys(group, epoch.epoch, None);
-        let newest = state.live_rules.last().expect("a live quorum");
-        let is_settled = state.live_rules.len() == 1;
+        let newest = state.live_quorums.last().expect("a live quorum");
+        let is_settled = state.live_quorums.len() == 1;
         let is_old = self.hosts[index].generation == FIRST;
         if is_old && self.random.chance(self.archiving_rate) {
             let wal = self.hosts[index].member.wal.clone();
@@ -148,7 +148,7 @@ impl World {
         let (mut set, mut is_first) = (streaming, true);
         set.retain(|_, _| std::mem::take(&mut is_first) || self.random.chance(400));
         let rule = SyncQuorum {
-            id: SyncQuorumId(state.last_rule.0 + 1),
+            id: SyncQuorumId(state.last_quorum.0 + 1),
             epoch: epoch.epoch,
             k: u32::from(!set.is_empty()),
             set,

@@ -99,7 +99,7 @@ fn standby_leaves_every_live_quorum_before_its_reinit() {
                 world
                     .log
                     .newest()
-                    .live_rules
+                    .live_quorums
                     .iter()
                     .all(|quorum| !quorum.set.contains_key(&world.names[standby]))
             });

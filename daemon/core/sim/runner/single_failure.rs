@@ -58,7 +58,7 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
                 "L5: writes did not resume after the loss of {}: {}; {:?}",
                 world.names[victim],
                 world.health_problems().join("; "),
-                world.log.newest().live_rules
+                world.log.newest().live_quorums
             );
             world.violated(&text);
         }

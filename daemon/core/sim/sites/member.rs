@@ -184,7 +184,7 @@ fn standby(end: WalEnd, follows: Option<Follows>, is_streaming: bool) -> Postgre
         replay_paused: false,
         replay_is_held: false,
         replay_is_slow: false,
-        has_too_little: false,
+        has_low_parameter: false,
         is_out_of_wal: false,
         receiver: is_streaming.then_some(Receiver {
             pid: 1,
@@ -197,7 +197,7 @@ fn standby(end: WalEnd, follows: Option<Follows>, is_streaming: bool) -> Postgre
         follows,
         unattached_for_ms: None,
         archive_silent_for_ms: None,
-        lives_on_archive: false,
+        is_archive_only: false,
         has_frozen_receiver: false,
         started_unix_ms: 0,
     })

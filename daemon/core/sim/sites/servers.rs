@@ -25,7 +25,7 @@ impl World {
         let site = &mut self.sites[own];
         let has_quorum = site.has_quorum(self.now);
         let member = &mut site.members[index];
-        let latest = site.state.reign.as_ref();
+        let latest = site.state.latest_epoch.as_ref();
         let held =
             latest.filter(|epoch| epoch.holder == member.name && epoch.phase != Phase::Released);
         let has_lease = has_quorum && held.is_some_and(|epoch| epoch.phase == Phase::Granted);

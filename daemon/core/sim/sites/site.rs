@@ -158,7 +158,10 @@ impl Site {
                     member.server
                 )
             })
-            .chain([format!("{:?}", state.reign), format!("{:?}", state.ledger)])
+            .chain([
+                format!("{:?}", state.latest_epoch),
+                format!("{:?}", state.ledger),
+            ])
             .chain([format!("passive: {}; {:?}", self.is_passive(), state.site)])
             .collect()
     }

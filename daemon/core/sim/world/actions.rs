@@ -230,7 +230,7 @@ impl World {
                 }
                 None
             }
-            Action::Tell(command) => self.submit_command(node, command, current_step),
+            Action::Submit(command) => self.submit_command(node, command, current_step),
             Action::RestoreSignal => {
                 if let Some(data) = &mut self.nodes[node].postgres.data {
                     data.has_signal = true;
@@ -288,14 +288,16 @@ impl World {
                 self.nodes[node].daemon.done_request = Some(request.clone());
                 None
             }
-            Action::SetAside { restore } => self.set_aside(node, restore, current_step),
-            Action::TakeRestored { incarnation } => {
+            Action::SavePreviousData { restore } => {
+                self.save_previous_data(node, restore, current_step)
+            }
+            Action::InstallRestoredData { incarnation } => {
                 self.take_restored(node, *incarnation, current_step)
             }
-            Action::TakeBack => self.take_back(node, current_step),
-            Action::DropAside => {
-                self.nodes[node].postgres.aside = None;
-                self.nodes[node].durable.aside = None;
+            Action::ReinstatePreviousData => self.take_back(node, current_step),
+            Action::RemovePreviousData => {
+                self.nodes[node].postgres.previous_data = None;
+                self.nodes[node].durable.previous_data = None;
                 None
             }
         }
@@ -541,7 +543,7 @@ impl World {
         let host = &mut self.nodes[node];
         if step == 0 {
             let held = state
-                .reign
+                .latest_epoch
                 .as_ref()
                 .filter(|epoch_state| epoch_state.holder == host.name)
                 .map_or(Epoch::NONE, |epoch_state| epoch_state.epoch);
@@ -745,7 +747,7 @@ pub fn name(action: &Action) -> &'static str {
         Action::Clone { .. } => "Clone",
         Action::Promote { .. } => "Promote",
         Action::Prepare { .. } => "Prepare",
-        Action::Tell(_) => "Tell",
+        Action::Submit(_) => "Submit",
         Action::RestoreSignal => "RestoreSignal",
         Action::Open { .. } => "Open",
         Action::Drain { .. } => "Drain",
@@ -759,10 +761,10 @@ pub fn name(action: &Action) -> &'static str {
         Action::KillForeign => "KillForeign",
         Action::RestartStandby { .. } => "RestartStandby",
         Action::Reload { .. } => "Reload",
-        Action::SetAside { .. } => "SetAside",
-        Action::TakeRestored { .. } => "TakeRestored",
-        Action::TakeBack => "TakeBack",
-        Action::DropAside => "DropAside",
+        Action::SavePreviousData { .. } => "SavePreviousData",
+        Action::InstallRestoredData { .. } => "InstallRestoredData",
+        Action::ReinstatePreviousData => "ReinstatePreviousData",
+        Action::RemovePreviousData => "RemovePreviousData",
     }
 }
 
@@ -783,7 +785,7 @@ pub const NAMES: &[&str] = &[
     "Clone",
     "Promote",
     "Prepare",
-    "Tell",
+    "Submit",
     "RestoreSignal",
     "Open",
     "Drain",
@@ -797,10 +799,10 @@ pub const NAMES: &[&str] = &[
     "KillForeign",
     "RestartStandby",
     "Reload",
-    "SetAside",
-    "TakeRestored",
-    "TakeBack",
-    "DropAside",
+    "SavePreviousData",
+    "InstallRestoredData",
+    "ReinstatePreviousData",
+    "RemovePreviousData",
     "KeepDiverged",
     "StopForDemotion",
 ];
@@ -822,7 +824,7 @@ pub fn describe_action(action: &Action) -> String {
         } => {
             format!("promotes in epoch {epoch} on timeline {timeline}")
         }
-        Action::Tell(command) => format!("submits {}", describe_command(command)),
+        Action::Submit(command) => format!("submits {}", describe_command(command)),
         Action::Open { epoch } => format!("opens to clients in epoch {epoch}"),
         Action::Drain { to, .. } => format!("drains for {to}"),
         Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
@@ -832,10 +834,10 @@ pub fn describe_action(action: &Action) -> String {
         Action::MarkUsed { epoch } => format!("marks epoch {epoch} used"),
         Action::Fence { why } => format!("kills PostgreSQL: {why}"),
         Action::Quarantine { why } => format!("quarantines its data: {why}"),
-        Action::SetAside { .. } => "moves its data aside".to_owned(),
-        Action::TakeRestored { .. } => "takes the restored copy".to_owned(),
-        Action::TakeBack => "restores its pre-restore data".to_owned(),
-        Action::DropAside => "removes its pre-restore data".to_owned(),
+        Action::SavePreviousData { .. } => "moves its data aside".to_owned(),
+        Action::InstallRestoredData { .. } => "takes the restored copy".to_owned(),
+        Action::ReinstatePreviousData => "restores its pre-restore data".to_owned(),
+        Action::RemovePreviousData => "removes its pre-restore data".to_owned(),
         other => name(other).to_lowercase(),
     }
 }
@@ -870,7 +872,7 @@ pub fn describe_command(command: &Command) -> String {
         Command::Replaced { member } => format!("replaced {member}"),
         Command::BeginScheduled { .. } => "begin scheduled action".to_owned(),
         Command::DropScheduled { why, .. } => format!("drop scheduled action: {why}"),
-        Command::TurnGeneration { .. } => "new generation".to_owned(),
+        Command::BeginGeneration { .. } => "new generation".to_owned(),
         other => format!("{other:?}"),
     }
 }

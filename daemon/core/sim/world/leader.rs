@@ -174,7 +174,7 @@ impl World {
                 epoch,
                 sent,
                 lease,
-                newest: state.last_rule,
+                newest: state.last_quorum,
             }
         } else {
             Message::Refused { start, epoch }
@@ -401,7 +401,7 @@ impl World {
 
     fn propose_decided(&mut self, node: usize, command: Command, now: BootTime) {
         if self.mutant == Mutant::NobodyTakesOver && matches!(command, Command::Grant(_)) {
-            let is_first = self.log.newest().reign.is_none();
+            let is_first = self.log.newest().latest_epoch.is_none();
             if !is_first {
                 return;
             }

@@ -110,7 +110,7 @@ impl World {
         if is_done && matches!(entry.stamp.command, Command::SetPreset { .. }) {
             leader_state.lease_set_at = leader_state.granter.stamp();
         }
-        if let Some(epoch_state) = &state.reign
+        if let Some(epoch_state) = &state.latest_epoch
             && epoch_state.phase != Phase::Granted
             && leader_state
                 .ended
@@ -306,6 +306,9 @@ impl World {
         let verdict = retries.review(&view, pause.review(&view, decide_member(&view)));
         let daemon = &mut self.nodes[node].daemon;
         (daemon.retries, daemon.pause) = (retries, pause);
+        if let Some(ended) = verdict.relinquishes(observation.state.epoch()) {
+            daemon.gave_up = Some(ended);
+        }
         let may_rest = member_may_idle(&observation.state, Some(verdict.reason.code()));
         self.schedule_decision(
             node,
@@ -675,8 +678,9 @@ impl World {
         self.receive_reports(node, leader);
         health.integrity = self.scrub(node, &observation.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
-        let aside = self.nodes[node].durable.aside.as_ref();
-        health.keeps_aside = aside.and_then(|aside| aside.intact_restore_id().cloned());
+        let previous_data = self.nodes[node].durable.previous_data.as_ref();
+        health.keeps_previous_data =
+            previous_data.and_then(|previous_data| previous_data.intact_restore_id().cloned());
         let host = &self.nodes[node];
         let seal = host
             .daemon

@@ -154,7 +154,7 @@ pub struct Postgres {
     /// Set if the data directory is unusable. The value is whether a clone would fix it.
     pub unusable: Option<bool>,
     /// The pre-restore data directory and its `unusable` value.
-    pub aside: Option<(Data, Option<bool>)>,
+    pub previous_data: Option<(Data, Option<bool>)>,
     /// The copy prepared for a restore.
     pub restored: Option<(RequestId, RestoredCopy, Data)>,
 }
@@ -175,7 +175,7 @@ impl Postgres {
             is_foreign: false,
             unusable: None,
             commits: None,
-            aside: None,
+            previous_data: None,
             restored: None,
         }
     }
@@ -370,12 +370,12 @@ fn standby(
         replay_paused: false,
         replay_is_held: false,
         replay_is_slow: recovery.is_slow(data, impairments),
-        has_too_little: false,
+        has_low_parameter: false,
         is_out_of_wal: false,
         has_frozen_receiver: false,
         unattached_for_ms: None,
         archive_silent_for_ms: None,
-        lives_on_archive: false,
+        is_archive_only: false,
         receiver,
         at_end_of_wal: recovery.replayed == data.end,
         follows: recovery.follows.map(|to| Follows {

@@ -158,7 +158,7 @@ impl World {
             let newest = host.daemon.confirmed_newest.filter(|_| is_held);
             let state = self.state_of(node);
             let (given, text) = first_value(state, epoch, newest);
-            let first = state.live_rules.iter().find(|rule| rule.id == given);
+            let first = state.live_quorums.iter().find(|rule| rule.id == given);
             let commits = Commits::new(epoch, self.now, text, first.cloned());
             self.nodes[node].postgres.commits = Some(commits);
         }
@@ -371,7 +371,7 @@ impl World {
         };
         let newest = observation
             .state
-            .live_rules
+            .live_quorums
             .iter()
             .rev()
             .find(|rule| rule.epoch == commits.epoch)
@@ -455,7 +455,7 @@ impl World {
             has_failed: sender.has_failed,
         });
         let mut standbys: Vec<ObservedStandby> = standbys.collect();
-        let newest = self.state_of(node).live_rules.last();
+        let newest = self.state_of(node).live_quorums.last();
         for (member, incarnation) in newest.iter().flat_map(|rule| &rule.set) {
             let is_seen = |standby: &ObservedStandby| {
                 standby.member == *member && standby.incarnation == *incarnation

@@ -45,7 +45,7 @@ fn dispatch(
             settings,
         } => {
             if state.identity.is_some() {
-                return Err(Rejected::WrongMoment(
+                return Err(Rejected::InvalidState(
                     "the cluster is already formed".to_owned(),
                 ));
             }
@@ -149,7 +149,7 @@ fn dispatch(
             members::replace(state, at, member, peer, by)
         }
         Command::Replaced { member } => members::replaced(state, at, member),
-        Command::BeginSnapshot { id, wish: spec } => snapshot::begin(state, at, id, spec),
+        Command::BeginSnapshot { id, spec } => snapshot::begin(state, at, id, spec),
         Command::DescribeSnapshot { id, member, part } => {
             snapshot::describe(state, id, member, part)
         }
@@ -161,35 +161,43 @@ fn dispatch(
         Command::BeginBackup {
             what,
             due_unix_ms,
-            taker,
+            backup_member,
             daemon_start,
-        } => backup::begin(state, at, (*what, *due_unix_ms), taker, daemon_start),
+        } => backup::begin(
+            state,
+            at,
+            (*what, *due_unix_ms),
+            backup_member,
+            daemon_start,
+        ),
         Command::EndBackup {
             run,
             member,
             outcome,
         } => backup::end(state, at, *run, member, outcome),
-        Command::TellBackups { stored, gone } => Ok(catalog::update(state, stored, gone)),
-        Command::TellBypass(report) => sync_bypass::record(state, at, report),
-        Command::TellMissing(report, at_risk) => {
+        Command::ReportBackups { stored, gone } => Ok(catalog::update(state, stored, gone)),
+        Command::ReportBypass(report) => sync_bypass::record(state, at, report),
+        Command::ReportMissing(report, at_risk) => {
             missing_members::record(state, at, report, at_risk)
         }
-        Command::LeadStandbys { member, why } => {
+        Command::SetStandbyLeader { member, why } => {
             standby_cluster::set_leader(state, at, member, why)
         }
-        Command::BeginOn { timeline } => standby_cluster::reset_ledger(state, at, *timeline),
+        Command::SetFirstTimeline { timeline } => {
+            standby_cluster::reset_ledger(state, at, *timeline)
+        }
         Command::Restored {
             member,
             origin,
             settings,
         } => snapshot::restored(state, at, member, origin, settings),
-        Command::BeginRestore { id, wish: spec } => {
+        Command::BeginRestore { id, spec } => {
             standby_cluster::check_no_demotion(state)?;
             restore::begin(state, at, id, spec)
         }
         Command::RestoreCopied { id, member, copy } => restore::copied(state, at, id, member, copy),
         Command::FailRestore { id, why } => restore::fail(state, at, id, why),
-        Command::TurnGeneration { restore } => restore::switch_generation(state, at, restore),
+        Command::BeginGeneration { restore } => restore::switch_generation(state, at, restore),
         Command::ConfirmRestore { id, by } => restore::confirm(state, at, id, by),
         Command::UndoRestore { id, by } => restore::undo(state, at, id, by),
         Command::RecordOutage { epoch, outage_ms } => {

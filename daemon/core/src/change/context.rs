@@ -39,7 +39,7 @@ pub(super) fn record_history(
     member: Option<&MemberName>,
     reason: String,
 ) {
-    let epoch_state = state.reign.as_ref();
+    let epoch_state = state.latest_epoch.as_ref();
     state.history.push(HistoryEntry {
         index: at.index,
         at_unix_ms: at.unix_ms,
@@ -97,7 +97,7 @@ pub(super) fn epoch_state_mut(
     epoch: Epoch,
 ) -> Result<&mut EpochState, Rejected> {
     let current = state.epoch();
-    match &mut state.reign {
+    match &mut state.latest_epoch {
         Some(epoch_state) if epoch_state.epoch == epoch => Ok(epoch_state),
         Some(_) | None => Err(Rejected::WrongEpoch {
             given: epoch,

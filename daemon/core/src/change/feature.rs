@@ -162,16 +162,16 @@ impl Command {
             | Command::LoseSnapshot { .. }
             | Command::BeginBackup { .. }
             | Command::EndBackup { .. }
-            | Command::TellBackups { .. }
-            | Command::TellBypass(..)
-            | Command::TellMissing(..)
-            | Command::LeadStandbys { .. }
-            | Command::BeginOn { .. }
+            | Command::ReportBackups { .. }
+            | Command::ReportBypass(..)
+            | Command::ReportMissing(..)
+            | Command::SetStandbyLeader { .. }
+            | Command::SetFirstTimeline { .. }
             | Command::Restored { .. }
             | Command::BeginRestore { .. }
             | Command::RestoreCopied { .. }
             | Command::FailRestore { .. }
-            | Command::TurnGeneration { .. }
+            | Command::BeginGeneration { .. }
             | Command::ConfirmRestore { .. }
             | Command::UndoRestore { .. } => FIRST,
         }

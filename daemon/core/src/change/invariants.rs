@@ -24,14 +24,17 @@ pub fn check(state: &ClusterState) -> Vec<String> {
     let is_ledger_reset = entries.is_empty() && state.standby_leader.is_some();
     if !is_ledger_reset
         && entries.last().map(|entry| entry.epoch)
-            != state.reign.as_ref().map(|epoch_state| epoch_state.epoch)
+            != state
+                .latest_epoch
+                .as_ref()
+                .map(|epoch_state| epoch_state.epoch)
     {
         violations.push("the latest epoch does not match the latest ledger entry".to_owned());
     }
-    if !is_ledger_reset && state.reign.is_some() && state.live_rules.is_empty() {
+    if !is_ledger_reset && state.latest_epoch.is_some() && state.live_quorums.is_empty() {
         violations.push("no synchronous quorum is live".to_owned());
     }
-    for pair in state.live_rules.windows(2) {
+    for pair in state.live_quorums.windows(2) {
         if pair[1].id <= pair[0].id || pair[1].epoch < pair[0].epoch {
             violations.push(format!(
                 "synchronous quorum {} is listed after quorum {}",
@@ -39,7 +42,7 @@ pub fn check(state: &ClusterState) -> Vec<String> {
             ));
         }
     }
-    if let Some(epoch_state) = &state.reign {
+    if let Some(epoch_state) = &state.latest_epoch {
         if epoch_state.is_activated && epoch_state.fork.is_none() {
             violations.push(format!(
                 "epoch {} is activated but not promoted",
@@ -51,7 +54,7 @@ pub fn check(state: &ClusterState) -> Vec<String> {
         if epoch_state.is_activated
             && !state.is_new_generation()
             && let Some(old) = state
-                .live_rules
+                .live_quorums
                 .iter()
                 .find(|rule| rule.epoch != epoch_state.epoch)
         {

@@ -82,11 +82,14 @@ fn undone_restores(state: &ClusterState) -> usize {
     let Some(RestoreStage::Turned { before, .. }) = stage else {
         return 0;
     };
-    let mut lineage: Option<&GenerationLineage> = before.trunk.as_deref();
+    let mut lineage: Option<&GenerationLineage> = before.lineage.as_deref();
     let mut count = 0;
-    while let Some(LineageRoot::Undone { trunk, .. }) = lineage.map(|lineage| &lineage.root) {
+    while let Some(LineageRoot::Undone {
+        lineage: earlier, ..
+    }) = lineage.map(|lineage| &lineage.root)
+    {
         count += 1;
-        lineage = trunk.as_deref();
+        lineage = earlier.as_deref();
     }
     count
 }
@@ -110,10 +113,10 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         | Command::DropScheduled { why: text, .. }
         | Command::FailSnapshot { why: text, .. }
         | Command::LoseSnapshot { why: text, .. }
-        | Command::LeadStandbys { why: text, .. }
+        | Command::SetStandbyLeader { why: text, .. }
         | Command::FailRestore { why: text, .. }
         | Command::RecordCorruption { detail: text, .. }
-        | Command::TellMissing(_, text)
+        | Command::ReportMissing(_, text)
         | Command::ChangeSettings { by: text, .. }
         | Command::Ask { by: text, .. }
         | Command::Unschedule { by: text, .. }
@@ -136,8 +139,8 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         Command::Grant(grant) => grant.loss.iter_mut().collect(),
         Command::Schedule(spec) => vec![&mut spec.by],
         Command::BeginMaintenance(spec) => vec![&mut spec.by],
-        Command::BeginSnapshot { wish, .. } => vec![&mut wish.by],
-        Command::BeginRestore { wish, .. } => vec![&mut wish.by],
+        Command::BeginSnapshot { spec, .. } => vec![&mut spec.by],
+        Command::BeginRestore { spec, .. } => vec![&mut spec.by],
         Command::EndBackup { outcome, .. } => backup_texts(outcome),
         Command::Site(site) => site_texts(site),
         Command::Drill(drill) => drill_texts(drill),
@@ -162,12 +165,12 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         | Command::DescribeSnapshot { .. }
         | Command::CompleteSnapshot { .. }
         | Command::BeginBackup { .. }
-        | Command::TellBackups { .. }
-        | Command::TellBypass(_)
-        | Command::BeginOn { .. }
+        | Command::ReportBackups { .. }
+        | Command::ReportBypass(_)
+        | Command::SetFirstTimeline { .. }
         | Command::Restored { .. }
         | Command::RestoreCopied { .. }
-        | Command::TurnGeneration { .. }
+        | Command::BeginGeneration { .. }
         | Command::ClearCorruption { .. }
         | Command::RecordOutage { .. }
         | Command::Security(_) => Vec::new(),

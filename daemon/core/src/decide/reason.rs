@@ -54,7 +54,8 @@ reasons! {
     /// Recording a member's new address, tags or data directory.
     MemberChanged(member: MemberName) => member,
     /// Reverting parameter changes that prevented PostgreSQL from starting on a member.
-    ParametersTakenBack(parameters: String) => parameters,
+    #[strum(serialize = "parameters-taken-back")]
+    ParametersReverted(parameters: String) => parameters,
     /// The new lease duration is in effect on all members.
     LeaseSettled,
     /// Bootstrap is waiting for a member with an existing database, or for all database members to
@@ -62,11 +63,13 @@ reasons! {
     NobodyToInitialize,
     /// Bootstrap is blocked because several members have an existing data directory. Keep one and
     /// move the others away.
-    SeveralBringData(members: Vec<MemberName>) => join_names(members),
+    #[strum(serialize = "several-bring-data")]
+    SeveralHaveData(members: Vec<MemberName>) => join_names(members),
     /// A member is bootstrapping the cluster.
     Initializing(member: MemberName) => member,
     /// Bootstrap is complete; recording the database system identifier.
-    FirstDataExists(member: MemberName) => member,
+    #[strum(serialize = "first-data-exists")]
+    Bootstrapped(member: MemberName) => member,
     /// Standby cluster: the standby leader streams from the remote primary, and the other members
     /// stream from the standby leader.
     StandbyLeader(member: MemberName) => member,
@@ -98,9 +101,11 @@ reasons! {
     SiteOfferInDoubt,
     /// Recording the cluster's initial timeline, taken from the remote primary or the bootstrap
     /// data directory.
-    BeginsOn(timeline: TimelineId) => format!("timeline {timeline}"),
+    #[strum(serialize = "begins-on")]
+    FirstTimeline(timeline: TimelineId) => format!("timeline {timeline}"),
     /// The snapshot failed because the member taking it has been unreachable for 30 seconds.
-    SnapshotVoid(member: MemberName) => member,
+    #[strum(serialize = "snapshot-void")]
+    SnapshotAbandoned(member: MemberName) => member,
     /// Starting a job that is due under backup_schedule, verify_schedule or prune_schedule.
     BackupDue(member: MemberName) => member,
     /// A scheduled backup, verification or pruning job is due and will start as soon as a member
@@ -108,7 +113,8 @@ reasons! {
     BackupWaits(cause: String) => cause,
     /// A scheduled backup, verification or pruning job failed because its member has been
     /// unreachable for 30 seconds; it may be retried.
-    BackupVoid(member: MemberName) => member,
+    #[strum(serialize = "backup-void")]
+    BackupAbandoned(member: MemberName) => member,
     /// A scheduled drill is due and starts.
     DrillDue(drill: String) => drill,
     /// A scheduled drill is due and will start if its preconditions are met before its window
@@ -133,16 +139,19 @@ reasons! {
     CommitsBypassed(member: MemberName) => member,
     /// Failover has been blocked for a full lease duration by members that may hold acknowledged
     /// commits; `clusterctl history` shows since when and what is at risk.
-    TellsMissing(members: Vec<MemberName>) => join_names(members),
+    #[strum(serialize = "tells-missing")]
+    ReportMissing(members: Vec<MemberName>) => join_names(members),
     /// Stopping the primary to switch the cluster to the restored data, or back to the pre-restore
     /// data.
-    RestoreTurns(target: String) => target,
+    #[strum(serialize = "restore-turns")]
+    RestoreBeginsGeneration(target: String) => target,
     /// Promotion is waiting for members to switch to the restored data directory or, after
     /// `clusterctl restore undo`, back to the pre-restore one.
     RestoreWaits(members: Vec<MemberName>) => join_names(members),
     /// The restore was aborted because the member preparing it has been unreachable for 10 minutes;
     /// no data was changed.
-    RestoreVoid(member: MemberName) => member,
+    #[strum(serialize = "restore-void")]
+    RestoreAbandoned(member: MemberName) => member,
     /// Starting failover: the primary has not renewed its lease, so its epoch is revoked.
     PrimarySilent(age: Duration) => format!("for {} ms", age.as_millis()),
     /// Failover is delayed until the primary's lease expires, because there were several failovers
@@ -168,7 +177,8 @@ reasons! {
     /// Waiting for the new primary to leave recovery.
     WaitingForPromotion(member: MemberName) => member,
     /// The new primary's synchronous replication requirement is met; allowing client connections.
-    RuleSatisfied,
+    #[strum(serialize = "rule-satisfied")]
+    QuorumSatisfied,
     /// Adding synchronous standbys that are verified to be streaming.
     #[strum(serialize = "standby-joins-rule")]
     StandbyJoins(members: Vec<MemberName>) => join_names(members),
@@ -188,9 +198,11 @@ reasons! {
     Restore(members: Vec<MemberName>) => join_names(members),
     /// The new synchronous standby configuration is in effect, and its standbys have all earlier
     /// acknowledged commits.
-    RuleProven(quorum: String) => quorum,
+    #[strum(serialize = "rule-proven")]
+    QuorumVerified(quorum: String) => quorum,
     /// Withdrawing a synchronous standby configuration that was proposed but never applied.
-    RuleWithdrawn(quorum: String) => quorum,
+    #[strum(serialize = "rule-withdrawn")]
+    QuorumWithdrawn(quorum: String) => quorum,
     /// The new primary accepts connections once enough synchronous standbys have flushed WAL up to
     /// its promotion.
     WaitingForConfirmation(detail: String) => detail,
@@ -268,7 +280,8 @@ reasons! {
     /// The data of this standby is replaced once it is no longer a synchronous standby.
     LeavingQuorum,
     /// Running initdb to bootstrap the cluster.
-    MakeFirstData,
+    #[strum(serialize = "make-first-data")]
+    RunInitdb,
     /// Bootstrapping the cluster from the existing data directory.
     AdoptData,
     /// Stopping PostgreSQL: it is running as a primary, but the cluster has not granted it that
@@ -279,7 +292,8 @@ reasons! {
     /// Stopping PostgreSQL: the primary lease has expired.
     LeaseLost(epoch: Epoch) => format!("epoch {epoch}"),
     /// Releasing the primary role, which this member can no longer hold.
-    GiveBack(epoch: Epoch, cause: String) => format!("epoch {epoch}: {cause}"),
+    #[strum(serialize = "give-back")]
+    ReleaseGrant(epoch: Epoch, cause: String) => format!("epoch {epoch}: {cause}"),
     /// The primary role is released and all PostgreSQL processes have exited; the next promotion
     /// need not wait for the lease to expire.
     Released(epoch: Epoch) => format!("epoch {epoch}"),
@@ -307,11 +321,13 @@ reasons! {
     /// Setting up roles and replication slots after promotion.
     Preparing(epoch: Epoch) => format!("epoch {epoch}"),
     /// Recording the start of the new timeline.
-    TellPromoted(epoch: Epoch, fork: Lsn) => format!("epoch {epoch} at {fork}"),
+    #[strum(serialize = "tell-promoted")]
+    ReportPromotion(epoch: Epoch, fork: Lsn) => format!("epoch {epoch} at {fork}"),
     /// Recreating `standby.signal` under the running primary, so that any later start is read-only.
     RestoreSignal,
     /// Allowing client connections to the new primary.
-    OpenGate(epoch: Epoch) => format!("epoch {epoch}"),
+    #[strum(serialize = "open-gate")]
+    AdmitClients(epoch: Epoch) => format!("epoch {epoch}"),
     /// Waiting for the new primary to be activated, which allows client connections.
     WaitingForActivation(epoch: Epoch) => format!("epoch {epoch}"),
     /// This member is the primary.
@@ -334,7 +350,8 @@ reasons! {
     Following(member: MemberName, epoch: Epoch) => format!("{member}, epoch {epoch}"),
     /// Waiting for the local cluster state to catch up with a newer epoch that this member has
     /// already seen.
-    StaleTruth(epoch: Epoch) => format!("epoch {epoch}"),
+    #[strum(serialize = "stale-truth")]
+    StaleState(epoch: Epoch) => format!("epoch {epoch}"),
     /// Stopping PostgreSQL for a rewind: its WAL has diverged from the primary's history.
     Diverged(fork: Lsn) => format!("diverged at {fork}"),
     /// Not following the upstream server, because that would lose this site's data.
@@ -354,7 +371,8 @@ reasons! {
     /// postgres.clone_in_place is on.
     CloneInPlace(member: MemberName, what: String) => format!("{member}: {what}"),
     /// Cannot rejoin: there is not enough disk space for a clone next to the old data directory.
-    NoRoom(detail: String) => detail,
+    #[strum(serialize = "no-room")]
+    NoSpace(detail: String) => detail,
     /// PostgreSQL is starting.
     Starting,
     /// PostgreSQL is stopping.
@@ -364,28 +382,36 @@ reasons! {
     /// Stopping the primary: its storage does not accept writes.
     CannotWrite(cause: String) => cause,
     /// Could not determine the state of PostgreSQL; taking no action.
-    CannotTell(cause: String) => cause,
+    #[strum(serialize = "cannot-tell")]
+    StatusUnknown(cause: String) => cause,
     /// Restarting the standby: replay is paused because a parameter such as max_connections is
     /// lower than on the primary.
-    TooLittle,
+    #[strum(serialize = "too-little")]
+    ParameterTooLow,
     /// Streaming from the primary instead, because the `replicatefrom` upstream is sending no WAL.
     LeavesSource(member: MemberName) => member,
     /// Restoring WAL from the archive, because it is not available by streaming.
-    AsksArchive(detail: String) => detail,
+    #[strum(serialize = "asks-archive")]
+    NeedsArchive(detail: String) => detail,
     /// This standby is tagged `nostream` and restores WAL from the archive only.
-    LivesOnArchive,
+    #[strum(serialize = "lives-on-archive")]
+    ArchiveOnly,
     /// Carrying out an operator's request.
     OnRequest(operation: String) => operation,
     /// The data directory is unusable and is not replaced automatically.
     Unusable(cause: String) => cause,
     /// Moving the pre-restore data directory aside; it is kept until `clusterctl restore confirm`.
-    SetAside,
+    #[strum(serialize = "set-aside")]
+    SavePreviousData,
     /// Installing the restored copy as this member's data directory.
-    TakeRestored,
+    #[strum(serialize = "take-restored")]
+    InstallRestoredData,
     /// The restore was undone; moving the pre-restore data directory back.
-    TakeBack,
+    #[strum(serialize = "take-back")]
+    ReinstatePreviousData,
     /// Removing the pre-restore data directory, which is no longer needed.
-    DropAside,
+    #[strum(serialize = "drop-aside")]
+    RemovePreviousData,
 }
 
 impl Reason {

@@ -121,7 +121,7 @@ impl BackupFixture {
             "a new leader waits for all reports"
         );
         let verdict = self.decide(ALL_REPORTED);
-        let Verdict::Propose(command, Reason::BackupDue(taker)) = verdict else {
+        let Verdict::Propose(command, Reason::BackupDue(backup_member)) = verdict else {
             panic!("expected a run to begin: {verdict:?}");
         };
         assert_eq!(self.commit(*command.clone()), Ok(Applied::Changed));
@@ -129,7 +129,7 @@ impl BackupFixture {
             self.commit(*command).is_err(),
             "a duplicate proposal must be rejected"
         );
-        taker
+        backup_member
     }
 
     fn change(&mut self, key: &str, value: &str) {
@@ -162,9 +162,9 @@ impl BackupFixture {
         };
         assert!(
             self.commit(end(name("a"))).is_err(),
-            "only the taker may end a run"
+            "only the backup member may end a run"
         );
-        self.commit(end(run.taker.clone()))
+        self.commit(end(run.backup_member.clone()))
     }
 
     fn fails(&mut self) {
@@ -300,14 +300,14 @@ fn backup_spanning_a_primary_change_fails() {
 #[test]
 fn backup_of_lost_member_is_abandoned_only_after_timeout() {
     let mut cluster = BackupFixture::new("daily 02:00");
-    let taker = cluster.begins();
-    cluster.fixture.reports.remove(&taker);
+    let backup_member = cluster.begins();
+    cluster.fixture.reports.remove(&backup_member);
     let early = cluster.decide(UNREACHABLE_LIMIT - Duration::from_millis(1));
     assert_eq!(early, Verdict::Pass);
     let Verdict::Propose(command, reason) = cluster.decide(UNREACHABLE_LIMIT) else {
         panic!("expected a proposal");
     };
-    assert_eq!(reason, Reason::BackupVoid(taker));
+    assert_eq!(reason, Reason::BackupAbandoned(backup_member));
     assert_eq!(cluster.commit(*command), Ok(Applied::Changed));
     assert!(cluster.end(stored()).is_err(), "too late");
     cluster.now += u64::try_from(RETRY_AFTER.as_millis()).expect("short");
@@ -351,7 +351,7 @@ fn no_backup_starts_while_paused_or_without_schedule() {
     let begin = Command::BeginBackup {
         what: RunKind::Backup,
         due_unix_ms: NOW,
-        taker: name("b"),
+        backup_member: name("b"),
         daemon_start: String::new(),
     };
     assert!(
@@ -614,7 +614,7 @@ fn catalog_tracks_added_and_removed_backups() {
         builds_on: Vec::new(),
     };
     let mut record = |stored: Vec<i64>, gone: &[&str]| {
-        let done = cluster.commit(Command::TellBackups {
+        let done = cluster.commit(Command::ReportBackups {
             stored: stored.into_iter().map(backup).collect(),
             gone: gone.iter().map(|id| (*id).to_owned()).collect(),
         });

@@ -150,14 +150,14 @@ fn bypass_report_for_non_primary_is_rejected() {
     let Verdict::Propose(command, _) = cluster.decide() else {
         panic!("expected a proposal");
     };
-    let Command::TellBypass(mut record) = *command else {
+    let Command::ReportBypass(mut record) = *command else {
         panic!("unexpected command");
     };
     record.member = name("b");
     let stamp = StampedCommand {
         version: 1,
         at_unix_ms: NOW,
-        command: Command::TellBypass(record),
+        command: Command::ReportBypass(record),
     };
     let before = cluster.fixture.state.clone();
     assert!(apply(&mut cluster.fixture.state, 101, &stamp).is_err());

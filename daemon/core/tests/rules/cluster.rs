@@ -68,7 +68,7 @@ pub fn rule(id: u64, epoch: u64, k: u32, names: &[&str]) -> SyncQuorum {
 pub fn grant(
     state: &ClusterState,
     member: &str,
-    first_rule: SyncQuorum,
+    first_quorum: SyncQuorum,
     sealed: Vec<SealReport>,
 ) -> Grant {
     let own = sealed.iter().find(|report| report.member == name(member));
@@ -80,9 +80,9 @@ pub fn grant(
         timeline: state.ledger.highest().next(),
         parent: own.timeline,
         start: own.end,
-        first_rule,
+        first_quorum,
         sealed,
-        live: state.live_rules.iter().map(|rule| rule.id).collect(),
+        live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::FirstPrimary,
         loss: None,
     }

@@ -150,12 +150,12 @@ fn sync_quorum_is_activated_by_k_of_its_members() {
         have: 1,
     });
     assert_eq!(activate(&mut state, 2, 200, &["b"]), few);
-    assert_eq!(state.live_rules.len(), 2);
+    assert_eq!(state.live_quorums.len(), 2);
     assert_eq!(
         activate(&mut state, 2, 200, &["b", "c"]),
         Ok(Applied::Changed)
     );
-    assert_eq!(state.live_rules, vec![rule(2, 1, 2, &["b", "c"])]);
+    assert_eq!(state.live_quorums, vec![rule(2, 1, 2, &["b", "c"])]);
     assert_eq!(
         activate(&mut state, 2, 200, &["b", "c"]),
         Ok(Applied::Unchanged)
@@ -179,7 +179,7 @@ fn proposal_keeps_live_quorums_and_invalid_ones_are_rejected() {
         let next = rule(id, 1, 1, if id % 2 == 0 { &["b"] } else { &["c"] });
         assert_eq!(propose(&mut state, next), Ok(Applied::Changed));
     }
-    assert_eq!(state.live_rules.len(), 9);
+    assert_eq!(state.live_quorums.len(), 9);
     let one_more = propose(&mut state, rule(10, 1, 0, &[]));
     assert_eq!(one_more, Err(Rejected::TooManyProposals(8)));
     revoke(&mut state);
@@ -206,7 +206,7 @@ fn only_an_open_proposal_is_withdrawn() {
     );
     assert_eq!(withdraw(&mut state, 2), Ok(Applied::Changed));
     assert_eq!(withdraw(&mut state, 2), Ok(Applied::Unchanged));
-    assert_eq!(state.live_rules, vec![rule(1, 1, 1, &["b", "c"])]);
+    assert_eq!(state.live_quorums, vec![rule(1, 1, 1, &["b", "c"])]);
     assert_eq!(
         propose(&mut state, rule(3, 1, 0, &[])),
         Ok(Applied::Changed)
@@ -283,7 +283,7 @@ fn durability_settings_are_checked_as_a_whole() {
     must_apply(&mut state, Command::SetDurability(Box::new(good.clone())));
     assert_eq!(state.settings.durability(), good);
     assert_eq!(
-        state.live_rules.len(),
+        state.live_quorums.len(),
         1,
         "only the leader's decisions change the sync quorum"
     );
@@ -302,7 +302,7 @@ fn fast_forward_is_allowed_only_between_epochs() {
     };
     let ask = |fetch: FastForward| Command::FastForward(Box::new(fetch));
     let early = commit(&mut state, ask(wanted.clone()));
-    assert!(matches!(early, Err(Rejected::WrongMoment(_))));
+    assert!(matches!(early, Err(Rejected::InvalidState(_))));
     revoke(&mut state);
     let stale = FastForward {
         target: Epoch(1),

@@ -34,7 +34,7 @@ fn passive(leader: &str) -> ClusterState {
     let mut state = serving();
     state.settings.standby_cluster = Some(SOURCE.parse().expect("valid address"));
     state.standby_leader = Some(name(leader));
-    state.reign.as_mut().expect("an epoch").phase = Phase::Released;
+    state.latest_epoch.as_mut().expect("an epoch").phase = Phase::Released;
     state
 }
 

@@ -111,12 +111,12 @@ pub fn standby(flushed: u64) -> PostgresStatus {
         replay_paused: false,
         replay_is_held: false,
         replay_is_slow: false,
-        has_too_little: false,
+        has_low_parameter: false,
         is_out_of_wal: false,
         has_frozen_receiver: false,
         unattached_for_ms: None,
         archive_silent_for_ms: None,
-        lives_on_archive: false,
+        is_archive_only: false,
         receiver: Some(Receiver {
             pid: 1,
             is_streaming: true,
@@ -598,7 +598,7 @@ fn no_promotion_until_every_live_sync_quorum_is_blocked() {
         panic!("{command:?}")
     };
     assert_eq!(grant.member, name("b"));
-    assert_eq!(grant.first_rule, rule(2, 2, 1, &["c"]));
+    assert_eq!(grant.first_quorum, rule(2, 2, 1, &["c"]));
     assert_eq!((grant.sealed.len(), grant.loss.as_ref()), (2, None));
     must_apply(&mut fixture.state, *command);
 }
@@ -642,7 +642,7 @@ fn blocked_promotion_is_reported_after_one_lease() {
     };
     must_apply(&mut fixture.state, *again);
     assert_eq!(fixture.state.missing_told.as_ref(), Some(&recorded));
-    let again = Command::TellMissing(Box::new(only("c")), String::new());
+    let again = Command::ReportMissing(Box::new(only("c")), String::new());
     must_apply(&mut fixture.state, again);
     assert_eq!(
         fixture.state.missing_told.as_ref(),
@@ -702,7 +702,7 @@ fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
     assert_eq!(
         fixture
             .state
-            .reign
+            .latest_epoch
             .as_ref()
             .map(|epoch_state| epoch_state.holder.clone()),
         Some(name("c"))
@@ -723,7 +723,7 @@ fn lone_restarted_primary_keeps_k_and_waits_to_accept_clients() {
     let Command::Grant(grant) = command.as_ref() else {
         panic!("{command:?}")
     };
-    assert_eq!(grant.first_rule, rule(2, 2, 1, &[]));
+    assert_eq!(grant.first_quorum, rule(2, 2, 1, &[]));
     must_apply(&mut fixture.state, *command);
     let fork = Command::Promoted {
         epoch: Epoch(2),

@@ -218,7 +218,7 @@ fn held_standby_with_more_wal_is_fast_forward_source() {
 fn no_other_member_is_promoted_during_fast_forward() {
     let mut fixture = both_sealed(Mode::Sync);
     // Only b is synchronous, so its seal alone blocks the sync quorum.
-    fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
+    fixture.state.live_quorums = vec![rule(1, 1, 1, &["b"])];
     let (command, _) = chosen(&mut fixture);
     must_apply(&mut fixture.state, command);
     fixture.report("c").seal = None;

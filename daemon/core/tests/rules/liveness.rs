@@ -109,7 +109,7 @@ fn a_new_feature_needs_every_member() {
 fn notifications_back_off_once_an_election_would_have_finished() {
     let (fixture, health) = (Fixture::new(), Health::default());
     let notify = MemberVerdict {
-        action: Action::Tell(Box::new(Command::SettleLease)),
+        action: Action::Submit(Box::new(Command::SettleLease)),
         reason: Reason::Released(Epoch(1)),
     };
     let mut retries = Retries::default();

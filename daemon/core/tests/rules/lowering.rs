@@ -66,7 +66,7 @@ fn asked_to_restart() -> Member {
         promoted: Epoch(1),
         line: Some(Epoch(1)),
         marker: None,
-        aside: None,
+        previous_data: None,
     };
     Member {
         state,

@@ -52,7 +52,7 @@ fn member_leaves_sync_quorum_for_maintenance_and_rejoins() {
     must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     let mut fixture = Fixture::new();
-    fixture.state.live_rules = vec![rule(1, 1, 1, &["c"])];
+    fixture.state.live_quorums = vec![rule(1, 1, 1, &["c"])];
     assert!(!fixture.passes(), "b should join the sync quorum");
     must_apply(&mut fixture.state, begin(maintenance_spec("b")));
     assert!(fixture.passes(), "the sync quorum is complete");

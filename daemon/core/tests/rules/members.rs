@@ -178,7 +178,7 @@ fn member_that_may_hold_acknowledged_commits_is_not_removed() {
     );
     let error = rejection("b", true);
     assert!(error.contains("b is in the synchronous quorum"), "{error}");
-    fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
+    fixture.state.live_quorums = vec![rule(1, 1, 1, &["b"])];
     let error = commit(&mut fixture.state, 70, remove("c", false))
         .expect_err("only two members would remain");
     assert!(
@@ -186,7 +186,7 @@ fn member_that_may_hold_acknowledged_commits_is_not_removed() {
         "{error}"
     );
     let mut alone = Fixture::new();
-    alone.state.live_rules = vec![rule(1, 1, 1, &["b"])];
+    alone.state.live_quorums = vec![rule(1, 1, 1, &["b"])];
     commit(&mut alone.state, 70, remove("c", true)).expect("forced removal");
     crate::cluster::revoke(&mut fixture.state);
     let error = commit(&mut fixture.state, 71, remove("c", true)).expect_err("there is no primary");

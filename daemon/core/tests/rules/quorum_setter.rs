@@ -22,7 +22,7 @@ impl Server {
     fn new() -> Server {
         let state = serving();
         let mut primary = primary(vec![sender("b", 1, 200), sender("c", 1, 200)]);
-        primary.sync_names = names_text(&state.live_rules[0]);
+        primary.sync_names = names_text(&state.live_quorums[0]);
         Server {
             state,
             primary,

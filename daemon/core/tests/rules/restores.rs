@@ -29,7 +29,7 @@ fn begin(of: &str, member: &str) -> Command {
     };
     Command::BeginRestore {
         id: RequestId(of.to_owned()),
-        wish: Box::new(spec),
+        spec: Box::new(spec),
     }
 }
 
@@ -50,7 +50,7 @@ fn copied(member: &str) -> Command {
 }
 
 fn turn() -> Command {
-    Command::TurnGeneration { restore: id() }
+    Command::BeginGeneration { restore: id() }
 }
 
 fn undo() -> Command {
@@ -98,7 +98,7 @@ fn opened() -> ClusterState {
 #[test]
 fn restore_changes_nothing_until_copied_and_runs_one_at_a_time() {
     let mut state = serving();
-    let rules = state.live_rules.clone();
+    let rules = state.live_quorums.clone();
     must_apply(&mut state, begin("r1", "b"));
     assert_eq!(commit(&mut state, begin("r1", "b")), Ok(Applied::Unchanged));
     let second = commit(&mut state, begin("r2", "c")).expect_err("a restore is already open");
@@ -113,7 +113,7 @@ fn restore_changes_nothing_until_copied_and_runs_one_at_a_time() {
         "there is nothing to confirm"
     );
     must_apply(&mut state, undo());
-    assert_eq!((&state.live_rules, &state.trunk), (&rules, &None));
+    assert_eq!((&state.live_quorums, &state.lineage), (&rules, &None));
     assert!(
         commit(&mut state, copied("b")).is_err(),
         "the restore was cancelled"
@@ -195,14 +195,14 @@ fn wal_discarded_by_confirmed_restore_never_counts_again() {
 
 #[test]
 fn undo_reinstates_previous_data_and_sync_quorums() {
-    let before = serving().live_rules;
+    let before = serving().live_quorums;
     let mut state = opened();
     must_apply(&mut state, undo());
     assert_eq!(commit(&mut state, undo()), Ok(Applied::Unchanged));
     assert!(commit(&mut state, turn()).is_err(), "b is still primary");
     revoke(&mut state);
     must_apply(&mut state, turn());
-    assert_eq!(state.live_rules, before);
+    assert_eq!(state.live_quorums, before);
     assert_eq!(
         state.restore.as_ref().map(|restore| &restore.stage),
         Some(&RestoreStage::Undone)
@@ -234,7 +234,7 @@ fn undo_reinstates_previous_data_and_sync_quorums() {
     first.timeline = TimelineId(2);
     let both = grant(&state, "a", rule(5, 3, 1, &["c"]), vec![first, last]);
     assert_eq!(commit_grant(&mut state, both), Ok(Applied::Changed));
-    assert_eq!(state.last_rule, SyncQuorumId(5));
+    assert_eq!(state.last_quorum, SyncQuorumId(5));
     assert!(
         commit(&mut state, begin("r2", "a")).is_err(),
         "the primary is not open yet"
@@ -263,11 +263,11 @@ fn undo_is_refused_when_no_member_has_pre_restore_data() {
     for (member, report) in &mut fixture.reports {
         report.report.incarnation = None;
         report.report.postgres = PostgresStatus::Empty;
-        report.report.health.keeps_aside = (*member == name("b")).then(id);
+        report.report.health.keeps_previous_data = (*member == name("b")).then(id);
     }
     assert_eq!(undo_obstacle(&fixture), None, "b has its pre-restore data");
     let b = fixture.reports.get_mut(&name("b")).expect("b");
-    b.report.health.keeps_aside = None;
+    b.report.health.keeps_previous_data = None;
     assert!(undo_obstacle(&fixture).is_some_and(|error| error.contains("no member has")));
     let c = fixture.reports.get_mut(&name("c")).expect("c");
     c.age = std::time::Duration::from_secs(60);

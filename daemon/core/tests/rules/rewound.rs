@@ -37,7 +37,7 @@ fn standby_paused_for_a_parameter_restarts_automatically() {
         guard_responds: true,
         ..ProcessSet::default()
     };
-    let following = |has_too_little| {
+    let following = |has_low_parameter| {
         let PostgresStatus::Standby(mut standby) = standby(200) else {
             panic!("expected a standby")
         };
@@ -45,8 +45,8 @@ fn standby_paused_for_a_parameter_restarts_automatically() {
             member: name("a"),
             epoch: Epoch(1),
         });
-        standby.replay_paused = has_too_little;
-        standby.has_too_little = has_too_little;
+        standby.replay_paused = has_low_parameter;
+        standby.has_low_parameter = has_low_parameter;
         let postgres = PostgresStatus::Standby(standby);
         action_after_promise(Epoch(1), &state, &postgres, &set, None)
     };

@@ -153,7 +153,7 @@ fn waits_for_all_reports_and_another_synchronous_standby() {
     // With `k` = 2 and two standbys, waiting for a replacement would not help.
     expect_quorum_change(&mut fixture);
     let mut fixture = waiting();
-    fixture.state.live_rules[0].set.remove(&name("c"));
+    fixture.state.live_quorums[0].set.remove(&name("c"));
     assert!(
         !matches!(fixture.verdict(), (Verdict::Propose(command, _), _) if matches!(*command, Command::Step { .. })),
         "b is the only synchronous standby"
@@ -165,7 +165,7 @@ fn waits_for_all_reports_and_another_synchronous_standby() {
 fn waits_for_restarted_standby_only_until_it_streams() {
     let mut fixture = waiting();
     set_pending(&mut fixture, "b", &[]);
-    fixture.state.live_rules[0].set.remove(&name("b"));
+    fixture.state.live_quorums[0].set.remove(&name("b"));
     fixture.standby_mut("b").has_failed = true;
     fixture.standby_mut("b").proven_for_ms = None;
     assert!(fixture.passes(), "b does not stream yet");

@@ -298,7 +298,7 @@ fn a_restart_that_takes_too_long_has_failed() {
             must_apply(&mut fixture.state, *command);
         } else {
             // The standby has left the sync quorum, which comes first.
-            fixture.state.live_rules[0].set.remove(&name(member));
+            fixture.state.live_quorums[0].set.remove(&name(member));
         }
         let id = RequestId("s".to_owned());
         fixture.ages.insert(id.clone(), Duration::from_secs(61));

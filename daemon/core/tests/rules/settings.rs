@@ -71,7 +71,7 @@ fn only_named_settings_change_and_history_records_who_and_why() {
         "a repeated change is not recorded"
     );
     assert_eq!(
-        state.live_rules.len(),
+        state.live_quorums.len(),
         1,
         "only the leader's decisions change the sync quorum"
     );

@@ -72,7 +72,7 @@ impl Member {
         let mut member = Member::active(me);
         member.state.settings.standby_cluster = Some(source());
         member.state.standby_leader = Some(name(leader));
-        member.state.reign.as_mut().expect("an epoch").phase = Phase::Released;
+        member.state.latest_epoch.as_mut().expect("an epoch").phase = Phase::Released;
         member
     }
 
@@ -236,7 +236,7 @@ fn clone(from: &str) -> Action {
 }
 
 fn release() -> Action {
-    Action::Tell(Box::new(Command::Release {
+    Action::Submit(Box::new(Command::Release {
         epoch: EPOCH,
         member: name("a"),
         why: Cause::DemoteCluster,
@@ -254,7 +254,7 @@ fn planned_demotion_stops_releases_and_seals_the_primary() {
     a.demotes(DemotionStage::Stopping);
     assert_eq!(a.acts(&serves), Action::StopForDemotion { epoch: EPOCH });
     assert_eq!(a.acts(&stopped(false)), release());
-    a.state.reign.as_mut().expect("an epoch").phase = Phase::Released;
+    a.state.latest_epoch.as_mut().expect("an epoch").phase = Phase::Released;
     let target = EPOCH.next();
     assert_eq!(a.acts(&stopped(false)), Action::Promise { epoch: target });
     a.durable.min_epoch = target;
@@ -375,7 +375,7 @@ fn reinit_from_a_refused_source_fails() {
     assert!(matches!(b.acts(&detached()), Action::Clone { .. }));
     b.finds(FOREIGN);
     let action = b.acts(&detached());
-    assert!(matches!(&action, Action::Tell(end) if matches!(**end, Command::End { .. })));
+    assert!(matches!(&action, Action::Submit(end) if matches!(**end, Command::End { .. })));
 }
 
 #[test]
@@ -412,7 +412,7 @@ fn without_space_only_a_later_discard_allows_the_rewind() {
         has_bytes: 1,
         even_in_place: false,
     };
-    a.finds(diverged(Some(150), CopyState::NoRoom(shortage)));
+    a.finds(diverged(Some(150), CopyState::NoSpace(shortage)));
     a.state.site.discarded_before = 50;
     assert_eq!(a.acts(&detached()), Action::Idle);
     assert_eq!(a.acts(&stopped(true)), Action::Idle);

@@ -75,7 +75,7 @@ impl Site {
         let mut state = formed(mode);
         state.settings.standby_cluster = Some(remote());
         let (member, why) = (name("a"), String::new());
-        must_apply(&mut state, Command::LeadStandbys { member, why });
+        must_apply(&mut state, Command::SetStandbyLeader { member, why });
         let mut site = Site::unpaired(state);
         site.fixture.report("a").postgres = standby(200);
         site
@@ -319,7 +319,7 @@ fn a_diverged_member_on_a_higher_timeline_is_not_promoted() {
         site.waits();
         // The site has followed the other one on timeline 1, but a is not rewound yet.
         let timeline = TimelineId(1);
-        must_apply(site.state(), Command::BeginOn { timeline });
+        must_apply(site.state(), Command::SetFirstTimeline { timeline });
         site.seal_all(end(1, 300));
         site.seal("a", end(2, 900));
         site.must(promotion);

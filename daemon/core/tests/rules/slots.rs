@@ -87,7 +87,7 @@ fn promote_b(state: &mut ClusterState) {
     let mut entry = state.ledger.entries[0].clone();
     (entry.epoch, entry.member) = (Epoch(2), name("b"));
     state.ledger.entries.push(entry);
-    let current = state.reign.as_mut().expect("an epoch");
+    let current = state.latest_epoch.as_mut().expect("an epoch");
     (current.epoch, current.holder) = (Epoch(2), name("b"));
 }
 

@@ -26,11 +26,11 @@ fn id(number: u128) -> SnapshotId {
     SnapshotId::from_random(number)
 }
 
-fn begin(number: u128, taker: &str) -> Command {
+fn begin(number: u128, backup_member: &str) -> Command {
     Command::BeginSnapshot {
         id: id(number),
-        wish: SnapshotSpec {
-            taker: name(taker),
+        spec: SnapshotSpec {
+            backup_member: name(backup_member),
             recipients: Vec::new(),
             by: "a test".to_owned(),
         },
@@ -57,10 +57,10 @@ fn part(number: u128, member: &str) -> Command {
     }
 }
 
-fn complete(number: u128, taker: &str) -> Command {
+fn complete(number: u128, backup_member: &str) -> Command {
     Command::CompleteSnapshot {
         id: id(number),
-        member: name(taker),
+        member: name(backup_member),
         file: SnapshotFile {
             bytes: 7,
             sha256: "00".to_owned(),
@@ -218,7 +218,7 @@ fn snapshot_of_unreachable_member_fails_only_after_timeout() {
     let Verdict::Propose(command, reason) = decide(&state, UNREACHABLE_LIMIT) else {
         panic!("expected a proposal");
     };
-    assert_eq!(reason, Reason::SnapshotVoid(name("b")));
+    assert_eq!(reason, Reason::SnapshotAbandoned(name("b")));
     must_apply(&mut state, *command);
     assert_eq!(part_status(&state, 1, "c").0, PartStatus::Failed);
     assert_eq!(
@@ -259,10 +259,10 @@ fn compatible_snapshot_settings_are_restored() {
     settings.members.insert(name("long-gone"), own);
     state.initializer = None;
     let early = commit(&mut state, restored("a", settings.clone()));
-    assert!(matches!(early, Err(Rejected::WrongMoment(_))), "{early:?}");
+    assert!(matches!(early, Err(Rejected::InvalidState(_))), "{early:?}");
     must_apply(&mut state, Command::Initialize { member: name("a") });
     let other = commit(&mut state, restored("b", settings.clone()));
-    assert!(matches!(other, Err(Rejected::WrongMoment(_))), "{other:?}");
+    assert!(matches!(other, Err(Rejected::InvalidState(_))), "{other:?}");
     must_apply(&mut state, restored("a", settings.clone()));
     assert_eq!(state.settings.mode, Mode::Sync);
     assert_eq!(state.settings.maximum_lag_on_failover_bytes, 5);
@@ -285,7 +285,7 @@ fn compatible_snapshot_settings_are_restored() {
     must_apply(&mut state, data);
     state.origin = None;
     let late = commit(&mut state, restored("a", Settings::default()));
-    assert!(matches!(late, Err(Rejected::WrongMoment(_))), "{late:?}");
+    assert!(matches!(late, Err(Rejected::InvalidState(_))), "{late:?}");
 }
 
 /// If the settings need more members than exist, the initial settings stay and the data is still

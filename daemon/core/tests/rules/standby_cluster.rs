@@ -37,7 +37,7 @@ fn following() -> ClusterState {
 }
 
 fn leads(member: &str) -> Command {
-    Command::LeadStandbys {
+    Command::SetStandbyLeader {
         member: name(member),
         why: "a test".to_owned(),
     }
@@ -111,7 +111,7 @@ fn lost_standby_leader_is_replaced_without_promotion() {
     let (Verdict::Propose(command, _), _) = fixture.verdict() else {
         panic!("{:?}", fixture.verdict());
     };
-    let Command::LeadStandbys { member, .. } = *command else {
+    let Command::SetStandbyLeader { member, .. } = *command else {
         panic!("{command:?}");
     };
     assert_eq!(member, name("c"), "c is ahead of b");
@@ -145,7 +145,7 @@ fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     }
     assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(7);
-    must_apply(&mut state, Command::BeginOn { timeline });
+    must_apply(&mut state, Command::SetFirstTimeline { timeline });
     fixture.state = state.clone();
     let (Verdict::Propose(command, _), _) = fixture.verdict() else {
         panic!("{:?}", fixture.verdict());
@@ -157,7 +157,7 @@ fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     assert_eq!((first.parent, first.timeline), (timeline, TimelineId(16)));
     assert_eq!(commit_grant(&mut state, *first), Ok(Applied::Changed));
     assert_eq!(state.standby_leader, None);
-    assert!(commit(&mut state, Command::BeginOn { timeline }).is_err());
+    assert!(commit(&mut state, Command::SetFirstTimeline { timeline }).is_err());
     let result = commit(&mut state, set("db1:5432"));
     assert_eq!(
         result,
@@ -184,7 +184,7 @@ fn new_cluster_starts_on_sealed_timeline_of_bootstrap_data() {
         panic!("{:?}", fixture.verdict());
     };
     let timeline = TimelineId(3);
-    assert_eq!(*command, Command::BeginOn { timeline });
+    assert_eq!(*command, Command::SetFirstTimeline { timeline });
     must_apply(&mut state, *command);
     fixture.state = state.clone();
     let (Verdict::Propose(command, _), _) = fixture.verdict() else {
@@ -195,7 +195,7 @@ fn new_cluster_starts_on_sealed_timeline_of_bootstrap_data() {
     };
     assert_eq!((&first.member, first.parent), (&name("a"), timeline));
     assert_eq!(commit_grant(&mut state, *first), Ok(Applied::Changed));
-    assert!(commit(&mut state, Command::BeginOn { timeline }).is_err());
+    assert!(commit(&mut state, Command::SetFirstTimeline { timeline }).is_err());
 }
 
 #[test]
@@ -247,12 +247,12 @@ fn demotion_stops_primary_and_clears_sync_quorums_once_streaming() {
     // Until it streams, the demotion can be reverted, so the sync quorum stays live.
     fixture.state = state.clone();
     assert_eq!(fixture.verdict().0, Verdict::Pass);
-    assert_eq!(state.live_rules.len(), 1);
+    assert_eq!(state.live_quorums.len(), 1);
     fixture.report("a").postgres = follows(REMOTE);
     assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(2);
-    must_apply(&mut state, Command::BeginOn { timeline });
-    assert!(state.live_rules.is_empty() && state.ledger.entries.is_empty());
+    must_apply(&mut state, Command::SetFirstTimeline { timeline });
+    assert!(state.live_quorums.is_empty() && state.ledger.entries.is_empty());
     assert_eq!(state.epoch(), Epoch(1), "the epoch is not reset");
 }
 

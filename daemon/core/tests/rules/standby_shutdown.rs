@@ -65,9 +65,9 @@ fn async_or_irreplaceable_standby_restarts_without_waiting() {
         Action::RestartStandby { .. }
     ));
     // No other standby could replace b.
-    fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
+    fixture.state.live_quorums = vec![rule(1, 1, 1, &["b"])];
     assert!(restarts(&fixture));
-    fixture.state.live_rules = vec![rule(1, 1, 2, &["b", "c"])];
+    fixture.state.live_quorums = vec![rule(1, 1, 2, &["b", "c"])];
     assert!(restarts(&fixture));
 }
 
@@ -76,7 +76,7 @@ fn departing_standby_leaves_sync_quorum_and_is_not_readded() {
     let mut fixture = Fixture::new();
     fixture.report("b").health.is_leaving = true;
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    fixture.state.live_rules = vec![rule(1, 1, 1, &["c"])];
+    fixture.state.live_quorums = vec![rule(1, 1, 1, &["c"])];
     assert!(fixture.passes(), "the sync quorum is complete");
     fixture.report("b").health.is_leaving = false;
     assert!(!fixture.passes(), "b should rejoin the sync quorum");

@@ -60,7 +60,7 @@ fn with_standbys(n: usize, k: u32) -> Fixture {
     }
     fixture.sync().standbys = names[..n].iter().map(|member| seen(member)).collect();
     let named = if k == 0 { &[] } else { &names[..n] };
-    fixture.state.live_rules = vec![rule(1, 1, k, named)];
+    fixture.state.live_quorums = vec![rule(1, 1, k, named)];
     fixture.state.settings.k = k.max(1);
     fixture
 }
@@ -128,7 +128,7 @@ fn blocked_writes_are_not_reported_as_healthy() {
 fn quorum_change_reports_weakest_live_or_joint_quorum() {
     let mut fixture = with_standbys(3, 2);
     assert_eq!(losses(&fixture), (Some(1), Some(1)));
-    fixture.state.live_rules.push(rule(2, 1, 1, &["b"]));
+    fixture.state.live_quorums.push(rule(2, 1, 1, &["b"]));
     assert_eq!(losses(&fixture), (Some(0), Some(0)));
     // Each quorum alone is blocked without d. Under their mixture, any one of the three may have
     // acknowledged.
@@ -268,7 +268,7 @@ fn standby_outside_sync_quorum_reports_how_it_can_join() {
         ..Tags::default()
     };
     let mut fixture = Fixture::new();
-    fixture.state.live_rules = vec![rule(1, 1, 1, &["c"])];
+    fixture.state.live_quorums = vec![rule(1, 1, 1, &["c"])];
     fixture.tag("b", tags);
     assert_eq!(exclusion_reason(&fixture, "b"), "is tagged nosync");
 }
@@ -324,7 +324,7 @@ fn blocked_failover_reports_missing_members_risk_and_override() {
 fn history_records_sync_standbys_and_risk_for_each_quorum() {
     let mut fixture = with_standbys(3, 1);
     let mut activate_quorum = |k: u32, named: &[&str]| {
-        let id = fixture.state.last_rule.0 + 1;
+        let id = fixture.state.last_quorum.0 + 1;
         assert!(propose(&mut fixture.state, rule(id, 1, k, named)).is_ok());
         assert!(activate(&mut fixture.state, id, 200, named).is_ok());
         fixture

@@ -93,7 +93,7 @@ fn standby_needed_by_sync_quorum_is_not_recloned() {
     let state = serving();
     let counts_on_b =
         |quorum: &cluster_core::model::SyncQuorum| quorum.set.contains_key(&name("b"));
-    assert!(state.live_rules.iter().any(counts_on_b));
+    assert!(state.live_quorums.iter().any(counts_on_b));
     assert!(!is_cloned(&decide(&state, Some(160), |_| ())));
 }
 
@@ -159,11 +159,11 @@ fn archive_only_standby_is_never_recloned_for_wal_gap() {
     let mut tagged = without_b();
     let own = tagged.settings.members.entry(name("b")).or_default();
     own.tags.insert("nostream".to_owned(), "true".to_owned());
-    let ask = |health: &Health, state: &ClusterState, lives_on_archive: bool| {
+    let ask = |health: &Health, state: &ClusterState, is_archive_only: bool| {
         let verdict = decide_with_health(health, state, Some(160), |status| {
-            status.lives_on_archive = lives_on_archive;
+            status.is_archive_only = is_archive_only;
             status.unattached_for_ms = None;
-            status.archive_silent_for_ms = lives_on_archive.then_some(900_000);
+            status.archive_silent_for_ms = is_archive_only.then_some(900_000);
         });
         let from = match verdict.action {
             Action::Attach { from, .. } => Some(from),

@@ -17,7 +17,7 @@ impl DataDir {
     /// The separate WAL directory: `wal_dir`, or else where `pg_wal` links to. While a restore has
     /// moved the data aside, the link points to the pre-restore WAL.
     pub(crate) fn separate_wal_dir(&self) -> Result<Option<PathBuf>, Error> {
-        let (options, aside) = (&self.options, DataDirSlot::PreRestore);
+        let (options, previous_data) = (&self.options, DataDirSlot::PreRestore);
         if options.wal_dir.is_some() {
             return Ok(options.wal_dir.clone());
         }
@@ -25,10 +25,9 @@ impl DataDir {
             link_target(&data.join("pg_wal")).map_err(Error::file("read the layout of", data))
         };
         let found = match target(&options.data_dir)? {
-            Some(path) => Some(aside.origin_of(&path).unwrap_or(path)),
-            None => {
-                target(&aside.path_for(&options.data_dir))?.and_then(|path| aside.origin_of(&path))
-            }
+            Some(path) => Some(previous_data.origin_of(&path).unwrap_or(path)),
+            None => target(&previous_data.path_for(&options.data_dir))?
+                .and_then(|path| previous_data.origin_of(&path)),
         };
         Ok(found.filter(|path| nested_path(path, &options.data_dir).is_none()))
     }

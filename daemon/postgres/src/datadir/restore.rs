@@ -223,36 +223,36 @@ mod tests {
     #[test]
     fn directory_move_is_idempotent() {
         let directory = tempfile::tempdir().expect("temporary directory");
-        let (data, aside) = (
+        let (data, previous_data) = (
             directory.path().join("data"),
             directory.path().join("data.aside"),
         );
         fs::create_dir(&data).expect("made");
         fs::write(data.join("PG_VERSION"), "15").expect("written");
         for _ in 0..2 {
-            move_directory(&data, &aside).expect("moved");
-            assert!(!data.exists() && aside.join("PG_VERSION").exists());
+            move_directory(&data, &previous_data).expect("moved");
+            assert!(!data.exists() && previous_data.join("PG_VERSION").exists());
         }
         fs::create_dir(&data).expect("create an empty directory at the old path");
-        move_directory(&aside, &data).expect("move back over the empty directory");
-        assert!(data.join("PG_VERSION").exists() && !aside.exists());
+        move_directory(&previous_data, &data).expect("move back over the empty directory");
+        assert!(data.join("PG_VERSION").exists() && !previous_data.exists());
     }
 
     #[test]
     fn mount_point_files_move_within_it_and_the_move_resumes() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let data = directory.path();
-        let aside = work_dir(data, PRE_RESTORE_SUFFIX);
+        let previous_data = work_dir(data, PRE_RESTORE_SUFFIX);
         for name in ["PG_VERSION", "global"] {
             fs::write(data.join(name), name).expect("written");
         }
-        fs::create_dir(&aside).expect("simulate an interrupted move");
-        fs::rename(data.join("global"), aside.join("global")).expect("moved");
-        move_directory(data, &aside).expect("resume the move");
-        assert!(has_no_data(data) && aside.join("PG_VERSION").exists());
-        move_directory(data, &aside).expect("again");
-        move_directory(&aside, data).expect("back");
+        fs::create_dir(&previous_data).expect("simulate an interrupted move");
+        fs::rename(data.join("global"), previous_data.join("global")).expect("moved");
+        move_directory(data, &previous_data).expect("resume the move");
+        assert!(has_no_data(data) && previous_data.join("PG_VERSION").exists());
+        move_directory(data, &previous_data).expect("again");
+        move_directory(&previous_data, data).expect("back");
         assert!(data.join("global").exists() && data.join("PG_VERSION").exists());
-        assert!(!aside.exists());
+        assert!(!previous_data.exists());
     }
 }

@@ -83,7 +83,7 @@ impl Postgres {
             replay_paused,
             replay_is_held: is_held && !at_end_of_wal,
             replay_is_slow: observer.is_replay_slow(pid, is_replaying),
-            has_too_little: replay_paused
+            has_low_parameter: replay_paused
                 && self
                     .is_paused_for_parameters(observer, (pid, replayed))
                     .await?,
@@ -97,7 +97,7 @@ impl Postgres {
             receiver,
             at_end_of_wal,
             follows: conninfo::follows(&conninfo).or_else(|| conninfo::follows(&archive_upstream)),
-            lives_on_archive: !archive_upstream.is_empty(),
+            is_archive_only: !archive_upstream.is_empty(),
             started_unix_ms: unsigned(row.get("started")),
         }))
     }

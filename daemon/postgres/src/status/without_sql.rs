@@ -247,7 +247,7 @@ impl Postgres {
                 postmaster,
                 is_sealed && replayed_end.is_none() && startup.replay == Replay::Busy,
             ),
-            has_too_little: false,
+            has_low_parameter: false,
             is_out_of_wal: replayed_end.is_some(),
             at_end_of_wal: is_sealed && replayed_end.is_some(),
             follows,
@@ -255,7 +255,7 @@ impl Postgres {
                 .unattached_for_ms(&conninfo.unwrap_or_default(), receiver.as_ref()),
             archive_silent_for_ms: observer
                 .archive_silent_for_ms(inputs.restore_command.is_some(), replayed),
-            lives_on_archive: inputs.upstream.is_some() && streams_from.is_none(),
+            is_archive_only: inputs.upstream.is_some() && streams_from.is_none(),
             has_frozen_receiver: receiver
                 .as_ref()
                 .is_some_and(|receiver| processes::is_frozen(receiver.pid)),

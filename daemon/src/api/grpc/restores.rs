@@ -58,7 +58,7 @@ fn non_empty(text: String) -> Option<String> {
 
 /// Returns the name and a description of the current stage.
 fn stage(local_status: &LocalStatus, restore: &Restore) -> (&'static str, String) {
-    let member = &restore.wish.member;
+    let member = &restore.spec.member;
     let report = if *member == local_status.me {
         Some(&local_status.own)
     } else {
@@ -98,14 +98,14 @@ fn message(local_status: &LocalStatus, restore: &Restore) -> v1::Restore {
         .map(|(name, seen)| (name, &seen.report));
     let reports = reports.filter(|(name, _)| **name != local_status.me);
     let all = reports.chain([(&local_status.me, &local_status.own)]);
-    let keeping = all.filter(|(_, report)| report.health.keeps_aside.is_some());
+    let keeping = all.filter(|(_, report)| report.health.keeps_previous_data.is_some());
     let mut keep_aside: Vec<String> = keeping.map(|(name, _)| name.to_string()).collect();
     keep_aside.sort();
     v1::Restore {
         id: restore.id.to_string(),
-        target: restore.wish.target.to_string(),
-        member: restore.wish.member.to_string(),
-        by: restore.wish.by.clone(),
+        target: restore.spec.target.to_string(),
+        member: restore.spec.member.to_string(),
+        by: restore.spec.by.clone(),
         at_unix_ms: restore.at_unix_ms,
         stage: stage.to_owned(),
         text,

@@ -45,8 +45,8 @@ fn message(local_status: &LocalStatus, id: &SnapshotId, snapshot: &Snapshot) -> 
             why: reason.unwrap_or_default().to_owned(),
         }
     });
-    let taker = local_status.state.members.get(&snapshot.taker);
-    let taker = taker
+    let backup_member = local_status.state.members.get(&snapshot.backup_member);
+    let backup_member = backup_member
         .map(|member| member.addresses.clone())
         .unwrap_or_default();
     v1::Snapshot {
@@ -55,9 +55,9 @@ fn message(local_status: &LocalStatus, id: &SnapshotId, snapshot: &Snapshot) -> 
         why: reason.unwrap_or_default().to_owned(),
         by: cluster_core::model::text::shortened(&snapshot.by),
         at_unix_ms: snapshot.at_unix_ms,
-        taker: snapshot.taker.to_string(),
-        taker_peer: taker.peer,
-        taker_http: taker.http,
+        taker: snapshot.backup_member.to_string(),
+        taker_peer: backup_member.peer,
+        taker_http: backup_member.http,
         epoch: snapshot.epoch.0,
         recipients: snapshot.recipients.clone(),
         members: members.collect(),

@@ -263,7 +263,7 @@ fn durability(local_status: &LocalStatus, now: BootTime) -> Value {
         "mode": mode.as_str(),
         "k": sync_status.in_force.as_ref().map(|quorum| quorum.k),
         "rule": sync_status.in_force.as_ref().map(|quorum| quorum.id.0),
-        "live_rules": local_status.state.live_rules.iter().map(|quorum| quorum.id.0).collect::<Vec<_>>(),
+        "live_rules": local_status.state.live_quorums.iter().map(|quorum| quorum.id.0).collect::<Vec<_>>(),
         "confirming": sync_status.names().map(ToString::to_string).collect::<Vec<_>>(),
         "writes_wait": sync_status.writes_wait,
         "survivable_standbys": sync_status.survivable.standbys,

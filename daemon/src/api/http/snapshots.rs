@@ -34,7 +34,7 @@ fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
     let mut document = json!({
         "uuid": id.as_str(),
         "status": status.as_str(),
-        "member": snapshot.taker.as_str(),
+        "member": snapshot.backup_member.as_str(),
         "epoch": snapshot.epoch.0,
         "encrypted": !snapshot.recipients.is_empty(),
         "members": members,

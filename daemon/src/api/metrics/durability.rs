@@ -98,7 +98,7 @@ pub(super) fn durability(scrape: &mut Scrape, local_status: &LocalStatus, now: B
     scrape.gauge(
         "clusterd_live_rules",
         "Synchronous quorums under which a commit may have been acknowledged.",
-        number(local_status.state.live_rules.len() as u64),
+        number(local_status.state.live_quorums.len() as u64),
     );
     let health = &local_status.own.health;
     if !health.cancelled_waits_unknown {
@@ -123,7 +123,7 @@ pub(super) fn durability(scrape: &mut Scrape, local_status: &LocalStatus, now: B
     scrape.counter(
         "clusterd_sync_rule_changes_total",
         "Changes of the synchronous quorum since the cluster was formed.",
-        number(local_status.state.last_rule.0),
+        number(local_status.state.last_quorum.0),
     );
 }
 

@@ -21,7 +21,7 @@ pub async fn check_epochs(
         let status = status.borrow();
         let newest = status
             .state
-            .reign
+            .latest_epoch
             .as_ref()
             .filter(|epoch| epoch.holder == status.me);
         match newest.filter(|epoch| epoch.epoch == durable.get().promoted) {

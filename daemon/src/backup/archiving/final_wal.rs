@@ -39,9 +39,12 @@ pub(crate) async fn run(verifier: Arc<RepositoryVerifier>, durable: DurableRecor
         };
         // Start before the directory is moved, because `confirm` may follow the move immediately.
         let record = durable.get();
-        let (epoch, directory) = match record.aside.filter(|aside| aside.restore == restore.id) {
-            Some(aside) => (
-                aside.promoted,
+        let (epoch, directory) = match record
+            .previous_data
+            .filter(|previous_data| previous_data.restore == restore.id)
+        {
+            Some(previous_data) => (
+                previous_data.promoted,
                 verifier.postgres.data().pre_restore_path().join("pg_wal"),
             ),
             None if matches!(status.own.postgres, PostgresStatus::Primary(_)) => continue,

@@ -118,7 +118,7 @@ impl CatalogUpdater {
         }
         let result = self
             .propose
-            .propose(Command::TellBackups { stored, gone })
+            .propose(Command::ReportBackups { stored, gone })
             .await;
         if let Err(error) = &result {
             let why = error_chain(error);

@@ -65,7 +65,7 @@ impl ScheduleRunner {
         loop {
             let status = Arc::clone(&statuses.borrow_and_update());
             let open = status.state.open_run(kind);
-            let failure = match open.filter(|run| run.taker == self.me) {
+            let failure = match open.filter(|run| run.backup_member == self.me) {
                 None => None,
                 Some(run) => {
                     let outcome = match last_outcome.take() {

@@ -23,7 +23,7 @@ use super::{SnapshotContext, steps};
 /// How long to wait after the copy for the members' descriptions; later ones are left out.
 const PARTS_LIMIT: Duration = Duration::from_secs(10);
 
-/// Delay before retrying a proposal. The leader fails a snapshot whose taker stays unreachable.
+/// Delay before retrying a proposal. The leader fails a snapshot whose backup member stays unreachable.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Bytes that must stay free in addition to twice the database size.
@@ -142,7 +142,7 @@ impl SnapshotJob {
         let facts = SnapshotMetadata {
             id: self.id.clone(),
             state: (*state).clone(),
-            taker: context.me.clone(),
+            backup_member: context.me.clone(),
             major: postgres.major().0,
             timeline: copied.timeline,
             end: copied.end,

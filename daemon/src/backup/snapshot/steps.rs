@@ -67,7 +67,7 @@ fn open_step(inputs: &StepInputs<'_>, id: &SnapshotId, snapshot: &Snapshot) -> O
     if snapshot.asked.contains(inputs.me) && !snapshot.parts.contains_key(inputs.me) {
         return Some(Step::Describe(id.clone()));
     }
-    if snapshot.taker != *inputs.me || inputs.running == Some(id) {
+    if snapshot.backup_member != *inputs.me || inputs.running == Some(id) {
         return None;
     }
     Some(if inputs.files.contains_key(&started_marker(id)) {
@@ -84,7 +84,7 @@ fn open_step(inputs: &StepInputs<'_>, id: &SnapshotId, snapshot: &Snapshot) -> O
 /// Finds a snapshot whose file on this member is missing or has the wrong size.
 fn lost(inputs: &StepInputs<'_>) -> Option<Step> {
     let own = inputs.state.snapshots.iter();
-    let mut own = own.filter(|(_, snapshot)| snapshot.taker == *inputs.me);
+    let mut own = own.filter(|(_, snapshot)| snapshot.backup_member == *inputs.me);
     own.find_map(|(id, snapshot)| {
         let wanted = snapshot.file()?.bytes;
         let why = match inputs.files.get(&file(id)) {
@@ -111,7 +111,7 @@ fn left_over(inputs: &StepInputs<'_>) -> Option<Step> {
         let Some(snapshot) = inputs.state.snapshots.get(&id) else {
             return false;
         };
-        let is_own = snapshot.taker == *inputs.me;
+        let is_own = snapshot.backup_member == *inputs.me;
         is_own && (snapshot.is_open() || extension == "tar" && snapshot.file().is_some())
     };
     let mut files = inputs.files.keys();
@@ -153,7 +153,7 @@ mod tests {
             by: String::new(),
             at_unix_ms: 0,
             index: 1,
-            taker: name("b"),
+            backup_member: name("b"),
             epoch: Epoch(1),
             recipients: Vec::new(),
             asked: BTreeSet::from([name("a"), name("b")]),
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(
             ask("a", &whole, &[], false),
             None,
-            "only the taker keeps the file"
+            "only the backup member keeps the file"
         );
         for files in [vec![], vec![(file(&id()), 6)]] {
             let lost = ask("b", &whole, &files, false);

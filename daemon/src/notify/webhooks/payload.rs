@@ -36,7 +36,7 @@ pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
             | EventKind::CorruptionFound,
         ) => Severity::Warning,
         // The leader withdraws a proposed sync quorum routinely, when a standby disconnects.
-        Ok(EventKind::RuleWithdrawn) => Severity::Info,
+        Ok(EventKind::QuorumWithdrawn) => Severity::Info,
         _ if event.outcome.parse::<Outcome>() == Ok(Outcome::Failed) => Severity::Warning,
         _ => Severity::Info,
     }

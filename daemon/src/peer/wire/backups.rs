@@ -31,7 +31,7 @@ fn backup_run(run: &BackupRun) -> v1::BackupRun {
     let mut encoded = v1::BackupRun {
         due_unix_ms: run.due_unix_ms,
         attempt: run.attempt,
-        member: run.taker.to_string(),
+        member: run.backup_member.to_string(),
         began_unix_ms: run.began_unix_ms,
         ended_unix_ms: ended.map(|(at, _)| at),
         failure: outcome.and_then(BackupOutcome::failure).unwrap_or_default(),

@@ -23,7 +23,7 @@ pub fn phase(phase: Phase) -> &'static str {
 }
 
 /// Encodes the state of an epoch.
-pub fn reign(epoch_state: &EpochState) -> v1::Reign {
+pub fn latest_epoch(epoch_state: &EpochState) -> v1::Reign {
     v1::Reign {
         epoch: epoch_state.epoch.0,
         holder: epoch_state.holder.to_string(),

@@ -162,11 +162,14 @@ pub fn decode_renewal(member: MemberName, request: &v1::RenewRequest) -> RenewRe
 /// Encodes the answer to a renewal.
 pub fn encode_renewal(attempt: String, answer: &RenewAnswer) -> v1::RenewReply {
     match answer {
-        RenewAnswer::Confirmed { lease, newest_rule } => v1::RenewReply {
+        RenewAnswer::Confirmed {
+            lease,
+            newest_quorum,
+        } => v1::RenewReply {
             attempt,
             confirmed: true,
             lease_ms: millis(*lease),
-            newest_rule: newest_rule.0,
+            newest_rule: newest_quorum.0,
             ..v1::RenewReply::default()
         },
         RenewAnswer::Refused {
@@ -197,7 +200,7 @@ pub fn decode_renewal_answer(attempt: &str, reply: v1::RenewReply) -> Result<Ren
     if reply.confirmed {
         return Ok(RenewAnswer::Confirmed {
             lease: Duration::from_millis(reply.lease_ms),
-            newest_rule: SyncQuorumId(reply.newest_rule),
+            newest_quorum: SyncQuorumId(reply.newest_rule),
         });
     }
     Ok(RenewAnswer::Refused {

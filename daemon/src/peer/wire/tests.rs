@@ -51,12 +51,12 @@ fn report(name: &str) -> MemberReport {
             replay_paused: false,
             replay_is_held: false,
             replay_is_slow: false,
-            has_too_little: false,
+            has_low_parameter: false,
             is_out_of_wal: false,
             has_frozen_receiver: false,
             unattached_for_ms: None,
             archive_silent_for_ms: None,
-            lives_on_archive: false,
+            is_archive_only: false,
             receiver: Some(Receiver {
                 pid: 42,
                 is_streaming: true,
@@ -207,7 +207,7 @@ fn a_renewal_answer_counts_for_its_own_attempt_only() {
     for answer in [
         RenewAnswer::Confirmed {
             lease: Duration::from_millis(3000),
-            newest_rule: SyncQuorumId(7),
+            newest_quorum: SyncQuorumId(7),
         },
         RenewAnswer::Refused {
             code: "revoked".to_owned(),

@@ -171,7 +171,7 @@ impl ActionExecutor {
             .apply_config(&inputs)
             .await
             .map_err(failed_to("write the configuration"))?;
-        let epoch_state = context.state.reign.as_ref();
+        let epoch_state = context.state.latest_epoch.as_ref();
         let epoch_state =
             epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
         let timeline = epoch_state.map(|epoch_state| epoch_state.timeline);
@@ -262,7 +262,7 @@ pub(crate) fn space_shortage_as_outcome(
                     has_bytes,
                 },
             ..
-        }) => Ok(ActionOutcome::NoRoom(InsufficientSpace {
+        }) => Ok(ActionOutcome::NoSpace(InsufficientSpace {
             needs_bytes,
             has_bytes,
             even_in_place,

@@ -56,7 +56,7 @@ impl ActionExecutor {
             record.promoted = epoch;
             record.line = record.line.max(Some(epoch));
         });
-        let newest = self.lease.newest_rule(epoch);
+        let newest = self.lease.newest_quorum(epoch);
         let (rule, sync_names) = first_value(&context.state, epoch, newest);
         let inputs = ConfigInputs {
             rule,
@@ -193,7 +193,7 @@ impl ActionExecutor {
         if !matches!(self.postgres.has_pending_bootstrap_steps().await, Ok(false)) {
             return;
         }
-        let reason = Reason::OpenGate(epoch);
+        let reason = Reason::AdmitClients(epoch);
         tracing::info!(reason = reason.code(), "{reason}");
         if let Err(error) = self.postgres.open_gate().await {
             tracing::debug!(%error, "could not admit clients; will retry");

@@ -19,7 +19,10 @@ impl ActionExecutor {
         stopped.map(drop).map_err(failed_to("stop PostgreSQL"))
     }
 
-    pub(crate) async fn set_aside(&self, restore: RequestId) -> Result<ActionOutcome, Error> {
+    pub(crate) async fn save_previous_data(
+        &self,
+        restore: RequestId,
+    ) -> Result<ActionOutcome, Error> {
         self.stop_for_swap().await?;
         let moved = self.postgres.move_to_pre_restore().await;
         let was_unfinished =
@@ -27,7 +30,7 @@ impl ActionExecutor {
         self.durable
             .change(move |record| {
                 let marker = record.marker.take();
-                record.aside = Some(PreRestoreData {
+                record.previous_data = Some(PreRestoreData {
                     restore,
                     incarnation: record.incarnation.take(),
                     promoted: record.promoted,
@@ -50,7 +53,7 @@ impl ActionExecutor {
     ) -> Result<ActionOutcome, Error> {
         let taken = self.postgres.activate_restored().await;
         taken.map_err(failed_to("move the restored data directory into place"))?;
-        let after = state.trunk.as_ref().map(|trunk| trunk.after);
+        let after = state.lineage.as_ref().map(|lineage| lineage.after);
         self.durable
             .change(move |record| {
                 record.incarnation = Some(incarnation);
@@ -62,44 +65,46 @@ impl ActionExecutor {
     }
 
     pub(crate) async fn take_back(&self) -> Result<ActionOutcome, Error> {
-        let Some(aside) = self.durable.get().aside else {
+        let Some(previous_data) = self.durable.get().previous_data else {
             return Ok(ActionOutcome::Plain);
         };
-        if !aside.is_returning {
+        if !previous_data.is_returning {
             self.stop_for_swap().await?;
             let cleared = self.postgres.clear_for_undo().await;
             cleared.map_err(failed_to("move the restored data directory away"))?;
             self.durable
                 .change(|record| {
                     record.incarnation = None;
-                    if let Some(aside) = &mut record.aside {
-                        aside.is_returning = true;
+                    if let Some(previous_data) = &mut record.previous_data {
+                        previous_data.is_returning = true;
                     }
                 })
                 .await?;
         }
         let returned = self
             .postgres
-            .reinstate_pre_restore(aside.marker.is_some())
+            .reinstate_pre_restore(previous_data.marker.is_some())
             .await;
         returned.map_err(failed_to("move the pre-restore data directory back"))?;
         self.durable
             .change(move |record| {
-                record.incarnation = aside.incarnation;
-                record.promoted = aside.promoted;
-                record.line = aside.line;
-                record.marker = aside.marker;
-                record.aside = None;
+                record.incarnation = previous_data.incarnation;
+                record.promoted = previous_data.promoted;
+                record.line = previous_data.line;
+                record.marker = previous_data.marker;
+                record.previous_data = None;
             })
             .await?;
         self.postgres.data().empty_trash();
         Ok(DATA_DIR_REPLACED)
     }
 
-    pub(crate) async fn drop_aside(&self) -> Result<ActionOutcome, Error> {
+    pub(crate) async fn remove_previous_data(&self) -> Result<ActionOutcome, Error> {
         let dropped = self.postgres.drop_pre_restore().await;
         dropped.map_err(failed_to("remove the pre-restore data directory"))?;
-        self.durable.change(|record| record.aside = None).await?;
+        self.durable
+            .change(|record| record.previous_data = None)
+            .await?;
         Ok(ActionOutcome::Plain)
     }
 }

@@ -124,7 +124,7 @@ impl ActionExecutor {
                         has_bytes,
                     },
                 ..
-            }) => Ok(ActionOutcome::Copied(CopyState::NoRoom(
+            }) => Ok(ActionOutcome::Copied(CopyState::NoSpace(
                 InsufficientSpace {
                     needs_bytes,
                     has_bytes,

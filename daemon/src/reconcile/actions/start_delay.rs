@@ -40,7 +40,7 @@ fn is_activating_without(member: &MemberName, state: &ClusterState) -> bool {
     let Some(granted) = state.granted() else {
         return false;
     };
-    let mut quorums = state.live_rules.iter();
+    let mut quorums = state.live_quorums.iter();
     let newest = quorums.rfind(|quorum| quorum.epoch == granted.epoch);
     !granted.is_activated
         && granted.holder != *member
@@ -66,7 +66,7 @@ mod tests {
     fn granted(k: u32, standbys: &[&str]) -> ClusterState {
         let set = standbys.iter().map(|text| (name(text), Incarnation(1)));
         ClusterState {
-            reign: Some(EpochState {
+            latest_epoch: Some(EpochState {
                 epoch: Epoch(2),
                 holder: name("a"),
                 incarnation: Incarnation(1),
@@ -78,7 +78,7 @@ mod tests {
                 reason: cluster_core::model::Cause::FirstPrimary,
                 ended_because: None,
             }),
-            live_rules: vec![SyncQuorum {
+            live_quorums: vec![SyncQuorum {
                 id: SyncQuorumId(1),
                 epoch: Epoch(2),
                 k,
@@ -99,7 +99,11 @@ mod tests {
         assert!(!waits("b", &ClusterState::default()));
 
         let mut activated = granted(1, &["b", "c"]);
-        activated.reign.as_mut().expect("an epoch").is_activated = true;
+        activated
+            .latest_epoch
+            .as_mut()
+            .expect("an epoch")
+            .is_activated = true;
         assert!(!waits("b", &activated));
     }
 }

@@ -60,7 +60,7 @@ impl PeerBackend for Backend {
             Ok(answer) => {
                 return RenewAnswer::Confirmed {
                     lease: answer.lease,
-                    newest_rule: answer.newest_rule,
+                    newest_quorum: answer.newest_quorum,
                 };
             }
             Err(refused) => refused,
@@ -167,7 +167,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         Command::Drill(command) => command.may_come_from(from),
         Command::Security(command) => command.may_come_from(from),
         Command::Ask { .. }
-        | Command::TellBackups { .. }
+        | Command::ReportBackups { .. }
         | Command::End { .. }
         | Command::Schedule(_)
         | Command::BeginMaintenance(_)
@@ -202,14 +202,14 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::Withdraw { .. }
         | Command::SettleLease
         | Command::BeginBackup { .. }
-        | Command::TurnGeneration { .. }
+        | Command::BeginGeneration { .. }
         | Command::RecordOutage { .. }
-        | Command::TellBypass(_)
+        | Command::ReportBypass(_)
         | Command::RecordCorruption { .. }
         | Command::ClearCorruption { .. }
-        | Command::TellMissing(..)
-        | Command::LeadStandbys { .. }
-        | Command::BeginOn { .. }
+        | Command::ReportMissing(..)
+        | Command::SetStandbyLeader { .. }
+        | Command::SetFirstTimeline { .. }
         | Command::Step { .. }
         | Command::BeginScheduled { .. }
         | Command::DropScheduled { .. }

@@ -23,7 +23,7 @@ impl Backend {
             {
                 Ok(answer) => RenewOutcome::Confirmed {
                     lease: answer.lease,
-                    newest_rule: answer.newest_rule,
+                    newest_quorum: answer.newest_quorum,
                 },
                 Err(RenewRefused::NotGranted { why }) => {
                     tracing::warn!(epoch = %order.epoch, why, "lease renewal refused by this member as Raft leader");
@@ -47,9 +47,13 @@ impl Backend {
             address: &leader.address,
         };
         match self.peers.renew(target, &request, limit).await {
-            Ok(RenewAnswer::Confirmed { lease, newest_rule }) => {
-                RenewOutcome::Confirmed { lease, newest_rule }
-            }
+            Ok(RenewAnswer::Confirmed {
+                lease,
+                newest_quorum,
+            }) => RenewOutcome::Confirmed {
+                lease,
+                newest_quorum,
+            },
             Ok(RenewAnswer::Refused { code, .. }) if is_final(&code) => {
                 tracing::warn!(epoch = %order.epoch, code, "lease renewal refused by the Raft leader");
                 RenewOutcome::Refused

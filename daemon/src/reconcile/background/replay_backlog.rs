@@ -30,7 +30,7 @@ impl BackgroundTasks {
             // Without SQL the positions are lower bounds, and `sql-access` fails.
             let applies = is_candidate && self.postgres.sql_refusal().is_none();
             let sample = match &*self.postgres_status.borrow() {
-                PostgresStatus::Standby(standby) if applies && !standby.lives_on_archive => {
+                PostgresStatus::Standby(standby) if applies && !standby.is_archive_only => {
                     standby.received.map(|received| ReplaySample {
                         at_ms: millis(started.elapsed()),
                         received,

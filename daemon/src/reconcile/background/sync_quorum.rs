@@ -99,7 +99,7 @@ impl QuorumApplier {
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
         let mut memory: Option<ServerState> = None;
         let mut state = self.store.watch();
-        let mut rule = self.lease.watch_rule();
+        let mut rule = self.lease.watch_quorum();
         let mut next = Instant::now();
         let mut failure = String::new();
         loop {
@@ -225,7 +225,7 @@ impl QuorumApplier {
     fn is_waited_for(&self) -> bool {
         let applied = self.store.state();
         let state = &applied.state;
-        state.settings.mode != Mode::Async || state.live_rules.iter().any(|rule| rule.k > 0)
+        state.settings.mode != Mode::Async || state.live_quorums.iter().any(|rule| rule.k > 0)
     }
 
     fn step(&self, server: &ServerState, primary: &Primary) -> SetterStep {
@@ -233,7 +233,7 @@ impl QuorumApplier {
         next_step(&SetterView {
             state: &applied.state,
             epoch: server.status.epoch,
-            confirmed_newest: self.lease.newest_rule(server.status.epoch),
+            confirmed_newest: self.lease.newest_quorum(server.status.epoch),
             primary,
             given: server.status.given,
             reloaded_unix_ms: server.reloaded_unix_ms,

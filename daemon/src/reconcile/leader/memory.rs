@@ -75,7 +75,7 @@ impl LeaderMemory {
             self.site_changed = (state.site.revision, at);
         }
         let ended = state
-            .reign
+            .latest_epoch
             .as_ref()
             .filter(|epoch_state| epoch_state.phase != Phase::Granted);
         // In a standby cluster, the time without a primary counts from when it stops following its
@@ -87,7 +87,7 @@ impl LeaderMemory {
                 Some((epoch, since))
             }
             (Some(epoch_state), _) => Some((epoch_state.epoch, at)),
-            (None, _) if state.reign.is_none() && state.system_identifier.is_some() => {
+            (None, _) if state.latest_epoch.is_none() && state.system_identifier.is_some() => {
                 Some(self.ended.unwrap_or((Epoch::NONE, at)))
             }
             (None, _) => None,

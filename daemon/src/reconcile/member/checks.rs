@@ -38,7 +38,7 @@ impl MemberLoop {
             Reason::CorruptSource(_) => Some(format!(
                 "repair the primary, or run `clusterctl reinit {me} --from-backup`"
             )),
-            Reason::NoRoom(_) => Some(format!("free disk space on {me}")),
+            Reason::NoSpace(_) => Some(format!("free disk space on {me}")),
             Reason::Unusable(_) => Some(format!("repair or replace the data directory of {me}")),
             Reason::Starting if is_slow => Some(format!(
                 "wait if its log shows recovery progress; if it waits for WAL, run `clusterctl reinit {me}`"
@@ -52,7 +52,7 @@ impl MemberLoop {
             .set_check(LAST_ACTION, Some(memory.retries.check()));
         let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
             if !standby.replay_is_held
-                && !standby.lives_on_archive
+                && !standby.is_archive_only
                 && standby.unattached_for_ms > Some(DISCONNECTED_LIMIT_MS));
         if !is_disconnected {
             memory.log_read_at = None;

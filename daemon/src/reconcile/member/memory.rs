@@ -97,9 +97,9 @@ pub(crate) struct MemberMemory {
     /// The last clone that ran out of disk space, and when.
     pub(crate) space_shortage: Option<(InsufficientSpace, Instant)>,
     /// A standby that could not be cloned; avoided until a clone from another member succeeds.
-    pub(crate) spent_donor: Option<MemberName>,
+    pub(crate) failed_clone_source: Option<MemberName>,
     /// A cascading source that delivered no WAL, and when it was abandoned.
-    pub(crate) spent_source: Option<(MemberName, Instant)>,
+    pub(crate) failed_upstream: Option<(MemberName, Instant)>,
     /// Observations of the standbys while this member is the primary.
     pub(crate) standbys: Option<StandbyWatch>,
     /// The WAL position at the last iteration, and whether it had barely moved since the one
@@ -197,7 +197,7 @@ impl MemberMemory {
         {
             return None;
         }
-        let mut rules = state.live_rules.iter().rev();
+        let mut rules = state.live_quorums.iter().rev();
         let newest = rules.find(|quorum| quorum.epoch == quorum_status.epoch);
         Some(SyncReport {
             epoch: quorum_status.epoch,
@@ -210,8 +210,8 @@ impl MemberMemory {
     }
 
     /// The cascading source that is currently avoided.
-    pub(crate) fn spent_source(&self) -> Option<&MemberName> {
-        let (source, since) = self.spent_source.as_ref()?;
+    pub(crate) fn failed_upstream(&self) -> Option<&MemberName> {
+        let (source, since) = self.failed_upstream.as_ref()?;
         (since.elapsed() < SOURCE_RETRY_DELAY).then_some(source)
     }
 
@@ -289,7 +289,7 @@ impl MemberMemory {
                 self.needs_rewind = false;
                 self.rewind_impossible = false;
                 self.space_shortage = None;
-                self.spent_donor = None;
+                self.failed_clone_source = None;
                 self.seal = None;
                 self.last_flush = None;
                 if request.is_some() {
@@ -297,7 +297,7 @@ impl MemberMemory {
                 }
             }
             ActionOutcome::RewindImpossible => self.rewind_impossible = true,
-            ActionOutcome::NoRoom(shortage) => {
+            ActionOutcome::NoSpace(shortage) => {
                 self.space_shortage = Some((shortage, Instant::now()))
             }
             ActionOutcome::Prepared(epoch) => self.prepared = Some(epoch),
@@ -386,7 +386,7 @@ impl MemberMemory {
             return FAST_INTERVAL;
         }
         // During a sync quorum change, every flush by a standby matters.
-        let is_changing = self.standbys.is_some() && state.live_rules.len() > 1;
+        let is_changing = self.standbys.is_some() && state.live_quorums.len() > 1;
         match self.wal {
             _ if is_changing => QUORUM_CHANGE_INTERVAL,
             (_, true) => idle_interval(state.settings.times()),
@@ -399,7 +399,7 @@ impl MemberMemory {
 /// replication, activation waits for the standbys to be observed, so poll faster.
 pub(crate) fn delay_during(action: &Action, state: &ClusterState) -> Duration {
     match action {
-        Action::Promote { .. } if state.live_rules.iter().any(|rule| rule.k > 0) => FAST_INTERVAL,
+        Action::Promote { .. } if state.live_quorums.iter().any(|rule| rule.k > 0) => FAST_INTERVAL,
         _ => ACTION_INTERVAL,
     }
 }

@@ -69,10 +69,10 @@ impl MemberLoop {
                         memory.wal_read_failed_at = Some(Instant::now());
                         return Instant::now();
                     }
-                    Action::Tell(_) | Action::Promote { .. } | Action::FastForward { .. } => {
+                    Action::Submit(_) | Action::Promote { .. } | Action::FastForward { .. } => {
                         return Instant::now() + PROPOSE_RETRY_DELAY;
                     }
-                    Action::Clone { from, .. } => memory.spent_donor = Some(from.clone()),
+                    Action::Clone { from, .. } => memory.failed_clone_source = Some(from.clone()),
                     Action::Rewind { .. } if error.is_local() => {
                         memory.rewind_impossible |= memory.retries.rewind_is_exhausted()
                     }

@@ -67,10 +67,10 @@ impl MemberLoop {
         let mut health = self.findings.health();
         health.feature_version = Some(FEATURE_VERSION);
         health.raft_election_ms = Some(millis(self.store.timers().election()));
-        health.keeps_aside = durable
-            .aside
+        health.keeps_previous_data = durable
+            .previous_data
             .as_ref()
-            .and_then(|aside| aside.intact_restore_id().cloned());
+            .and_then(|previous_data| previous_data.intact_restore_id().cloned());
         health.is_leaving = *self.leaving.borrow();
         health.diverged_copies = memory.diverged_copies.get();
         if let Some(standbys) = &memory.standbys {

@@ -86,7 +86,7 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::Clone { .. } => "clone",
         Action::Promote { .. } => "promote",
         Action::Prepare { .. } => "prepare",
-        Action::Tell(_) => "notifying the Raft leader",
+        Action::Submit(_) => "notifying the Raft leader",
         Action::RestoreSignal => "standby.signal",
         Action::Open { .. } => "open",
         Action::Drain { .. } => "drain",
@@ -101,10 +101,10 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::KillForeign => "killing unmanaged processes",
         Action::RestartStandby { .. } => RESTARTING,
         Action::Reload { .. } => "reload",
-        Action::SetAside { .. } => "saving the pre-restore data directory",
-        Action::TakeRestored { .. } => "installing the restored data directory",
-        Action::TakeBack => "reinstating the pre-restore data directory",
-        Action::DropAside => "removing the pre-restore data directory",
+        Action::SavePreviousData { .. } => "saving the pre-restore data directory",
+        Action::InstallRestoredData { .. } => "installing the restored data directory",
+        Action::ReinstatePreviousData => "reinstating the pre-restore data directory",
+        Action::RemovePreviousData => "removing the pre-restore data directory",
     }
 }
 

@@ -285,7 +285,8 @@ pub enum Command {
         /// The id chosen by the member that received the request.
         id: SnapshotId,
         /// The snapshot's parameters.
-        wish: SnapshotSpec,
+        #[serde(rename = "wish")]
+        spec: SnapshotSpec,
     },
     /// Adds a member's part to a snapshot.
     DescribeSnapshot {
@@ -327,7 +328,8 @@ pub enum Command {
         /// The scheduled time, in Unix milliseconds.
         due_unix_ms: u64,
         /// The member that performs the run.
-        taker: MemberName,
+        #[serde(rename = "taker")]
+        backup_member: MemberName,
         /// Identifies that member's daemon process.
         daemon_start: String,
     },
@@ -341,20 +343,24 @@ pub enum Command {
         outcome: BackupOutcome,
     },
     /// Updates the backup catalog with changes in the repository.
-    TellBackups {
+    #[serde(rename = "TellBackups")]
+    ReportBackups {
         /// The backups to add or update.
         stored: Vec<CataloguedBackup>,
         /// The ids of the backups to remove.
         gone: Vec<String>,
     },
     /// Records in the history that commits bypassed synchronous replication.
-    TellBypass(Box<SyncBypass>),
+    #[serde(rename = "TellBypass")]
+    ReportBypass(Box<SyncBypass>),
     /// Records in the history that a failover is waiting for members, with a description of the
     /// data at risk without them.
-    TellMissing(Box<MissingMembers>, String),
+    #[serde(rename = "TellMissing")]
+    ReportMissing(Box<MissingMembers>, String),
     /// Chooses the standby leader of a standby cluster. It streams from the remote primary, and the
     /// other members stream from it.
-    LeadStandbys {
+    #[serde(rename = "LeadStandbys")]
+    SetStandbyLeader {
         /// The new standby leader.
         member: MemberName,
         /// A description of the reason.
@@ -362,7 +368,8 @@ pub enum Command {
     },
     /// Resets the timeline ledger to the timeline of the remote cluster or of the initial data
     /// directory.
-    BeginOn {
+    #[serde(rename = "BeginOn")]
+    SetFirstTimeline {
         /// The timeline that the members are on.
         timeline: TimelineId,
     },
@@ -381,7 +388,8 @@ pub enum Command {
         /// The id chosen by the client.
         id: RequestId,
         /// The restore's parameters.
-        wish: Box<RestoreSpec>,
+        #[serde(rename = "wish")]
+        spec: Box<RestoreSpec>,
     },
     /// Records that the restored copy is complete and ends at the recovery target.
     RestoreCopied {
@@ -400,7 +408,8 @@ pub enum Command {
         why: String,
     },
     /// Starts a new generation from the restored copy or, for an undo, from the pre-restore data.
-    TurnGeneration {
+    #[serde(rename = "TurnGeneration")]
+    BeginGeneration {
         /// The restore id.
         restore: RequestId,
     },

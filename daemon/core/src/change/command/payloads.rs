@@ -45,7 +45,8 @@ pub struct MaintenanceSpec {
 #[serde(deny_unknown_fields)]
 pub struct SnapshotSpec {
     /// The member that is backed up and keeps the file.
-    pub taker: MemberName,
+    #[serde(rename = "taker")]
+    pub backup_member: MemberName,
     /// The public keys to encrypt for. Empty for no encryption.
     pub recipients: Vec<String>,
     /// The actor and the reason.
@@ -70,7 +71,8 @@ pub struct Grant {
     /// The end of its WAL.
     pub start: Lsn,
     /// The epoch's first sync quorum.
-    pub first_rule: SyncQuorum,
+    #[serde(rename = "first_rule")]
+    pub first_quorum: SyncQuorum,
     /// The sealed members from which it was chosen.
     pub sealed: Vec<SealReport>,
     /// The ids of the sync quorums that were live at the time of the decision.

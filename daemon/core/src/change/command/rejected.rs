@@ -9,7 +9,8 @@ use crate::model::{Epoch, MemberName, SyncQuorumId, TimelineId};
 pub enum Rejected {
     /// The command is not valid in the current cluster state.
     #[error("{0}")]
-    WrongMoment(String),
+    #[serde(rename = "WrongMoment")]
+    InvalidState(String),
     /// The command names the wrong epoch.
     #[error("stale command: it names epoch {given}, but epoch {due} is expected")]
     WrongEpoch {

@@ -18,26 +18,26 @@ pub(in crate::change) fn begin(
     state: &mut ClusterState,
     at: EntryContext,
     (kind, due_unix_ms): (RunKind, u64),
-    taker: &MemberName,
+    backup_member: &MemberName,
     daemon_start: &str,
 ) -> Result<Applied, Rejected> {
     let member = state
         .members
-        .get(taker)
-        .ok_or_else(|| Rejected::UnknownMember(taker.clone()))?;
+        .get(backup_member)
+        .ok_or_else(|| Rejected::UnknownMember(backup_member.clone()))?;
     if member.kind == MemberKind::Witness {
         return Err(Rejected::Refused(format!(
-            "{taker} is a witness: it has no PostgreSQL"
+            "{backup_member} is a witness: it has no PostgreSQL"
         )));
     }
     if kind.schedule(&state.settings).is_off() {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "{} is no longer set",
             kind.key()
         )));
     }
     if state.followable().is_none() {
-        return Err(Rejected::WrongMoment(
+        return Err(Rejected::InvalidState(
             "cannot start a scheduled run: there is no primary".to_owned(),
         ));
     }
@@ -49,14 +49,14 @@ pub(in crate::change) fn begin(
         due_unix_ms,
         attempt,
         began_unix_ms: at.unix_ms,
-        taker: taker.clone(),
+        backup_member: backup_member.clone(),
         daemon_start: daemon_start.to_owned(),
         epoch,
         stage: BackupStage::Running,
     });
     trim_runs(state, kind);
     let text = format!("scheduled run, attempt {attempt} of {MAX_RUN_ATTEMPTS}");
-    record_history(state, at, event_kinds(kind).0, Some(taker), text);
+    record_history(state, at, event_kinds(kind).0, Some(backup_member), text);
     Ok(Applied::Changed)
 }
 
@@ -68,7 +68,7 @@ fn attempt(newest: Option<&BackupRun>, kind: RunKind, due_unix_ms: u64) -> Resul
     if newest.is_open() {
         return Err(Rejected::Refused(format!(
             "{} is already running a {}; only one can run at a time",
-            newest.taker,
+            newest.backup_member,
             kind.as_str()
         )));
     }
@@ -118,11 +118,11 @@ pub(in crate::change) fn end(
             "no run began at log index {run}"
         )));
     };
-    if backup_run.taker != *member {
+    if backup_run.backup_member != *member {
         return Err(Rejected::Refused(format!(
             "the {} at log index {run} is run by {}, not {member}",
             backup_run.what.as_str(),
-            backup_run.taker
+            backup_run.backup_member
         )));
     }
     if let Some((_, recorded)) = backup_run.ended() {
@@ -167,12 +167,12 @@ pub(in crate::change) fn end(
         }
         (BackupOutcome::Failed { why: error }, None) => (failed, error.clone()),
     };
-    let taker = backup_run.taker.clone();
+    let backup_member = backup_run.backup_member.clone();
     backup_run.stage = BackupStage::Ended {
         at_unix_ms: at.unix_ms,
         outcome,
     };
-    record_history(state, at, event, Some(&taker), text);
+    record_history(state, at, event, Some(&backup_member), text);
     Ok(Applied::Changed)
 }
 

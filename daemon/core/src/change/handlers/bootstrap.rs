@@ -28,7 +28,7 @@ pub(in crate::change) fn initialize(
     name: &MemberName,
 ) -> Result<Applied, Rejected> {
     if state.system_identifier.is_some() {
-        return Err(Rejected::WrongMoment(
+        return Err(Rejected::InvalidState(
             "the cluster is already initialized".to_owned(),
         ));
     }
@@ -59,13 +59,13 @@ pub(in crate::change) fn initialized(
         return if state.system_identifier == Some(system_identifier) {
             Ok(Applied::Unchanged)
         } else {
-            Err(Rejected::WrongMoment(
+            Err(Rejected::InvalidState(
                 "the cluster is already initialized with another system identifier".to_owned(),
             ))
         };
     }
     if state.initializer.as_ref() != Some(name) {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "{name} was not chosen to initialize the cluster"
         )));
     }

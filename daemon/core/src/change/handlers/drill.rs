@@ -89,7 +89,7 @@ fn check_not_repeated(state: &ClusterState, request: &DrillRequest) -> Result<()
     let due = request.due_unix_ms;
     if due.is_some() && due <= state.drills.latest_due(request.kind) {
         let text = "the drill of this scheduled time is already recorded";
-        return Err(Rejected::WrongMoment(text.to_owned()));
+        return Err(Rejected::InvalidState(text.to_owned()));
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ pub(in crate::change) fn grant(
             due: expected,
         });
     }
-    if let Some(epoch_state) = &state.reign
+    if let Some(epoch_state) = &state.latest_epoch
         && epoch_state.phase == Phase::Granted
     {
         return Err(Rejected::WrongPhase {
@@ -33,7 +33,7 @@ pub(in crate::change) fn grant(
         });
     }
     if state.system_identifier.is_none() {
-        return Err(Rejected::WrongMoment(
+        return Err(Rejected::InvalidState(
             "the cluster is not initialized yet".to_owned(),
         ));
     }
@@ -45,7 +45,7 @@ pub(in crate::change) fn grant(
     }
     if grant.live
         != state
-            .live_rules
+            .live_quorums
             .iter()
             .map(|rule| rule.id)
             .collect::<Vec<_>>()
@@ -62,8 +62,8 @@ pub(in crate::change) fn grant(
     sync_quorum::check_grant(state, grant)?;
     state.standby_leader = None;
     state.missing_told = None;
-    state.last_rule = grant.first_rule.id;
-    state.live_rules.push(grant.first_rule.clone());
+    state.last_quorum = grant.first_quorum.id;
+    state.live_quorums.push(grant.first_quorum.clone());
     state.ledger.entries.push(LedgerEntry {
         epoch: grant.epoch,
         member: grant.member.clone(),
@@ -74,7 +74,7 @@ pub(in crate::change) fn grant(
         fork: None,
     });
     state.fast_forward = None;
-    state.reign = Some(EpochState {
+    state.latest_epoch = Some(EpochState {
         epoch: grant.epoch,
         holder: grant.member.clone(),
         incarnation: grant.incarnation,

@@ -112,7 +112,7 @@ fn removal_blocker(state: &ClusterState, name: &MemberName) -> Option<String> {
         ));
     }
     if state
-        .live_rules
+        .live_quorums
         .iter()
         .any(|rule| rule.set.contains_key(name))
     {

@@ -16,7 +16,7 @@ pub(in crate::change) fn record(
     at_risk: &str,
 ) -> Result<Applied, Rejected> {
     if state.granted().is_some() || state.epoch() != report.epoch {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "no failover is pending after epoch {}",
             report.epoch
         )));

@@ -159,7 +159,7 @@ fn remove_lost(state: &mut ClusterState, at: EntryContext, spec: &RecoverySpec) 
 /// next grant follows its number and its timeline.
 fn end_epoch(state: &mut ClusterState, spec: &RecoverySpec) {
     let epoch = spec.record.epoch;
-    let last = state.reign.as_ref();
+    let last = state.latest_epoch.as_ref();
     // The former primary stays the holder, so that `pre_promote` runs for any other member. No data
     // directory has this incarnation, so it gets none of a former primary's privileges.
     let holder = last
@@ -191,7 +191,7 @@ fn end_epoch(state: &mut ClusterState, spec: &RecoverySpec) {
         start,
         fork: None,
     });
-    state.reign = Some(EpochState {
+    state.latest_epoch = Some(EpochState {
         epoch,
         holder,
         incarnation,
@@ -207,9 +207,9 @@ fn end_epoch(state: &mut ClusterState, spec: &RecoverySpec) {
     // block this quorum.
     let survivors = spec.survivors.iter();
     let with_data = survivors.filter_map(|(name, (_, data))| Some((name.clone(), (*data)?)));
-    state.last_rule = SyncQuorumId(state.last_rule.0 + 1);
-    state.live_rules = vec![SyncQuorum {
-        id: state.last_rule,
+    state.last_quorum = SyncQuorumId(state.last_quorum.0 + 1);
+    state.live_quorums = vec![SyncQuorum {
+        id: state.last_quorum,
         epoch,
         k: 1,
         set: with_data.collect(),

@@ -28,7 +28,7 @@ pub(in crate::change) fn begin(
     let refused = |reason: String| Err(Rejected::Refused(reason));
     if let Some(existing) = &state.restore {
         if existing.id == *id {
-            return if existing.wish == *spec {
+            return if existing.spec == *spec {
                 Ok(Applied::Unchanged)
             } else {
                 refused(format!(
@@ -37,7 +37,7 @@ pub(in crate::change) fn begin(
             };
         }
         if state.is_undo_in_progress() {
-            return Err(Rejected::WrongMoment(
+            return Err(Rejected::InvalidState(
                 "the previous restore is still being undone".to_owned(),
             ));
         }
@@ -45,13 +45,13 @@ pub(in crate::change) fn begin(
             return refused(format!(
                 "the restore to {} is not finished: run `clusterctl restore confirm` or \
                  `clusterctl restore undo` first",
-                existing.wish.target
+                existing.spec.target
             ));
         }
     }
     require_database(state, &spec.member)?;
-    if state.system_identifier.is_none() || state.reign.is_none() {
-        return Err(Rejected::WrongMoment(
+    if state.system_identifier.is_none() || state.latest_epoch.is_none() {
+        return Err(Rejected::InvalidState(
             "the cluster has never had a primary, so there is nothing to restore".to_owned(),
         ));
     }
@@ -63,7 +63,7 @@ pub(in crate::change) fn begin(
     }
     state.restore = Some(Restore {
         id: id.clone(),
-        wish: spec.clone(),
+        spec: spec.clone(),
         at_unix_ms: at.unix_ms,
         index: at.index,
         stage: RestoreStage::Copying,
@@ -95,8 +95,8 @@ pub(in crate::change) fn copied(
 ) -> Result<Applied, Rejected> {
     let is_known = state.ledger.position(copy.timeline, copy.end).is_some();
     let restore = current_restore(state, id)?;
-    if restore.wish.member != *member {
-        let restoring_member = &restore.wish.member;
+    if restore.spec.member != *member {
+        let restoring_member = &restore.spec.member;
         return Err(Rejected::Refused(format!(
             "the copy is being restored by {restoring_member}, not {member}"
         )));
@@ -105,7 +105,7 @@ pub(in crate::change) fn copied(
         RestoreStage::Copied(known) if known == copy => return Ok(Applied::Unchanged),
         RestoreStage::Copying => {}
         _ => {
-            return Err(Rejected::WrongMoment(format!(
+            return Err(Rejected::InvalidState(format!(
                 "restore {id} is not waiting for a copy"
             )));
         }
@@ -137,7 +137,7 @@ pub(in crate::change) fn fail(
         restore.stage,
         RestoreStage::Copying | RestoreStage::Copied(_)
     ) {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "restore {id} can no longer be aborted"
         )));
     }
@@ -145,7 +145,7 @@ pub(in crate::change) fn fail(
     restore.stage = RestoreStage::Failed {
         why: reason.clone(),
     };
-    let member = restore.wish.member.clone();
+    let member = restore.spec.member.clone();
     record_history(state, at, EventKind::RestoreFailed, Some(&member), reason);
     Ok(Applied::Changed)
 }
@@ -166,7 +166,7 @@ pub(in crate::change) fn switch_generation(
     match current_restore(state, id)?.stage.clone() {
         RestoreStage::Copied(copy) => switch_to_copy(state, at, copy),
         RestoreStage::Undoing(before) => switch_back(state, at, before),
-        _ => Err(Rejected::WrongMoment(format!(
+        _ => Err(Rejected::InvalidState(format!(
             "restore {id} is not ready to start a new generation"
         ))),
     }
@@ -177,30 +177,30 @@ fn switch_to_copy(
     at: EntryContext,
     copy: RestoredCopy,
 ) -> Result<Applied, Rejected> {
-    let (Some(restore), Some(epoch_state)) = (&mut state.restore, &state.reign) else {
-        return Err(Rejected::WrongMoment("there is no restore".to_owned()));
+    let (Some(restore), Some(epoch_state)) = (&mut state.restore, &state.latest_epoch) else {
+        return Err(Rejected::InvalidState("there is no restore".to_owned()));
     };
-    let member = restore.wish.member.clone();
+    let member = restore.spec.member.clone();
     let text = format!(
         "switched to the data restored to {} on timeline {}; the previous data is kept until \
          `clusterctl restore confirm`; by {}",
-        copy.end, copy.timeline, restore.wish.by
+        copy.end, copy.timeline, restore.spec.by
     );
     let (epoch, incarnation) = (epoch_state.epoch, copy.incarnation);
     // This quorum makes every failover depend on the copy until the new primary is activated.
     let only_copy = SyncQuorum {
-        id: SyncQuorumId(state.last_rule.0 + 1),
+        id: SyncQuorumId(state.last_quorum.0 + 1),
         epoch,
         k: 1,
         set: BTreeMap::from([(member.clone(), incarnation)]),
     };
-    state.last_rule = only_copy.id;
+    state.last_quorum = only_copy.id;
     let before = PreRestoreState {
         epoch,
-        trunk: state.trunk.take().map(Box::new),
-        live_rules: std::mem::replace(&mut state.live_rules, vec![only_copy]),
+        lineage: state.lineage.take().map(Box::new),
+        live_quorums: std::mem::replace(&mut state.live_quorums, vec![only_copy]),
     };
-    let trunk = GenerationLineage {
+    let lineage = GenerationLineage {
         after: epoch,
         root: LineageRoot::Place {
             timeline: copy.timeline,
@@ -209,7 +209,7 @@ fn switch_to_copy(
         copy: Some((member.clone(), incarnation)),
     };
     restore.stage = RestoreStage::Turned { copy, before };
-    begin_generation(state, trunk);
+    begin_generation(state, lineage);
     record_history(state, at, EventKind::RestoreTurned, Some(&member), text);
     Ok(Applied::Changed)
 }
@@ -222,23 +222,23 @@ fn switch_back(
     if let Some(restore) = &mut state.restore {
         restore.stage = RestoreStage::Undone;
     }
-    let trunk = GenerationLineage {
+    let lineage = GenerationLineage {
         after: state.epoch(),
         root: LineageRoot::Undone {
             epoch: before.epoch,
-            trunk: before.trunk,
+            lineage: before.lineage,
         },
         copy: None,
     };
-    state.live_rules = before.live_rules;
-    begin_generation(state, trunk);
+    state.live_quorums = before.live_quorums;
+    begin_generation(state, lineage);
     let text = format!("reverted to the data of epoch {}", before.epoch);
     record_history(state, at, EventKind::RestoreUndone, None, text);
     Ok(Applied::Changed)
 }
 
-fn begin_generation(state: &mut ClusterState, trunk: GenerationLineage) {
-    state.trunk = Some(trunk);
+fn begin_generation(state: &mut ClusterState, lineage: GenerationLineage) {
+    state.lineage = Some(lineage);
     state.fast_forward = None;
     state.missing_told = None;
     if let Some(identity) = &mut state.identity {
@@ -263,7 +263,7 @@ pub(in crate::change) fn confirm(
         RestoreStage::Confirmed => return Ok(Applied::Unchanged),
         RestoreStage::Turned { .. } if is_open => {}
         _ => {
-            return Err(Rejected::WrongMoment(
+            return Err(Rejected::InvalidState(
                 "cannot confirm the restore: the restored cluster has no running primary; \
                  use `clusterctl restore undo` to revert it"
                     .to_owned(),
@@ -323,8 +323,8 @@ pub(in crate::change) fn undo(
 /// Called on activation. From then on, standbys derived from the restored copy are as valid as the
 /// copy.
 pub(in crate::change) fn on_activation(state: &mut ClusterState) {
-    if let Some(trunk) = &mut state.trunk {
-        trunk.copy = None;
+    if let Some(lineage) = &mut state.lineage {
+        lineage.copy = None;
     }
 }
 

@@ -113,7 +113,7 @@ pub(in crate::change) fn set_preset(
     preset: Preset,
 ) -> Result<Applied, Rejected> {
     if state.previous_lease.is_some() {
-        return Err(Rejected::WrongMoment(NOT_SETTLED.to_owned()));
+        return Err(Rejected::InvalidState(NOT_SETTLED.to_owned()));
     }
     if state.settings.preset == preset {
         return Ok(Applied::Unchanged);

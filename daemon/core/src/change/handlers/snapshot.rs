@@ -22,12 +22,12 @@ pub(in crate::change) fn begin(
     spec: &SnapshotSpec,
 ) -> Result<Applied, Rejected> {
     let SnapshotSpec {
-        taker,
+        backup_member,
         recipients,
         by,
     } = spec;
     if let Some(existing) = state.snapshots.get(id) {
-        return if existing.taker == *taker && existing.recipients == *recipients {
+        return if existing.backup_member == *backup_member && existing.recipients == *recipients {
             Ok(Applied::Unchanged)
         } else {
             Err(Rejected::Refused(format!(
@@ -39,23 +39,23 @@ pub(in crate::change) fn begin(
     if let Some((open, snapshot)) = open {
         return Err(Rejected::Refused(format!(
             "snapshot {open} is being taken by {}; only one can run at a time",
-            snapshot.taker
+            snapshot.backup_member
         )));
     }
     let member = state
         .members
-        .get(taker)
-        .ok_or_else(|| Rejected::UnknownMember(taker.clone()))?;
+        .get(backup_member)
+        .ok_or_else(|| Rejected::UnknownMember(backup_member.clone()))?;
     if member.kind == MemberKind::Witness {
         return Err(Rejected::Refused(format!(
-            "{taker} is a witness: it has no PostgreSQL"
+            "{backup_member} is a witness: it has no PostgreSQL"
         )));
     }
     if state
         .granted()
         .is_none_or(|epoch_state| epoch_state.fork.is_none())
     {
-        return Err(Rejected::WrongMoment(
+        return Err(Rejected::InvalidState(
             "cannot take a snapshot: there is no primary".to_owned(),
         ));
     }
@@ -63,7 +63,7 @@ pub(in crate::change) fn begin(
         by: by.clone(),
         at_unix_ms: at.unix_ms,
         index: at.index,
-        taker: taker.clone(),
+        backup_member: backup_member.clone(),
         epoch: state.epoch(),
         recipients: recipients.clone(),
         asked: state.members.keys().cloned().collect(),
@@ -76,7 +76,7 @@ pub(in crate::change) fn begin(
         state,
         at,
         EventKind::Snapshot,
-        Some(taker),
+        Some(backup_member),
         format!("{id}, by {by}"),
     );
     Ok(Applied::Changed)
@@ -136,10 +136,10 @@ pub(in crate::change) fn complete(
         return Ok(Applied::Unchanged);
     }
     let snapshot = open(state, id)?;
-    if snapshot.taker != *member {
+    if snapshot.backup_member != *member {
         return Err(Rejected::Refused(format!(
             "snapshot {id} is being taken by {}, not {member}",
-            snapshot.taker
+            snapshot.backup_member
         )));
     }
     if snapshot.epoch != epoch {
@@ -149,27 +149,33 @@ pub(in crate::change) fn complete(
             due: epoch,
         });
     }
-    if !snapshot.parts.contains_key(&snapshot.taker) {
+    if !snapshot.parts.contains_key(&snapshot.backup_member) {
         return Err(Rejected::Refused(format!(
             "{} has not added its part of snapshot {id}",
-            snapshot.taker
+            snapshot.backup_member
         )));
     }
     snapshot.stage = Stage::Completed(file.clone());
-    let taker = snapshot.taker.clone();
+    let backup_member = snapshot.backup_member.clone();
     let mut kept: Vec<&mut Snapshot> = state
         .snapshots
         .values_mut()
-        .filter(|entry| entry.taker == taker && entry.file().is_some())
+        .filter(|entry| entry.backup_member == backup_member && entry.file().is_some())
         .collect();
     kept.sort_by_key(|entry| std::cmp::Reverse(entry.index));
     for old in kept.into_iter().skip(FILES_KEPT) {
         old.stage = Stage::Gone {
-            why: format!("{taker} keeps the files of its newest {FILES_KEPT} snapshots"),
+            why: format!("{backup_member} keeps the files of its newest {FILES_KEPT} snapshots"),
         };
     }
     let text = format!("{id}, {} bytes", file.bytes);
-    record_history(state, at, EventKind::SnapshotCompleted, Some(&taker), text);
+    record_history(
+        state,
+        at,
+        EventKind::SnapshotCompleted,
+        Some(&backup_member),
+        text,
+    );
     Ok(Applied::Changed)
 }
 
@@ -184,9 +190,15 @@ pub(in crate::change) fn fail(
     snapshot.stage = Stage::Failed {
         why: reason.to_owned(),
     };
-    let taker = snapshot.taker.clone();
+    let backup_member = snapshot.backup_member.clone();
     let text = format!("{id}: {reason}");
-    record_history(state, at, EventKind::SnapshotFailed, Some(&taker), text);
+    record_history(
+        state,
+        at,
+        EventKind::SnapshotFailed,
+        Some(&backup_member),
+        text,
+    );
     Ok(Applied::Changed)
 }
 
@@ -204,9 +216,15 @@ pub(in crate::change) fn lose(
     snapshot.stage = Stage::Gone {
         why: reason.to_owned(),
     };
-    let taker = snapshot.taker.clone();
+    let backup_member = snapshot.backup_member.clone();
     let text = format!("{id}: {reason}");
-    record_history(state, at, EventKind::SnapshotMissing, Some(&taker), text);
+    record_history(
+        state,
+        at,
+        EventKind::SnapshotMissing,
+        Some(&backup_member),
+        text,
+    );
     Ok(Applied::Changed)
 }
 
@@ -222,13 +240,13 @@ pub(in crate::change) fn restored(
     if state.origin.as_ref() == Some(origin) {
         return Ok(Applied::Unchanged);
     }
-    if state.system_identifier.is_some() || state.origin.is_some() || state.reign.is_some() {
-        return Err(Rejected::WrongMoment(
+    if state.system_identifier.is_some() || state.origin.is_some() || state.latest_epoch.is_some() {
+        return Err(Rejected::InvalidState(
             "the cluster is already initialized".to_owned(),
         ));
     }
     if state.initializer.as_ref() != Some(member) {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "{member} was not chosen to initialize the cluster"
         )));
     }

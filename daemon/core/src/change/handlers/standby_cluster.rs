@@ -15,7 +15,7 @@ pub(in crate::change) fn set_leader(
 ) -> Result<Applied, Rejected> {
     require_database(state, member)?;
     if state.settings.standby_cluster.is_none() {
-        return Err(Rejected::WrongMoment(
+        return Err(Rejected::InvalidState(
             "this is not a standby cluster".to_owned(),
         ));
     }
@@ -42,7 +42,7 @@ pub(in crate::change) fn reset_ledger(
 ) -> Result<Applied, Rejected> {
     let is_foreign = state.standby_leader.is_some();
     if !is_foreign && !state.awaits_first_grant() || state.granted().is_some() {
-        return Err(Rejected::WrongMoment(
+        return Err(Rejected::InvalidState(
             "cannot reset the timeline ledger: the data comes from this cluster's own primary"
                 .to_owned(),
         ));
@@ -55,8 +55,8 @@ pub(in crate::change) fn reset_ledger(
         return Ok(Applied::Unchanged);
     }
     state.ledger = empty_ledger;
-    state.live_rules.clear();
-    (state.trunk, state.fast_forward) = (None, None);
+    state.live_quorums.clear();
+    (state.lineage, state.fast_forward) = (None, None);
     let text = if is_foreign {
         format!("continues from timeline {timeline} of the remote cluster")
     } else {

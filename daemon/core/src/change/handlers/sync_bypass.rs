@@ -18,7 +18,7 @@ pub(in crate::change) fn record(
         .granted()
         .is_some_and(|epoch_state| epoch_state.holder == report.member);
     if !is_primary {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "{} is no longer the primary",
             report.member
         )));

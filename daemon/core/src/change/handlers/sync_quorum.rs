@@ -28,7 +28,7 @@ const MAX_PROPOSALS: usize = 8;
 /// and none has more WAL than the candidate. These two checks are skipped in `async` mode, and for
 /// a forced failover whose grant records the possible loss.
 pub(in crate::change) fn check_grant(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
-    check_new_quorum(state, &grant.first_rule, grant.epoch, &grant.member)?;
+    check_new_quorum(state, &grant.first_quorum, grant.epoch, &grant.member)?;
     let own = (&grant.member, grant.incarnation);
     restore::check_grant(state, own, (grant.parent, grant.start))?;
     if state.settings.mode == Mode::Async {
@@ -81,7 +81,7 @@ fn check_seal(state: &ClusterState, grant: &Grant, seal: &SealReport) -> Result<
 /// Checks that the first sync quorum has k > 0 and contains only sealed members whose WAL is a
 /// prefix of the candidate's.
 fn check_first_quorum(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
-    let quorum = &grant.first_rule;
+    let quorum = &grant.first_quorum;
     if quorum.k == 0 {
         return Err(Rejected::BadRule(
             "the first synchronous quorum of an epoch must require at least one standby".to_owned(),
@@ -132,7 +132,7 @@ fn check_new_quorum(
     epoch: Epoch,
     primary: &MemberName,
 ) -> Result<(), Rejected> {
-    let expected = SyncQuorumId(state.last_rule.0 + 1);
+    let expected = SyncQuorumId(state.last_quorum.0 + 1);
     if quorum.id != expected {
         return Err(Rejected::BadRule(format!(
             "invalid synchronous quorum id {} (expected {expected})",
@@ -194,8 +194,8 @@ pub(in crate::change) fn propose(
     if open >= MAX_PROPOSALS {
         return Err(Rejected::TooManyProposals(open));
     }
-    state.last_rule = quorum.id;
-    state.live_rules.push(quorum.clone());
+    state.last_quorum = quorum.id;
+    state.live_quorums.push(quorum.clone());
     record_history(
         state,
         at,
@@ -210,7 +210,7 @@ pub(in crate::change) fn propose(
 /// the grant or was activated.
 fn proposals(state: &ClusterState, epoch: Epoch) -> Vec<SyncQuorumId> {
     let of_epoch = state
-        .live_rules
+        .live_quorums
         .iter()
         .filter(|quorum| quorum.epoch == epoch);
     of_epoch.skip(1).map(|quorum| quorum.id).collect()
@@ -228,7 +228,7 @@ pub(in crate::change) fn activate(
     let epoch_state = epoch_state_mut(state, epoch)?;
     require_granted(epoch_state)?;
     let Some(fork) = epoch_state.fork else {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "epoch {epoch} is not promoted yet"
         )));
     };
@@ -240,19 +240,19 @@ pub(in crate::change) fn activate(
     let was_activated = epoch_state.is_activated;
     let holder = epoch_state.holder.clone();
     let is_target = |live: &&SyncQuorum| live.id == quorum_id && live.epoch == epoch;
-    let Some(live) = state.live_rules.iter().find(is_target).cloned() else {
+    let Some(live) = state.live_quorums.iter().find(is_target).cloned() else {
         return Err(Rejected::BadRule(format!(
             "synchronous quorum {quorum_id} is not live in epoch {epoch}"
         )));
     };
     check_acknowledged(&live, by)?;
-    if let Some(epoch_state) = &mut state.reign {
+    if let Some(epoch_state) = &mut state.latest_epoch {
         epoch_state.is_activated = true;
     }
     restore::on_activation(state);
-    let before = state.live_rules.len();
-    state.live_rules.retain(|live| live.id >= quorum_id);
-    let is_changed = !was_activated || state.live_rules.len() != before;
+    let before = state.live_quorums.len();
+    state.live_quorums.retain(|live| live.id >= quorum_id);
+    let is_changed = !was_activated || state.live_quorums.len() != before;
     if !was_activated {
         // For k = 0, keep the text that older versions produced from the same log entries.
         let text = match live.k {
@@ -296,18 +296,18 @@ pub(in crate::change) fn withdraw(
     let epoch_state = epoch_state_mut(state, epoch)?;
     require_granted(epoch_state)?;
     let holder = epoch_state.holder.clone();
-    let is_live = state.live_rules.iter().any(|live| live.id == quorum_id);
-    if !is_live && quorum_id <= state.last_rule {
+    let is_live = state.live_quorums.iter().any(|live| live.id == quorum_id);
+    if !is_live && quorum_id <= state.last_quorum {
         return Ok(Applied::Unchanged);
     }
     if !proposals(state, epoch).contains(&quorum_id) {
         return Err(Rejected::NotAProposal(quorum_id));
     }
-    state.live_rules.retain(|live| live.id != quorum_id);
+    state.live_quorums.retain(|live| live.id != quorum_id);
     record_history(
         state,
         at,
-        EventKind::RuleWithdrawn,
+        EventKind::QuorumWithdrawn,
         Some(&holder),
         format!("rule {quorum_id}"),
     );
@@ -328,7 +328,7 @@ pub(in crate::change) fn fast_forward(
         });
     }
     if let Some(epoch_state) = state.granted() {
-        return Err(Rejected::WrongMoment(format!(
+        return Err(Rejected::InvalidState(format!(
             "epoch {} is still granted",
             epoch_state.epoch
         )));

@@ -204,7 +204,7 @@ fn unreachable(view: &ClusterView, name: &MemberName) -> Problem {
     if let Some(seen) = view.reports.get(name) {
         message.push_str(&format!(" (last report {} s ago)", seen.age.as_secs()));
     }
-    let rules = &view.state.live_rules;
+    let rules = &view.state.live_quorums;
     if rules.iter().any(|rule| rule.set.contains_key(name)) {
         message.push_str("; this synchronous standby cannot report its end of WAL for a failover");
     }

@@ -39,7 +39,7 @@ pub fn fault_tolerance(view: &ClusterView, acknowledging: &BTreeSet<MemberName>)
     };
     let reachable = reachable_standbys(view, &epoch_state.holder);
     let spare = spare_votes(view);
-    let of_epoch = state.live_rules.iter();
+    let of_epoch = state.live_quorums.iter();
     let of_epoch: Vec<&SyncQuorum> = of_epoch
         .filter(|rule| rule.epoch == epoch_state.epoch)
         .collect();
@@ -81,7 +81,7 @@ fn spare_with_primary(view: &ClusterView, reachable: &[&MemberReport]) -> i64 {
                 && view.state.tags_of(&report.member).priority() > 0
         });
     let spare_candidates = signed(promotable.count()) - 1;
-    let rules = with_joint_quorums(&view.state.live_rules);
+    let rules = with_joint_quorums(&view.state.live_quorums);
     let by_rules = rules.iter().map(|rule| spare_seals(rule, reachable));
     by_rules.fold(spare_candidates, i64::min)
 }
@@ -208,7 +208,7 @@ impl BlockedFailover {
 /// copy of an acknowledged commit.
 pub fn blocked(view: &ClusterView) -> Option<BlockedFailover> {
     let state = view.state;
-    let is_between = state.granted().is_none() && state.reign.is_some();
+    let is_between = state.granted().is_none() && state.latest_epoch.is_some();
     // A restore waits for other conditions and reports them itself.
     if !is_between || state.settings.mode == Mode::Async || awaited(view).is_some() {
         return None;

@@ -43,7 +43,7 @@ fn problem(kind: MemberKind, report: &MemberReport) -> Option<String> {
         PostgresStatus::Standby(standby) => {
             let receiver = standby.receiver.as_ref();
             let streams = receiver.is_some_and(|receiver| receiver.is_streaming);
-            (!streams && !standby.lives_on_archive).then(|| "not streaming".to_owned())
+            (!streams && !standby.is_archive_only).then(|| "not streaming".to_owned())
         }
         other => Some(format!("PostgreSQL state is \"{}\"", other.as_str())),
     }

@@ -116,7 +116,7 @@ pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
         ));
     };
     let reachable = reachable_standbys(view, primary);
-    let quorums = with_joint_quorums(&state.live_rules);
+    let quorums = with_joint_quorums(&state.live_quorums);
     let quorum = quorums
         .iter()
         .find(|quorum| spare_seals(quorum, &reachable) < 0)?;
@@ -143,10 +143,10 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
     }
     let mut state: ClusterState = view.state.clone();
     let primary = state
-        .reign
+        .latest_epoch
         .as_ref()
         .map(|epoch_state| epoch_state.holder.clone());
-    if let Some(epoch_state) = &mut state.reign {
+    if let Some(epoch_state) = &mut state.latest_epoch {
         epoch_state.phase = Phase::Revoked;
         epoch_state.ended_because = Some(Cause::PrimarySilent);
     }

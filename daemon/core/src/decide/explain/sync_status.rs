@@ -98,7 +98,7 @@ pub fn sync_status(view: &ClusterView) -> SyncStatus {
 
 /// Leader rule: reports blocked commits. It comes after the rules that could unblock them.
 pub(crate) fn writes_wait(view: &ClusterView) -> Verdict {
-    let is_synchronous = view.state.live_rules.iter().any(|rule| rule.k > 0);
+    let is_synchronous = view.state.live_quorums.iter().any(|rule| rule.k > 0);
     let Some(sync) = sync_report(view).filter(|_| is_synchronous) else {
         return Verdict::Pass;
     };
@@ -128,7 +128,7 @@ impl<'a> LiveQuorums<'a> {
     fn of(view: &ClusterView<'a>, sync: Option<&SyncReport>) -> LiveQuorums<'a> {
         let epoch = view.state.granted().map(|epoch_state| epoch_state.epoch);
         let of_epoch = |rule: &&SyncQuorum| Some(rule.epoch) == epoch;
-        let live: Vec<&SyncQuorum> = view.state.live_rules.iter().filter(of_epoch).collect();
+        let live: Vec<&SyncQuorum> = view.state.live_quorums.iter().filter(of_epoch).collect();
         let proven = sync.and_then(|sync| sync.proven);
         let proven =
             proven.and_then(|proven| live.iter().find(|rule| rule.id == proven.rule).copied());

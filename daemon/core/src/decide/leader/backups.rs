@@ -53,36 +53,36 @@ fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
         return Verdict::Pass;
     };
     match choose_runner(view, kind) {
-        Ok((taker, daemon_start)) => {
+        Ok((backup_member, daemon_start)) => {
             let begin = Command::BeginBackup {
                 what: kind,
                 due_unix_ms,
-                taker: taker.clone(),
+                backup_member: backup_member.clone(),
                 daemon_start,
             };
-            propose(begin, Reason::BackupDue(taker))
+            propose(begin, Reason::BackupDue(backup_member))
         }
         Err(cause) => Verdict::Wait(Reason::BackupWaits(format!("{}: {cause}", kind.key()))),
     }
 }
 
 fn fail_if_unreachable(view: &ClusterView, run: &BackupRun) -> Verdict {
-    let seen = view.reports.get(&run.taker);
+    let seen = view.reports.get(&run.backup_member);
     let silent = seen.map_or(view.leading_for, |seen| seen.age);
     if silent < UNREACHABLE_LIMIT {
         return Verdict::Pass;
     }
     let cause = format!(
         "{} became unreachable for {} s while running the job",
-        run.taker,
+        run.backup_member,
         UNREACHABLE_LIMIT.as_secs()
     );
     let fail = Command::EndBackup {
         run: run.index,
-        member: run.taker.clone(),
+        member: run.backup_member.clone(),
         outcome: BackupOutcome::Failed { why: cause },
     };
-    propose(fail, Reason::BackupVoid(run.taker.clone()))
+    propose(fail, Reason::BackupAbandoned(run.backup_member.clone()))
 }
 
 /// The scheduled time of the job to run now. If there was no run yet, this is the latest past time,

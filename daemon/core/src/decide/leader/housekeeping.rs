@@ -68,7 +68,7 @@ pub fn initialize(view: &ClusterView) -> Verdict {
                         system_identifier,
                         timeline,
                     },
-                    Reason::FirstDataExists(name.clone()),
+                    Reason::Bootstrapped(name.clone()),
                 )
             }
             _ => Verdict::Wait(Reason::Initializing(name.clone())),
@@ -91,7 +91,7 @@ fn choose_initializer(view: &ClusterView) -> Verdict {
         .map(|report| report.member.clone())
         .collect();
     if with_data.len() > 1 {
-        return Verdict::Wait(Reason::SeveralBringData(with_data));
+        return Verdict::Wait(Reason::SeveralHaveData(with_data));
     }
     // Run initdb only when all database members are reachable, because an unreachable one may have
     // data.

@@ -218,7 +218,7 @@ fn may_take_over(
         .as_ref()
         .is_some_and(|receiver| receiver.is_streaming);
     match follows.filter(|_| streams) {
-        None if standby.lives_on_archive => {
+        None if standby.is_archive_only => {
             return Err("restores WAL from the archive only (nostream)".to_owned());
         }
         None => return Err("is not streaming from the primary".to_owned()),

@@ -41,18 +41,18 @@ pub fn switch_generation(view: &ClusterView) -> Verdict {
             epoch: epoch_state.epoch,
             reason: Cause::Restore,
         },
-        None => Command::TurnGeneration {
+        None => Command::BeginGeneration {
             restore: restore.id.clone(),
         },
     };
     propose(
         command,
-        Reason::RestoreTurns(restore.wish.target.to_string()),
+        Reason::RestoreBeginsGeneration(restore.spec.target.to_string()),
     )
 }
 
 fn fail_if_unreachable(view: &ClusterView, restore: &Restore) -> Verdict {
-    let member = &restore.wish.member;
+    let member = &restore.spec.member;
     let seen = view.reports.get(member);
     let silent = seen.map_or(view.leading_for, |seen| seen.age);
     if silent < UNREACHABLE_LIMIT {
@@ -66,7 +66,7 @@ fn fail_if_unreachable(view: &ClusterView, restore: &Restore) -> Verdict {
         id: restore.id.clone(),
         why,
     };
-    propose(fail, Reason::RestoreVoid(member.clone()))
+    propose(fail, Reason::RestoreAbandoned(member.clone()))
 }
 
 /// The members that the first promotion of a generation waits for: the one with the restored copy
@@ -84,12 +84,12 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
     if !is_undone || view.ended_age >= UNDO_TIMEOUT {
         return None;
     }
-    let has_aside = |name: &&MemberName| {
+    let has_previous_data = |name: &&MemberName| {
         let report = view.fresh(name);
-        report.is_some_and(|report| report.health.keeps_aside.as_ref() == Some(&restore.id))
+        report.is_some_and(|report| report.health.keeps_previous_data.as_ref() == Some(&restore.id))
     };
     let all = view.state.databases().map(|(name, _)| name);
-    let members: Vec<MemberName> = all.filter(has_aside).cloned().collect();
+    let members: Vec<MemberName> = all.filter(has_previous_data).cloned().collect();
     (!members.is_empty()).then_some(Reason::RestoreWaits(members))
 }
 
@@ -124,8 +124,8 @@ pub fn cannot_undo(view: &ClusterView) -> Option<String> {
 /// Whether the member has pre-restore data, either moved aside or still in place because it has not
 /// joined the restored cluster yet.
 fn has_pre_restore_data(state: &ClusterState, restore: &Restore, report: &MemberReport) -> bool {
-    if report.health.keeps_aside.is_some() {
-        return report.health.keeps_aside.as_ref() == Some(&restore.id);
+    if report.health.keeps_previous_data.is_some() {
+        return report.health.keeps_previous_data.as_ref() == Some(&restore.id);
     }
     let end_of_wal = match &report.postgres {
         PostgresStatus::Standby(standby) => (standby.timeline, standby.end_of_wal()),

@@ -351,7 +351,7 @@ fn can_be_spared(
         let acknowledging = set.keys().filter(confirms).count() as u64;
         k >= view.state.settings.wanted_k() && acknowledging >= u64::from(k)
     });
-    if enough && view.state.live_rules.len() == 1 {
+    if enough && view.state.live_quorums.len() == 1 {
         return Ok(());
     }
     Err(NotReady::Temporary(format!(
@@ -408,7 +408,7 @@ pub fn revert_parameters(view: &ClusterView) -> Verdict {
                 expected: Some(view.state.settings_revision()),
                 by: format!("clusterd: {message}"),
             },
-            Reason::ParametersTakenBack(message),
+            Reason::ParametersReverted(message),
         );
     }
     Verdict::Pass

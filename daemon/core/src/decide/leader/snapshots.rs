@@ -24,7 +24,7 @@ pub fn fail_if_unreachable(view: &ClusterView) -> Verdict {
     let Some((id, snapshot)) = open.next() else {
         return Verdict::Pass;
     };
-    let seen = view.reports.get(&snapshot.taker);
+    let seen = view.reports.get(&snapshot.backup_member);
     let silent = seen.map_or(view.leading_for, |seen| seen.age);
     if silent < UNREACHABLE_LIMIT {
         return Verdict::Pass;
@@ -33,11 +33,14 @@ pub fn fail_if_unreachable(view: &ClusterView) -> Verdict {
         id: id.clone(),
         why: format!(
             "{} became unreachable for {} s while taking the snapshot",
-            snapshot.taker,
+            snapshot.backup_member,
             UNREACHABLE_LIMIT.as_secs()
         ),
     };
-    propose(fail, Reason::SnapshotVoid(snapshot.taker.clone()))
+    propose(
+        fail,
+        Reason::SnapshotAbandoned(snapshot.backup_member.clone()),
+    )
 }
 
 /// Chooses the member that takes a snapshot: the requested one, or else a streaming standby to

@@ -45,7 +45,10 @@ fn choose_standby_leader(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     }
     let Some(leader) = &state.standby_leader else {
-        let last = state.reign.as_ref().map(|epoch_state| &epoch_state.holder);
+        let last = state
+            .latest_epoch
+            .as_ref()
+            .map(|epoch_state| &epoch_state.holder);
         return match last.or(state.initializer.as_ref()) {
             Some(first) => propose_standby_leader(first.clone(), "it has the most recent data"),
             None => Verdict::Pass,
@@ -75,7 +78,7 @@ fn choose_standby_leader(view: &ClusterView) -> Verdict {
 }
 
 fn propose_standby_leader(member: MemberName, why: &str) -> Verdict {
-    let command = Command::LeadStandbys {
+    let command = Command::SetStandbyLeader {
         member: member.clone(),
         why: why.to_owned(),
     };
@@ -135,7 +138,10 @@ fn update_base_timeline(view: &ClusterView) -> Verdict {
     let is_change =
         |timeline: &TimelineId| state.ledger.base != *timeline || !state.ledger.entries.is_empty();
     match timeline.filter(is_change) {
-        Some(timeline) => propose(Command::BeginOn { timeline }, Reason::BeginsOn(timeline)),
+        Some(timeline) => propose(
+            Command::SetFirstTimeline { timeline },
+            Reason::FirstTimeline(timeline),
+        ),
         None => Verdict::Pass,
     }
 }

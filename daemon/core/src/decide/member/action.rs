@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::{Epoch, Incarnation, Lsn, MemberName, RequestId, TimelineId};
+use crate::model::{Cause, Epoch, Incarnation, Lsn, MemberName, RequestId, TimelineId};
 
 use crate::decide::reason::Reason;
 
@@ -116,7 +116,7 @@ pub enum Action {
         epoch: Epoch,
     },
     /// Send this command to the leader until it is applied.
-    Tell(Box<Command>),
+    Submit(Box<Command>),
     /// Recreate `standby.signal` under the running primary.
     RestoreSignal,
     /// Allow client connections.
@@ -186,19 +186,19 @@ pub enum Action {
         request: RequestId,
     },
     /// Stop PostgreSQL and move the pre-restore data directory aside, unchanged.
-    SetAside {
+    SavePreviousData {
         /// The restore request.
         restore: RequestId,
     },
     /// Install the restored copy as the data directory.
-    TakeRestored {
+    InstallRestoredData {
         /// The incarnation of the restored copy.
         incarnation: Incarnation,
     },
     /// Stop PostgreSQL and move the pre-restore data directory back, to undo a restore.
-    TakeBack,
+    ReinstatePreviousData,
     /// Remove the pre-restore data directory.
-    DropAside,
+    RemovePreviousData,
 }
 
 impl Action {
@@ -207,13 +207,13 @@ impl Action {
     pub fn leaves_server_unchanged(&self) -> bool {
         matches!(
             self,
-            Action::Idle | Action::Promise { .. } | Action::MarkUsed { .. } | Action::Tell(_)
+            Action::Idle | Action::Promise { .. } | Action::MarkUsed { .. } | Action::Submit(_)
         )
     }
 
     /// The epoch that the action releases, if it is a `Release`.
     pub fn released_epoch(&self) -> Option<Epoch> {
-        if let Action::Tell(command) = self
+        if let Action::Submit(command) = self
             && let Command::Release { epoch, .. } = **command
         {
             return Some(epoch);
@@ -232,9 +232,9 @@ impl Action {
                 | Action::Clone { .. }
                 | Action::RestartStandby { .. }
                 | Action::LowerParameters { .. }
-                | Action::SetAside { .. }
-                | Action::TakeRestored { .. }
-                | Action::TakeBack
+                | Action::SavePreviousData { .. }
+                | Action::InstallRestoredData { .. }
+                | Action::ReinstatePreviousData
         )
     }
 
@@ -251,6 +251,25 @@ pub struct MemberVerdict {
     pub action: Action,
     /// Why the action was chosen.
     pub reason: Reason,
+}
+
+impl MemberVerdict {
+    /// The epoch that this verdict gives up, and why. The member remembers it, because the server
+    /// that it stops would otherwise look crashed.
+    pub fn relinquishes(&self, current: Epoch) -> Option<(Epoch, Cause)> {
+        match (&self.action, &self.reason) {
+            (Action::Fence { why }, Reason::ReleaseGrant(..) | Reason::CannotWrite(_)) => {
+                Some((current, Cause::from_text(why)))
+            }
+            (_, Reason::LeaseLost(epoch)) => Some((*epoch, Cause::LeaseExpired)),
+            // The cause stays the same if the lease runs out before the Release is committed.
+            (Action::Submit(command), _) => match &**command {
+                Command::Release { epoch, why, .. } => Some((*epoch, why.clone())),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
 }
 
 pub(super) fn act(action: Action, reason: Reason) -> MemberVerdict {

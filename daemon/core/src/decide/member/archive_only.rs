@@ -24,7 +24,7 @@ pub fn attach(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdi
         epoch: epoch_state.epoch,
         from: WalFrom::Archive,
     };
-    is_wanted(view).then(|| act(action(), Reason::LivesOnArchive))
+    is_wanted(view).then(|| act(action(), Reason::ArchiveOnly))
 }
 
 /// Switches a following standby between streaming and archive-only mode to match its tag. `None` if
@@ -34,8 +34,8 @@ pub fn change(
     epoch_state: &EpochState,
     standby: &Standby,
 ) -> Option<MemberVerdict> {
-    match standby.lives_on_archive {
-        true if is_wanted(view) => Some(idle(Reason::LivesOnArchive)),
+    match standby.is_archive_only {
+        true if is_wanted(view) => Some(idle(Reason::ArchiveOnly)),
         true => {
             let action = Action::Attach {
                 to: epoch_state.holder.clone(),

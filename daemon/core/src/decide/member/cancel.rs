@@ -83,7 +83,7 @@ pub fn cancellation(
         | Action::StopDiverged
         | Action::KeepDiverged
         | Action::Prepare { .. }
-        | Action::Tell(_)
+        | Action::Submit(_)
         | Action::RestoreSignal
         | Action::Open { .. }
         | Action::Undrain
@@ -97,10 +97,10 @@ pub fn cancellation(
         | Action::KillForeign
         | Action::RestartStandby { .. }
         | Action::Reload { .. }
-        | Action::SetAside { .. }
-        | Action::TakeRestored { .. }
-        | Action::TakeBack
-        | Action::DropAside => None,
+        | Action::SavePreviousData { .. }
+        | Action::InstallRestoredData { .. }
+        | Action::ReinstatePreviousData
+        | Action::RemovePreviousData => None,
     }
 }
 

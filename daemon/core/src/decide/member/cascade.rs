@@ -60,7 +60,7 @@ fn leads_to_primary(
             .as_ref()
             .filter(|receiver| receiver.is_streaming);
         let follows = standby.follows.as_ref();
-        let follows = follows.filter(|_| receiver.is_some() || standby.lives_on_archive);
+        let follows = follows.filter(|_| receiver.is_some() || standby.is_archive_only);
         hop = &follows
             .filter(|upstream| upstream.epoch == epoch_state.epoch)?
             .member;

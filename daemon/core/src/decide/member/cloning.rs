@@ -70,7 +70,7 @@ pub fn clone(
     let corruption = (is_repair || avoids_primary)
         .then(|| "the old copy is kept because corruption was found".to_owned());
     match why_keep_old_data(view, epoch_state, shortage).or(corruption) {
-        Some(why) => idle(Reason::NoRoom(format!("{space}; {why}"))),
+        Some(why) => idle(Reason::NoSpace(format!("{space}; {why}"))),
         None => act(
             clone(from.clone(), Some(shortage.needs_bytes)),
             Reason::CloneInPlace(from.clone(), space),
@@ -146,7 +146,7 @@ fn why_keep_old_data(
     if !epoch_state.is_activated {
         return Some("the primary is not active yet".to_owned());
     }
-    let mut rules = view.state.live_rules.iter();
+    let mut rules = view.state.live_quorums.iter();
     if rules.any(|rule| rule.epoch != epoch_state.epoch || rule.set.contains_key(view.me)) {
         return Some("this copy may still be needed to protect acknowledged commits".to_owned());
     }

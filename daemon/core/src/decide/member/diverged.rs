@@ -137,7 +137,7 @@ fn is_leader(view: &MemberView) -> bool {
 /// Whether this member must copy its data first. The former primary may have commits that the standby
 /// leader lacks.
 fn needs_copy(view: &MemberView, divergence: &Divergence) -> bool {
-    let was_primary = view.state.reign.as_ref().is_some_and(|epoch_state| {
+    let was_primary = view.state.latest_epoch.as_ref().is_some_and(|epoch_state| {
         epoch_state.holder == *view.me && Some(epoch_state.incarnation) == view.durable.incarnation
     });
     let is_waived = divergence.found_at_index < view.state.site.discarded_before;
@@ -145,7 +145,7 @@ fn needs_copy(view: &MemberView, divergence: &Divergence) -> bool {
 }
 
 fn shortage(view: &MemberView, divergence: &Divergence) -> Option<String> {
-    let CopyState::NoRoom(space) = divergence.copy else {
+    let CopyState::NoSpace(space) = divergence.copy else {
         return None;
     };
     needs_copy(view, divergence).then(|| {

@@ -26,7 +26,7 @@ pub fn promotion_blockers(
     let health = view.health;
     let was_refused = refused_at.is_some_and(|at| view.now.since(at) < PRE_PROMOTE_RETRY_DELAY);
     let is_paused =
-        matches!(view.postgres, PostgresStatus::Standby(standby) if standby.has_too_little);
+        matches!(view.postgres, PostgresStatus::Standby(standby) if standby.has_low_parameter);
     let missing = health.missing_volume.iter();
     let conditions = [
         retries.not_promotable(view.now),

@@ -46,7 +46,7 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
         }
         PostgresStatus::Starting { .. } if !is_used => idle(Reason::Starting),
         PostgresStatus::Stopping if !is_used => idle(Reason::Stopping),
-        PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
+        PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
         PostgresStatus::Unresponsive { for_ms, .. } => {
             let age = Duration::from_millis(*for_ms);
             match cannot_write(view) {
@@ -105,7 +105,7 @@ fn demoted_to<'a>(view: &MemberView<'a>) -> Option<&'a RemotePrimary> {
 /// Releases a grant that cannot be used: marks it used durably, kills all processes, then sends
 /// `Release`.
 pub(super) fn release_grant(view: &MemberView, epoch: Epoch, why: Cause) -> MemberVerdict {
-    let reason = Reason::GiveBack(epoch, why.describe().to_owned());
+    let reason = Reason::ReleaseGrant(epoch, why.describe().to_owned());
     if view.durable.used < epoch {
         return act(Action::MarkUsed { epoch }, reason);
     }
@@ -125,7 +125,7 @@ pub(super) fn release_grant(view: &MemberView, epoch: Epoch, why: Cause) -> Memb
         member: view.me.clone(),
         why,
     };
-    act(Action::Tell(Box::new(release)), Reason::Released(epoch))
+    act(Action::Submit(Box::new(release)), Reason::Released(epoch))
 }
 
 /// While `Release` is in flight, takes the sealing steps that do not start PostgreSQL.
@@ -201,7 +201,7 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
             return act(Action::Prepare { epoch }, Reason::Preparing(epoch));
         }
         let Some(fork) = primary.fork else {
-            return idle(Reason::CannotTell(
+            return idle(Reason::StatusUnknown(
                 "the start of the timeline is unknown".to_owned(),
             ));
         };
@@ -211,8 +211,8 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
             fork,
         };
         return act(
-            Action::Tell(Box::new(promoted)),
-            Reason::TellPromoted(epoch, fork),
+            Action::Submit(Box::new(promoted)),
+            Reason::ReportPromotion(epoch, fork),
         );
     }
     if !epoch_state.is_activated {
@@ -222,7 +222,7 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
         return verdict;
     }
     if !primary.is_open {
-        return act(Action::Open { epoch }, Reason::OpenGate(epoch));
+        return act(Action::Open { epoch }, Reason::AdmitClients(epoch));
     }
     if let Some(verdict) = lower_parameters::stop(view, epoch_state, primary) {
         return verdict;

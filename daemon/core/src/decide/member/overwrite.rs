@@ -26,7 +26,7 @@ fn must_leave_quorum(view: &MemberView, epoch_state: &EpochState) -> bool {
     let state = view.state;
     let is_listed = view.durable.incarnation.is_some_and(|own| {
         state
-            .live_rules
+            .live_quorums
             .iter()
             .any(|quorum| quorum.set.get(view.me) == Some(&own))
     });
@@ -113,7 +113,7 @@ pub fn replaced_data(
 /// and neither can this member, whose data does not match the primary's.
 fn has_complete_source(view: &MemberView, epoch_state: &EpochState) -> bool {
     let of_epoch = |rule: &&SyncQuorum| rule.epoch == epoch_state.epoch;
-    let newest = view.state.live_rules.iter().rev().find(of_epoch);
+    let newest = view.state.live_quorums.iter().rev().find(of_epoch);
     let can_acknowledge = |(name, incarnation): &(&MemberName, &Incarnation)| {
         let member = view.state.members.get(*name);
         *name != view.me && member.is_some_and(|member| member.incarnation == Some(**incarnation))

@@ -11,7 +11,7 @@ use crate::decide::reason::Reason;
 
 /// The former primary that may be granted again during a pause.
 pub fn resumable_primary(state: &ClusterState) -> Option<&MemberName> {
-    let epoch_state = state.reign.as_ref()?;
+    let epoch_state = state.latest_epoch.as_ref()?;
     let cause = epoch_state.ended_because.as_ref()?;
     matches!(cause, Cause::LeaseExpired | Cause::PrimarySilent).then_some(&epoch_state.holder)
 }
@@ -64,12 +64,15 @@ fn is_wanted(view: &MemberView) -> bool {
             && !matches!(request.kind, RequestKind::Reload { .. })
     });
     is_requested
-        || state.reign.as_ref().is_some_and(holds_or_handed_over)
+        || state
+            .latest_epoch
+            .as_ref()
+            .is_some_and(holds_or_handed_over)
         || resumable_primary(state) == Some(view.me)
 }
 
 fn may_leave_stopped(action: &Action) -> bool {
-    if let Action::Tell(command) = action
+    if let Action::Submit(command) = action
         && let crate::change::Command::Release { why, .. } = &**command
     {
         return why.is_deliberate();
@@ -86,8 +89,8 @@ fn may_leave_stopped(action: &Action) -> bool {
             | Action::RestartStandby { .. }
             | Action::StopToLower { .. }
             | Action::KillForeign
-            | Action::SetAside { .. }
-            | Action::TakeRestored { .. }
-            | Action::TakeBack
+            | Action::SavePreviousData { .. }
+            | Action::InstallRestoredData { .. }
+            | Action::ReinstatePreviousData
     )
 }

@@ -33,7 +33,7 @@ pub fn foreign_database(view: &MemberView) -> Option<String> {
 /// Evidence that the server left recovery without a grant. The next start overwrites the control
 /// file, so the caller must persist the finding immediately.
 pub fn unauthorized_promotion(view: &MemberView) -> Option<&'static str> {
-    view.state.reign.as_ref()?;
+    view.state.latest_epoch.as_ref()?;
     match view.postgres {
         PostgresStatus::Primary(primary) if !was_granted(view, primary.timeline) => {
             Some("out of recovery without a grant")
@@ -71,7 +71,7 @@ pub fn rolled_back(view: &MemberView) -> Option<(Lsn, Lsn)> {
 
 /// The epoch that this member holds and has not released yet.
 pub fn unreleased<'a>(view: &MemberView<'a>) -> Option<&'a EpochState> {
-    view.state.reign.as_ref().filter(|epoch_state| {
+    view.state.latest_epoch.as_ref().filter(|epoch_state| {
         epoch_state.holder == *view.me && epoch_state.phase != Phase::Released
     })
 }
@@ -157,7 +157,7 @@ mod tests {
                 start: Lsn(100),
                 fork: Some(Lsn(100)),
             };
-            state.reign = Some(EpochState {
+            state.latest_epoch = Some(EpochState {
                 epoch: entry.epoch,
                 holder: entry.member.clone(),
                 incarnation: entry.incarnation,

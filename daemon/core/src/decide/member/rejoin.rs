@@ -29,7 +29,7 @@ pub const REJOIN_CHECK: &str = "rejoin";
 /// The next action towards following the promoted primary of `epoch_state`.
 pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
     if view.durable.min_epoch > epoch_state.epoch {
-        return idle(Reason::StaleTruth(epoch_state.epoch));
+        return idle(Reason::StaleState(epoch_state.epoch));
     }
     if let Some(verdict) = restore::preserve_old_data(view, epoch_state) {
         return verdict;
@@ -63,7 +63,7 @@ pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
         PostgresStatus::Starting { .. } => idle(Reason::Starting),
         PostgresStatus::Stopping => idle(Reason::Stopping),
         PostgresStatus::Unresponsive { for_ms, .. } => super::unresponsive(*for_ms),
-        PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
+        PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
         PostgresStatus::Primary(_) => act(
             Action::Fence {
                 why: "out of recovery".to_owned(),
@@ -114,9 +114,12 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
     let is_attached = standby.follows.as_ref().is_some_and(|follows| {
         follows.epoch == epoch_state.epoch && cascade::is_source(view, epoch_state, &follows.member)
     });
-    if is_attached && standby.has_too_little {
+    if is_attached && standby.has_low_parameter {
         // A restart picks up the higher value, from the configuration or from the control file.
-        return act(Action::RestartStandby { request: None }, Reason::TooLittle);
+        return act(
+            Action::RestartStandby { request: None },
+            Reason::ParameterTooLow,
+        );
     }
     if is_attached {
         // Divergence was checked before attaching, and all WAL replayed since came from the
@@ -178,7 +181,7 @@ fn is_needed_for_commits(view: &MemberView, epoch_state: &EpochState) -> bool {
     };
     view.state.settings.mode == Mode::Strict
         && !epoch_state.is_activated
-        && view.state.live_rules.last().is_some_and(|rule| {
+        && view.state.live_quorums.last().is_some_and(|rule| {
             let others = rule.set.keys().filter(can_stream).count() as u64;
             rule.set.contains_key(view.me) && others < u64::from(rule.k)
         })
@@ -235,7 +238,7 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
             // Continue from the remote cluster's archive. Histories are compared as soon as the
             // upstream responds.
             (true, Some(_)) => {
-                let reason = Reason::AsksArchive(format!("{upstream} is sending no WAL"));
+                let reason = Reason::NeedsArchive(format!("{upstream} is sending no WAL"));
                 attach(upstream, epoch_state, WalFrom::Both, reason)
             }
             // Detach, so that its history is compared with the upstream's before it attaches again.
@@ -266,7 +269,7 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
     let why = format!("its WAL ends at {end}, but the primary's oldest WAL starts at {oldest}");
     match archive {
         None if view.health.reads_archive() => {
-            let reason = Reason::AsksArchive(why);
+            let reason = Reason::NeedsArchive(why);
             return attach(
                 epoch_state.holder.clone(),
                 epoch_state,
@@ -275,7 +278,7 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
             );
         }
         Some(silent_for) if silent_for < ARCHIVE_TIMEOUT => {
-            return idle(Reason::AsksArchive(why));
+            return idle(Reason::NeedsArchive(why));
         }
         Some(_) | None => {}
     }
@@ -400,7 +403,7 @@ pub fn interrupted(
     }
     if marker == Marker::Initdb && view.state.system_identifier.is_none() {
         return if view.state.initializer.as_ref() == Some(view.me) {
-            act(Action::Initdb, Reason::MakeFirstData)
+            act(Action::Initdb, Reason::RunInitdb)
         } else {
             idle(Reason::NoPrimaryYet)
         };

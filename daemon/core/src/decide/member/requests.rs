@@ -78,7 +78,7 @@ pub(super) fn fail_restart(view: &MemberView, verdict: &MemberVerdict) -> Option
             Action::Idle,
             Reason::VolumeMissing(_)
             | Reason::Unusable(_)
-            | Reason::NoRoom(_)
+            | Reason::NoSpace(_)
             | Reason::RewindNeedsConsent(..),
         ) => verdict.reason.to_string(),
         (Action::StartSealed | Action::Attach { .. }, _) if has_reinit() => view
@@ -95,7 +95,7 @@ pub(super) fn fail_restart(view: &MemberView, verdict: &MemberVerdict) -> Option
         RequestOutcome::Failed { why: why.clone() },
     );
     Some(act(
-        Action::Tell(Box::new(Command::End { id, outcome })),
+        Action::Submit(Box::new(Command::End { id, outcome })),
         Reason::RequestFailed(why),
     ))
 }

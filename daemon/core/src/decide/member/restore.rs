@@ -21,8 +21,9 @@ pub fn member_step(view: &MemberView) -> Option<MemberVerdict> {
     match &restore.stage {
         RestoreStage::Turned { .. } => take_copy(view, restore),
         RestoreStage::Undone => {
-            let aside = view.durable.aside.as_ref()?;
-            (aside.restore == restore.id).then(|| act(Action::TakeBack, Reason::TakeBack))
+            let previous_data = view.durable.previous_data.as_ref()?;
+            (previous_data.restore == restore.id)
+                .then(|| act(Action::ReinstatePreviousData, Reason::ReinstatePreviousData))
         }
         RestoreStage::Copying
         | RestoreStage::Copied(_)
@@ -38,25 +39,25 @@ fn take_copy(view: &MemberView, restore: &Restore) -> Option<MemberVerdict> {
     if member != view.me || view.durable.incarnation == Some(*incarnation) {
         return None;
     }
-    let moved_aside = view.durable.aside.as_ref();
-    if moved_aside.is_some_and(|aside| aside.restore == restore.id) {
-        let take = Action::TakeRestored {
+    let moved_aside = view.durable.previous_data.as_ref();
+    if moved_aside.is_some_and(|previous_data| previous_data.restore == restore.id) {
+        let take = Action::InstallRestoredData {
             incarnation: *incarnation,
         };
-        return Some(act(take, Reason::TakeRestored));
+        return Some(act(take, Reason::InstallRestoredData));
     }
-    Some(set_aside(view, restore))
+    Some(save_previous_data(view, restore))
 }
 
 /// Moves the data directory aside, after removing one that an earlier restore left there.
-fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
-    match view.durable.aside {
-        Some(_) => act(Action::DropAside, Reason::DropAside),
+fn save_previous_data(view: &MemberView, restore: &Restore) -> MemberVerdict {
+    match view.durable.previous_data {
+        Some(_) => act(Action::RemovePreviousData, Reason::RemovePreviousData),
         None => act(
-            Action::SetAside {
+            Action::SavePreviousData {
                 restore: restore.id.clone(),
             },
-            Reason::SetAside,
+            Reason::SavePreviousData,
         ),
     }
 }
@@ -65,24 +66,28 @@ fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
 /// restored primary.
 pub fn preserve_old_data(view: &MemberView, epoch_state: &EpochState) -> Option<MemberVerdict> {
     let restore = view.state.restore.as_ref()?;
-    let trunk = view.state.trunk.as_ref()?;
+    let lineage = view.state.lineage.as_ref()?;
     let is_unconfirmed = matches!(
         restore.stage,
         RestoreStage::Turned { .. } | RestoreStage::Undoing(_)
     );
-    let has_followed = view.durable.line.unwrap_or(Epoch::NONE) > trunk.after;
+    let has_followed = view.durable.line.unwrap_or(Epoch::NONE) > lineage.after;
     if !is_unconfirmed || has_followed || view.durable.incarnation.is_none() {
         return None;
     }
-    Some(overwrite::obstacle(view, epoch_state).map_or_else(|| set_aside(view, restore), idle))
+    Some(
+        overwrite::obstacle(view, epoch_state)
+            .map_or_else(|| save_previous_data(view, restore), idle),
+    )
 }
 
 /// Removes the pre-restore data directory once it is no longer needed and the member is healthy.
 pub fn clean_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
-    let aside = view.durable.aside.as_ref()?;
+    let previous_data = view.durable.previous_data.as_ref()?;
     let is_healthy = matches!(verdict.reason, Reason::Serving(_) | Reason::Following(..));
     let restore = view.state.restore.as_ref();
-    let is_needed = restore.is_some_and(|restore| restore.id == aside.restore && restore.is_open());
+    let is_needed =
+        restore.is_some_and(|restore| restore.id == previous_data.restore && restore.is_open());
     (is_healthy && verdict.action == Action::Idle && !is_needed)
-        .then(|| act(Action::DropAside, Reason::DropAside))
+        .then(|| act(Action::RemovePreviousData, Reason::RemovePreviousData))
 }

@@ -47,7 +47,7 @@ impl Operation {
             Action::StartSealed => Operation::Start,
             Action::FastForward { .. } => Operation::FastForward,
             Action::Promote { .. } => Operation::Promote,
-            Action::Tell(_) => Operation::Notify,
+            Action::Submit(_) => Operation::Notify,
             _ => Operation::Other,
         }
     }
@@ -146,7 +146,7 @@ impl Retries {
                 id: id.clone(),
                 outcome: RequestOutcome::Failed { why: why.clone() },
             };
-            return act(Action::Tell(Box::new(end)), Reason::RequestFailed(why));
+            return act(Action::Submit(Box::new(end)), Reason::RequestFailed(why));
         }
         let delay = operation.delay(failures.count);
         match delay.saturating_sub(view.now.since(failures.last)) {

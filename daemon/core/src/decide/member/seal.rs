@@ -24,7 +24,7 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
         return act(Action::Promise { epoch: target }, Reason::Promise(target));
     }
     if view.durable.min_epoch > target {
-        return idle(Reason::StaleTruth(target));
+        return idle(Reason::StaleState(target));
     }
     match view.postgres {
         PostgresStatus::Standby(standby) => {
@@ -72,7 +72,7 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
         }
         PostgresStatus::Stopping => idle(Reason::Stopping),
         PostgresStatus::Unresponsive { for_ms, .. } => super::unresponsive(*for_ms),
-        PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
+        PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
         PostgresStatus::Empty => idle(Reason::NothingToSeal(
             "the data directory is empty".to_owned(),
         )),

@@ -43,7 +43,7 @@ pub fn members_with_slots<'a>(
 /// Whether a live sync quorum lists the member.
 fn is_in_live_quorum(state: &ClusterState, name: &MemberName) -> bool {
     state
-        .live_rules
+        .live_quorums
         .iter()
         .any(|rule| rule.set.contains_key(name))
 }

@@ -89,7 +89,7 @@ pub fn review(view: &MemberView, verdict: MemberVerdict) -> MemberVerdict {
         (Some(Reason::SourceRefused(why)), Some(id)) => {
             let outcome = RequestOutcome::Failed { why: why.clone() };
             let end = Command::End { id, outcome };
-            act(Action::Tell(Box::new(end)), Reason::RequestFailed(why))
+            act(Action::Submit(Box::new(end)), Reason::RequestFailed(why))
         }
         // An operator may replace the data of a member other than the standby leader.
         (Some(_), Some(_)) if !clones_remote => verdict,
@@ -109,9 +109,9 @@ fn replay_archive(view: &MemberView, epoch_state: &EpochState) -> Option<MemberV
     if follows.member != epoch_state.holder || follows.member.as_str() != REMOTE {
         return None;
     }
-    let reason = Reason::AsksArchive("a handoff is in progress".to_owned());
-    if standby.lives_on_archive {
-        return (!standby.has_too_little).then(|| idle(reason));
+    let reason = Reason::NeedsArchive("a handoff is in progress".to_owned());
+    if standby.is_archive_only {
+        return (!standby.has_low_parameter).then(|| idle(reason));
     }
     let attach = Action::Attach {
         to: epoch_state.holder.clone(),

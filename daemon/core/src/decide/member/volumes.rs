@@ -80,9 +80,9 @@ fn while_incomplete(
         }
         Action::Promise { .. }
         | Action::MarkUsed { .. }
-        | Action::Tell(_)
+        | Action::Submit(_)
         | Action::Reload { .. } => true,
-        Action::Idle => matches!(verdict.reason, Reason::NoRoom(_)),
+        Action::Idle => matches!(verdict.reason, Reason::NoSpace(_)),
         // An operator may fill a new, empty volume.
         Action::Clone {
             request: Some(id), ..
@@ -91,10 +91,10 @@ fn while_incomplete(
             !missing.is_unmounted && request.is_some_and(|request| !request.is_repair())
         }
         // An interrupted step of a restore also leaves directories empty.
-        Action::SetAside { .. }
-        | Action::TakeRestored { .. }
-        | Action::TakeBack
-        | Action::DropAside => !missing.is_unmounted,
+        Action::SavePreviousData { .. }
+        | Action::InstallRestoredData { .. }
+        | Action::ReinstatePreviousData
+        | Action::RemovePreviousData => !missing.is_unmounted,
         _ => false,
     };
     if is_allowed {
@@ -114,7 +114,7 @@ fn refuse(action: Action, why: String) -> MemberVerdict {
     };
     let outcome = RequestOutcome::Failed { why: why.clone() };
     act(
-        Action::Tell(Box::new(Command::End { id, outcome })),
+        Action::Submit(Box::new(Command::End { id, outcome })),
         Reason::RequestFailed(why),
     )
 }
@@ -152,7 +152,7 @@ fn has_successor(view: &MemberView, epoch_state: &EpochState) -> bool {
         seen.is_some_and(|seen| follows(seen, epoch_state))
     };
     let has_every_commit = state
-        .live_rules
+        .live_quorums
         .iter()
         .all(|rule| rule.k > 0 && rule.set.keys().all(streams));
     state.pause.is_none()

@@ -45,7 +45,7 @@ pub fn record(view: &ClusterView) -> Verdict {
     };
     if has_changed {
         propose(
-            Command::TellBypass(Box::new(current)),
+            Command::ReportBypass(Box::new(current)),
             Reason::CommitsBypassed(epoch_state.holder.clone()),
         )
     } else {

@@ -44,7 +44,7 @@ const DAEMON_ABSENCE_LEASES: u32 = 2;
 
 /// The leader's view of synchronous replication on the primary.
 struct PrimaryView<'a> {
-    reign: &'a EpochState,
+    latest_epoch: &'a EpochState,
     primary: &'a Primary,
     sync: &'a SyncReport,
     /// The latest sync quorum of the epoch.
@@ -65,10 +65,10 @@ pub fn sync_standbys(view: &ClusterView) -> Verdict {
     if seen.has_open_proposal && seen.sync.unusable == Some(seen.newest.id) {
         return propose(
             Command::Withdraw {
-                epoch: seen.reign.epoch,
+                epoch: seen.latest_epoch.epoch,
                 rule: seen.newest.id,
             },
-            Reason::RuleWithdrawn(seen.newest.to_string()),
+            Reason::QuorumWithdrawn(seen.newest.to_string()),
         );
     }
     let facts = standby_facts(view, Some(seen.sync));
@@ -80,7 +80,7 @@ pub fn sync_standbys(view: &ClusterView) -> Verdict {
         // does not block commits.
         Selection::PrimaryIsolated { .. } if view.state.pause.is_some() => Verdict::Pass,
         Selection::PrimaryIsolated { lasted } => primary_isolated(view, &seen, lasted),
-        Selection::Changed(change) => change_rule(view, &seen, &facts, change),
+        Selection::Changed(change) => change_quorum(view, &seen, &facts, change),
     }
 }
 
@@ -104,13 +104,13 @@ fn primary_view<'a>(view: &'a ClusterView) -> Option<PrimaryView<'a>> {
     };
     let mut of_epoch = view
         .state
-        .live_rules
+        .live_quorums
         .iter()
         .filter(|rule| rule.epoch == epoch_state.epoch);
     let first = of_epoch.next()?;
     let newest = of_epoch.next_back().unwrap_or(first);
     Some(PrimaryView {
-        reign: epoch_state,
+        latest_epoch: epoch_state,
         primary,
         sync,
         newest,
@@ -123,14 +123,15 @@ fn activate(view: &ClusterView, seen: &PrimaryView) -> Verdict {
     let Some(proven) = seen.sync.proven else {
         return Verdict::Pass;
     };
-    let live = &view.state.live_rules;
+    let live = &view.state.live_quorums;
     let Some(rule) = live
         .iter()
-        .find(|rule| rule.id == proven.rule && rule.epoch == seen.reign.epoch)
+        .find(|rule| rule.id == proven.rule && rule.epoch == seen.latest_epoch.epoch)
     else {
         return Verdict::Pass;
     };
-    let is_done = seen.reign.is_activated && live.first().map(|first| first.id) == Some(rule.id);
+    let is_done =
+        seen.latest_epoch.is_activated && live.first().map(|first| first.id) == Some(rule.id);
     // If the server has since been given a newer sync quorum, that one is in effect too and the
     // reported LSN does not cover it.
     if is_done || seen.sync.given > rule.id && !is_unusable(seen, rule.id) {
@@ -148,12 +149,12 @@ fn activate(view: &ClusterView, seen: &PrimaryView) -> Verdict {
     }
     propose(
         Command::Activate {
-            epoch: seen.reign.epoch,
+            epoch: seen.latest_epoch.epoch,
             rule: rule.id,
             at: proven.x,
             by,
         },
-        Reason::RuleProven(rule.to_string()),
+        Reason::QuorumVerified(rule.to_string()),
     )
 }
 
@@ -365,7 +366,7 @@ fn has_fresh_renewal(view: &ClusterView) -> bool {
         && view.grant_age.is_none_or(|age| view.base_age < age)
 }
 
-fn change_rule(
+fn change_quorum(
     view: &ClusterView,
     seen: &PrimaryView,
     facts: &BTreeMap<MemberName, StandbyFacts>,
@@ -386,8 +387,8 @@ fn change_rule(
         return verdict;
     }
     let rule = SyncQuorum {
-        id: SyncQuorumId(view.state.last_rule.0 + 1),
-        epoch: seen.reign.epoch,
+        id: SyncQuorumId(view.state.last_quorum.0 + 1),
+        epoch: seen.latest_epoch.epoch,
         k: change.k,
         set: change.set.clone(),
     };
@@ -406,7 +407,7 @@ fn while_standbys_attach(
 ) -> Option<Verdict> {
     // After a restore no other member has the data, and none is cloned before activation.
     let is_restored = view.state.awaited_copy().is_some();
-    if view.state.settings.wanted_k() == 0 || seen.reign.is_activated || is_restored {
+    if view.state.settings.wanted_k() == 0 || seen.latest_epoch.is_activated || is_restored {
         return None;
     }
     let may_connect = |standby: &&StandbyFacts| {
@@ -450,11 +451,11 @@ fn reason(newest: &SyncQuorum, change: Change) -> Reason {
 /// prolong the outage. An intact connection points to a busy disk at either end, which a failover
 /// does not help, so then only a hang ends the epoch.
 fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) -> Verdict {
-    let has_intact_link = view.fresh(&seen.reign.holder).is_some_and(|report| {
+    let has_intact_link = view.fresh(&seen.latest_epoch.holder).is_some_and(|report| {
         let mut intact = report.health.intact_links.iter();
         intact.any(|name| seen.newest.set.contains_key(name))
     });
-    let limit = match (seen.reign.is_activated, has_intact_link) {
+    let limit = match (seen.latest_epoch.is_activated, has_intact_link) {
         (true, false) => view.times.lease / 2,
         (true, true) => view.times.lease * 4,
         (false, _) => view.times.lease * 2,
@@ -468,7 +469,7 @@ fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) ->
 fn replication_lost(seen: &PrimaryView, lasted: Duration) -> Verdict {
     propose(
         Command::Revoke {
-            epoch: seen.reign.epoch,
+            epoch: seen.latest_epoch.epoch,
             reason: Cause::ReplicationLost,
         },
         Reason::ReplicationLost(lasted),

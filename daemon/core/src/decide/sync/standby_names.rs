@@ -90,7 +90,7 @@ pub fn next_step(view: &SetterView) -> SetterStep {
         return SetterStep::Poisoned { name };
     }
     let of_epoch = |rule: &&SyncQuorum| rule.epoch == view.epoch;
-    let Some(newest) = view.state.live_rules.iter().rev().find(of_epoch) else {
+    let Some(newest) = view.state.live_quorums.iter().rev().find(of_epoch) else {
         return idle("the local cluster state has no sync quorum for this epoch");
     };
     let in_force = &view.primary.sync_names;
@@ -132,7 +132,7 @@ pub fn first_value(
     epoch: Epoch,
     confirmed_newest: Option<SyncQuorumId>,
 ) -> (SyncQuorumId, String) {
-    let mut rules = state.live_rules.iter().rev();
+    let mut rules = state.live_quorums.iter().rev();
     match rules.find(|rule| rule.epoch == epoch) {
         Some(rule) if rule.k == 0 || confirmed_newest == Some(rule.id) => {
             (rule.id, names_text(rule))
@@ -148,7 +148,7 @@ fn idle(why: &'static str) -> SetterStep {
 /// Whether commits may still pass without waiting, because this server was given an empty sync
 /// quorum that is still live.
 fn was_empty(view: &SetterView, newest: &SyncQuorum) -> bool {
-    view.state.live_rules.iter().any(|rule| {
+    view.state.live_quorums.iter().any(|rule| {
         rule.epoch == view.epoch && rule.k == 0 && rule.id < newest.id && view.given >= rule.id
     })
 }
@@ -179,7 +179,7 @@ fn verify_in_effect(view: &SetterView, newest: &SyncQuorum) -> SetterStep {
     };
     let older = view
         .state
-        .live_rules
+        .live_quorums
         .iter()
         .filter(|rule| rule.epoch == view.epoch && rule.id < newest.id);
     let k_changes = older.clone().any(|rule| rule.k != newest.k);

@@ -188,8 +188,8 @@ impl StandbyWatch {
             late_for_ms: late(track),
             has_failed: track.has_failed,
         });
-        let of_rule = newest.iter().flat_map(|rule| &rule.set);
-        let never = of_rule.filter(|(member, incarnation)| {
+        let of_quorum = newest.iter().flat_map(|rule| &rule.set);
+        let never = of_quorum.filter(|(member, incarnation)| {
             let is_same =
                 |name: &SyncName| name.member == **member && name.incarnation == **incarnation;
             !self.tracks.keys().any(is_same)

@@ -117,7 +117,7 @@ pub fn objectives(
             verified_at.map(Measured::Since),
             match verification {
                 _ if verified_at != scheduled_at => "by the handoff".to_owned(),
-                Some(run) => format!("by {}", run.taker),
+                Some(run) => format!("by {}", run.backup_member),
                 None => "no scheduled verification has succeeded".to_owned(),
             },
             ObjectiveStatus::Breached,
@@ -245,7 +245,7 @@ fn last_scheduled_restore(state: &ClusterState) -> Option<(Measured, String)> {
                 let backup = verification.backup.as_deref().unwrap_or("(none)");
                 let description = format!(
                     "restore of {backup} on {}, until the first answered query",
-                    run.taker
+                    run.backup_member
                 );
                 let measured = Measured::Took {
                     ms: verification.rto_ms?,

@@ -86,9 +86,11 @@ pub struct PreRestoreState {
     /// The latest epoch before the restore.
     pub epoch: Epoch,
     /// The lineage of the previous generation.
-    pub trunk: Option<Box<GenerationLineage>>,
+    #[serde(rename = "trunk")]
+    pub lineage: Option<Box<GenerationLineage>>,
     /// The sync quorums under which commits may have been acknowledged.
-    pub live_rules: Vec<SyncQuorum>,
+    #[serde(rename = "live_rules")]
+    pub live_quorums: Vec<SyncQuorum>,
 }
 
 /// The progress of a restore.
@@ -126,7 +128,8 @@ pub struct Restore {
     /// The id chosen by the client.
     pub id: RequestId,
     /// The requested parameters.
-    pub wish: RestoreSpec,
+    #[serde(rename = "wish")]
+    pub spec: RestoreSpec,
     /// The start time, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
     /// The log index at which the restore began.
@@ -190,7 +193,8 @@ pub enum LineageRoot {
         /// The latest epoch before the restore.
         epoch: Epoch,
         /// The lineage before the restore.
-        trunk: Option<Box<GenerationLineage>>,
+        #[serde(rename = "trunk")]
+        lineage: Option<Box<GenerationLineage>>,
     },
 }
 
@@ -202,8 +206,11 @@ impl GenerationLineage {
                 LineageRoot::Place { timeline, end } => {
                     is_wal_prefix(ledger, position, (*timeline, *end))
                 }
-                LineageRoot::Undone { epoch: last, trunk } => {
-                    let before = trunk.as_ref();
+                LineageRoot::Undone {
+                    epoch: last,
+                    lineage,
+                } => {
+                    let before = lineage.as_ref();
                     epoch <= *last
                         && before.is_none_or(|lineage| lineage.has(ledger, position, epoch))
                 }
@@ -218,22 +225,22 @@ impl ClusterState {
         (member, incarnation): (&MemberName, Incarnation),
         (timeline, end): (TimelineId, Lsn),
     ) -> bool {
-        let Some(trunk) = &self.trunk else {
+        let Some(lineage) = &self.lineage else {
             return true;
         };
-        if let Some((copier, copy)) = &trunk.copy {
+        if let Some((copier, copy)) = &lineage.copy {
             return copier == member && *copy == incarnation;
         }
         let position = self.ledger.position(timeline, end);
         position.is_some_and(|position_in_ledger| {
-            trunk.has(&self.ledger, (timeline, end), position_in_ledger.epoch)
+            lineage.has(&self.ledger, (timeline, end), position_in_ledger.epoch)
         })
     }
 
     /// The restored copy from which the generation's first primary must be promoted. `None` once
     /// that primary is activated.
     pub fn awaited_copy(&self) -> Option<&(MemberName, Incarnation)> {
-        self.trunk.as_ref()?.copy.as_ref()
+        self.lineage.as_ref()?.copy.as_ref()
     }
 
     /// Whether a restore was undone and no primary has been activated since. Members may still have
@@ -241,13 +248,16 @@ impl ClusterState {
     pub fn is_undo_in_progress(&self) -> bool {
         let restore = self.restore.as_ref();
         let is_undone = restore.is_some_and(|restore| restore.stage == RestoreStage::Undone);
-        let after = self.trunk.as_ref().map_or(Epoch::NONE, |trunk| trunk.after);
-        is_undone && self.live_rules.iter().any(|rule| rule.epoch <= after)
+        let after = self
+            .lineage
+            .as_ref()
+            .map_or(Epoch::NONE, |lineage| lineage.after);
+        is_undone && self.live_quorums.iter().any(|rule| rule.epoch <= after)
     }
 
     /// The latest epoch before a restore that was undone. `None` once another epoch is granted.
     pub fn epoch_before_undone_restore(&self) -> Option<Epoch> {
-        match self.trunk.as_ref()?.root {
+        match self.lineage.as_ref()?.root {
             LineageRoot::Undone { epoch, .. } if self.is_new_generation() => Some(epoch),
             _ => None,
         }
@@ -255,7 +265,7 @@ impl ClusterState {
 
     /// Whether a new generation has started and no epoch has been granted in it yet.
     pub fn is_new_generation(&self) -> bool {
-        let trunk = self.trunk.as_ref();
-        trunk.is_some_and(|trunk| trunk.after == self.epoch())
+        let lineage = self.lineage.as_ref();
+        lineage.is_some_and(|lineage| lineage.after == self.epoch())
     }
 }

@@ -93,7 +93,8 @@ pub struct BackupRun {
     /// When the run began, in Unix milliseconds on the proposer's clock.
     pub began_unix_ms: u64,
     /// The member that performs the run.
-    pub taker: MemberName,
+    #[serde(rename = "taker")]
+    pub backup_member: MemberName,
     /// Identifies that member's daemon process, so a restarted daemon can detect an interrupted
     /// run.
     pub daemon_start: String,

@@ -181,7 +181,8 @@ pub struct Snapshot {
     /// The log index at which the snapshot began. It orders snapshots.
     pub index: u64,
     /// The member that is backed up and keeps the file.
-    pub taker: MemberName,
+    #[serde(rename = "taker")]
+    pub backup_member: MemberName,
     /// The latest epoch at the start. The snapshot is invalid if a new epoch begins before it
     /// completes.
     pub epoch: Epoch,

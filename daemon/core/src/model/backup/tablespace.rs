@@ -72,9 +72,9 @@ mod tests {
     #[test]
     fn work_dir_maps_to_its_tablespace_only_for_same_purpose() {
         let tablespace_dir = Path::new("/mnt/fast");
-        let aside = work_dir(tablespace_dir, "aside");
-        assert_eq!(tablespace_of(&aside, "aside"), Some(tablespace_dir));
-        assert_eq!(tablespace_of(&aside, "clone"), None);
+        let previous_data = work_dir(tablespace_dir, "aside");
+        assert_eq!(tablespace_of(&previous_data, "aside"), Some(tablespace_dir));
+        assert_eq!(tablespace_of(&previous_data, "clone"), None);
         assert_eq!(tablespace_of(tablespace_dir, "aside"), None);
     }
 

@@ -200,7 +200,8 @@ pub struct Health {
     pub knows_catalogue: bool,
     /// The restore for which the member keeps an intact pre-restore data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keeps_aside: Option<RequestId>,
+    #[serde(rename = "keeps_aside")]
+    pub keeps_previous_data: Option<RequestId>,
     /// Whether PostgreSQL is about to stop because the member was asked to leave.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,

@@ -101,7 +101,8 @@ pub struct Standby {
     /// Whether replay is paused because a parameter is lower here than on the primary. A promotion
     /// would shut the server down; a restart fixes it.
     #[serde(default)]
-    pub has_too_little: bool,
+    #[serde(rename = "has_too_little")]
+    pub has_low_parameter: bool,
     /// Whether recovery failed twice, at the same LSN, to find the next record locally or upstream.
     #[serde(default)]
     pub is_out_of_wal: bool,
@@ -122,7 +123,8 @@ pub struct Standby {
     pub archive_silent_for_ms: Option<u64>,
     /// Whether it follows the primary through the archive only, without streaming.
     #[serde(default)]
-    pub lives_on_archive: bool,
+    #[serde(rename = "lives_on_archive")]
+    pub is_archive_only: bool,
     /// Whether the walreceiver is suspended (SIGSTOP, a debugger), so it exists but flushes
     /// nothing.
     #[serde(default)]

@@ -167,14 +167,17 @@ pub struct ClusterState {
     /// The member that creates or supplies the initial data directory.
     pub initializer: Option<MemberName>,
     /// The state of the latest epoch.
-    pub reign: Option<EpochState>,
+    #[serde(rename = "reign")]
+    pub latest_epoch: Option<EpochState>,
     /// The timeline ledger.
     pub ledger: Ledger,
     /// The live sync quorums: those under which commits may have been acknowledged that no later
     /// quorum is known to have flushed.
-    pub live_rules: Vec<SyncQuorum>,
+    #[serde(rename = "live_rules")]
+    pub live_quorums: Vec<SyncQuorum>,
     /// The latest allocated sync quorum id.
-    pub last_rule: SyncQuorumId,
+    #[serde(rename = "last_rule")]
+    pub last_quorum: SyncQuorumId,
     /// The failover candidate that is fetching WAL from a more advanced member before its grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_forward: Option<FastForward>,
@@ -221,7 +224,8 @@ pub struct ClusterState {
     pub standby_leader: Option<MemberName>,
     /// Which WAL belongs to the current generation. `None` means all WAL in the ledger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trunk: Option<GenerationLineage>,
+    #[serde(rename = "trunk")]
+    pub lineage: Option<GenerationLineage>,
     /// Scrub requests and confirmed corruption.
     #[serde(default, skip_serializing_if = "IntegrityState::is_empty")]
     pub integrity: IntegrityState,
@@ -242,21 +246,23 @@ pub struct ClusterState {
 impl ClusterState {
     /// The latest epoch, or 0 before the first grant.
     pub fn epoch(&self) -> Epoch {
-        self.reign
+        self.latest_epoch
             .as_ref()
             .map_or(Epoch::NONE, |epoch_state| epoch_state.epoch)
     }
 
     /// The latest epoch's state, if its lease can still be renewed.
     pub fn granted(&self) -> Option<&EpochState> {
-        self.reign
+        self.latest_epoch
             .as_ref()
             .filter(|epoch_state| epoch_state.phase == Phase::Granted)
     }
 
     /// Whether the initial data directory exists but no epoch has ever been granted.
     pub fn awaits_first_grant(&self) -> bool {
-        self.system_identifier.is_some() && self.reign.is_none() && self.ledger.entries.is_empty()
+        self.system_identifier.is_some()
+            && self.latest_epoch.is_none()
+            && self.ledger.entries.is_empty()
     }
 
     /// The epoch whose primary standbys may follow: it is granted and promoted.
@@ -271,7 +277,7 @@ impl ClusterState {
             .granted()
             .filter(|epoch_state| epoch_state.is_activated)?;
         // Activation removes all older quorums, and proposals come after it in the list.
-        let mut live = self.live_rules.iter();
+        let mut live = self.live_quorums.iter();
         live.find(|rule| rule.epoch == epoch_state.epoch)
     }
 
@@ -367,7 +373,7 @@ impl ClusterState {
     /// standby could take its place.
     pub fn can_stop_standby(&self, name: &MemberName) -> bool {
         let needs_no_other = |rule: &SyncQuorum| rule.set.len() as u64 <= u64::from(rule.k);
-        let mut rules = self.live_rules.iter();
+        let mut rules = self.live_quorums.iter();
         rules.all(|rule| !rule.set.contains_key(name) || needs_no_other(rule))
     }
 

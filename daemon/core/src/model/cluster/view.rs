@@ -160,7 +160,8 @@ pub struct DurableState {
     pub marker: Option<Marker>,
     /// The data directory kept from before a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub aside: Option<PreRestoreData>,
+    #[serde(rename = "aside")]
+    pub previous_data: Option<PreRestoreData>,
     /// The primary's position when a clone replaced the data directory. The replaced directory is kept
     /// until the new one contains this position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -277,7 +278,7 @@ pub enum CopyState {
     /// Not attempted yet.
     Missing,
     /// The last attempt failed for lack of disk space.
-    NoRoom(InsufficientSpace),
+    NoSpace(InsufficientSpace),
     /// The copy is complete and durable.
     Kept,
 }

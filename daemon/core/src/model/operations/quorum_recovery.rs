@@ -55,7 +55,7 @@ impl ClusterState {
     /// The latest recovery and the survivors that must seal, until a primary is activated.
     pub fn open_recovery(&self) -> Option<(&QuorumRecovery, &SyncQuorum)> {
         let recovery = self.quorum_recovery.as_ref()?;
-        let mut quorums = self.live_rules.iter();
+        let mut quorums = self.live_quorums.iter();
         let survivors = quorums.find(|quorum| quorum.epoch == recovery.epoch)?;
         Some((recovery, survivors))
     }

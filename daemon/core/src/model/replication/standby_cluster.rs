@@ -129,7 +129,7 @@ impl ClusterState {
     /// Whether a member of a passive or promoted site that is on `timeline` has data from an earlier
     /// role of the site, which must not be taken for the other site's WAL.
     pub fn is_from_earlier_role(&self, timeline: TimelineId) -> bool {
-        let (Some(epoch), Some(_)) = (&self.reign, &self.standby_leader) else {
+        let (Some(epoch), Some(_)) = (&self.latest_epoch, &self.standby_leader) else {
             return false;
         };
         if !self.ledger.entries.is_empty() {
@@ -144,7 +144,7 @@ impl ClusterState {
 
     /// The latest epoch's state, or `None` if the cluster has since followed a remote primary.
     pub fn own_epoch_state(&self) -> Option<&EpochState> {
-        self.reign
+        self.latest_epoch
             .as_ref()
             .filter(|_| self.standby_leader.is_none())
     }

@@ -133,7 +133,7 @@ pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<SyncQuorum>
         .filter(|entry| set.contains(&(entry.member.clone(), entry.incarnation)))
         .map(|entry| entry.epoch)
         .max();
-    with_joint_quorums(&state.live_rules)
+    with_joint_quorums(&state.live_quorums)
         .into_iter()
         .filter(|rule| {
             let primary = state.ledger.of_epoch(rule.epoch);
@@ -245,7 +245,7 @@ mod tests {
             fork,
         };
         let mut state = ClusterState {
-            live_rules: vec![rule(1, &["b"])],
+            live_quorums: vec![rule(1, &["b"])],
             ..ClusterState::default()
         };
         state.ledger.entries = vec![

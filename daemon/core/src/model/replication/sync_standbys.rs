@@ -46,9 +46,9 @@ impl FromStr for SyncName {
         let (incarnation_text, epoch) = rest.split_once('~').ok_or(())?;
         // This runs at every poll of the primary, so it avoids formatting the name to compare it.
         let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-        let is_life = incarnation_text.len() == 8 && incarnation_text.bytes().all(is_hex);
+        let is_incarnation = incarnation_text.len() == 8 && incarnation_text.bytes().all(is_hex);
         let is_number = epoch.bytes().all(|byte| byte.is_ascii_digit());
-        if !is_life || !is_number || epoch.len() > 1 && epoch.starts_with('0') {
+        if !is_incarnation || !is_number || epoch.len() > 1 && epoch.starts_with('0') {
             return Err(());
         }
         Ok(SyncName {

@@ -53,7 +53,7 @@ impl FlushMarks {
         self.0.retain(|incarnation, _| {
             let mut members = state.members.values();
             members.any(|member| member.incarnation == Some(*incarnation))
-                || state.live_rules.iter().any(|rule| {
+                || state.live_quorums.iter().any(|rule| {
                     let primary = state.ledger.of_epoch(rule.epoch);
                     primary.is_some_and(|entry| entry.incarnation == *incarnation)
                         || rule.set.values().any(|named| named == incarnation)

@@ -83,7 +83,7 @@ pub fn recovery(epoch: Epoch) -> QuorumRecovery {
 /// An idle, paired site with every feature enabled. `c` is in no quorum, so it can be removed.
 pub fn active() -> ClusterState {
     let mut state = serving();
-    state.live_rules[0].set = set(&["b"]);
+    state.live_quorums[0].set = set(&["b"]);
     state.site.pairing = Some(pairing(0));
     state.security.tls.mode = TlsMode::Prefer;
     state.security.tls.signing = Some(authority(0));
@@ -114,7 +114,7 @@ pub fn command(start: Start, number: u8) -> Option<Command> {
     let job = |what| Command::BeginBackup {
         what,
         due_unix_ms: number.into(),
-        taker: name("b"),
+        backup_member: name("b"),
         daemon_start: String::new(),
     };
     let drill = |kind, fault| {
@@ -149,7 +149,7 @@ pub fn command(start: Start, number: u8) -> Option<Command> {
         }),
         Start::Restore => Command::BeginRestore {
             id,
-            wish: Box::new(RestoreSpec {
+            spec: Box::new(RestoreSpec {
                 target: RestoreTarget::Latest,
                 backup: None,
                 member: name("b"),
@@ -158,8 +158,8 @@ pub fn command(start: Start, number: u8) -> Option<Command> {
         },
         Start::Snapshot => Command::BeginSnapshot {
             id: SnapshotId::from_random(number.into()),
-            wish: SnapshotSpec {
-                taker: member,
+            spec: SnapshotSpec {
+                backup_member: member,
                 recipients: Vec::new(),
                 by,
             },
@@ -261,7 +261,7 @@ pub fn with_open(idle: &ClusterState, kind: Kind) -> ClusterState {
         Kind::Reinit => state.requests = after(Start::Reinit).requests,
         Kind::Restore(phase) => {
             let restored = restore(phase);
-            (state.restore, state.trunk) = (restored.restore, restored.trunk);
+            (state.restore, state.lineage) = (restored.restore, restored.lineage);
         }
         Kind::Snapshot => state.snapshots = after(Start::Snapshot).snapshots,
         Kind::Backup => state.backup_runs = after(Start::Backup).backup_runs,
@@ -317,12 +317,12 @@ fn restore(phase: RestorePhase) -> ClusterState {
             member: name("b"),
             copy: Box::new(copy),
         },
-        Command::TurnGeneration { restore: id() },
+        Command::BeginGeneration { restore: id() },
         Command::UndoRestore {
             id: id(),
             by: String::new(),
         },
-        Command::TurnGeneration { restore: id() },
+        Command::BeginGeneration { restore: id() },
     ];
     let count = match phase {
         RestorePhase::Copying => 0,
@@ -335,7 +335,7 @@ fn restore(phase: RestorePhase) -> ClusterState {
         run(&mut state, step).expect("the restore advances");
     }
     if phase == RestorePhase::Unconfirmed {
-        state.trunk.as_mut().expect("a new generation").copy = None;
+        state.lineage.as_mut().expect("a new generation").copy = None;
     }
     state
 }

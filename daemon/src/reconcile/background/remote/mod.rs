@@ -43,7 +43,7 @@ fn target<'a>(me: &MemberName, state: &'a ClusterState) -> Option<&'a RemotePrim
         return (state.standby_leader.as_ref() == Some(me)).then_some(source);
     }
     let demotion = state.site.open_demotion()?;
-    let is_holder = state.reign.as_ref()?.holder == *me;
+    let is_holder = state.latest_epoch.as_ref()?.holder == *me;
     (is_holder && state.site.pairing.is_none()).then_some(&demotion.to)
 }
 
@@ -81,7 +81,10 @@ fn answer(host: &str, result: Result<RemoteStatus, Error>) -> Answer {
 /// The history of an active cluster. A demotion compares only timelines, also while the server is
 /// stopped.
 async fn active_lineage(postgres: &Postgres, state: &ClusterState) -> Option<Lineage> {
-    let (database, timeline) = (state.system_identifier?, state.reign.as_ref()?.timeline);
+    let (database, timeline) = (
+        state.system_identifier?,
+        state.latest_epoch.as_ref()?.timeline,
+    );
     let lineage = postgres.wal().local_lineage(database, timeline, Lsn::ZERO);
     lineage.await.ok()
 }

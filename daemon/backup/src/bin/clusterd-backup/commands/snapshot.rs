@@ -81,7 +81,7 @@ fn describe(document: &Document) -> String {
         origin.snapshot,
         document.name,
         origin.cluster,
-        document.taker,
+        document.backup_member,
         format_time(document.ended_unix_ms),
         document.major,
         origin.end,

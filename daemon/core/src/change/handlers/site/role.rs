@@ -17,7 +17,7 @@ pub(super) fn refused<T>(text: &str) -> Result<T, Rejected> {
 
 /// The command was decided on an earlier state.
 pub(super) fn stale<T>() -> Result<T, Rejected> {
-    Err(Rejected::WrongMoment(
+    Err(Rejected::InvalidState(
         "stale command: the state of the site has changed".to_owned(),
     ))
 }

@@ -207,7 +207,7 @@ fn evaluate(
     let priority = view.state.tags_of(&seal.member).priority();
     // Tags are ignored after a bootstrap: its member may be tagged `nofailover`, and no other member
     // has data.
-    if (view.state.reign.is_some() || view.state.standby_leader.is_some())
+    if (view.state.latest_epoch.is_some() || view.state.standby_leader.is_some())
         && let Some(cause) = view.state.never_promoted(&seal.member)
     {
         return Err(cause.to_owned());

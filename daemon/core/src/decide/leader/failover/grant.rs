@@ -34,7 +34,7 @@ pub(super) fn grant_when_lease_allows(
         return Verdict::Wait(Reason::LeaseRunning(view.wait_left));
     }
     let member = chosen.seal.member.clone();
-    let reason = match &view.state.reign {
+    let reason = match &view.state.latest_epoch {
         None => Reason::FirstPrimary(member),
         Some(_) if is_same => Reason::RestartInPlace(member),
         Some(_) => Reason::Chosen(member),
@@ -47,7 +47,7 @@ pub(super) fn grant_when_lease_allows(
 
 pub(super) fn is_released(view: &ClusterView) -> bool {
     view.state
-        .reign
+        .latest_epoch
         .as_ref()
         .is_none_or(|epoch_state| epoch_state.phase == Phase::Released)
 }
@@ -82,9 +82,9 @@ fn make_grant(
         timeline: next_timeline(view),
         parent: chosen.seal.timeline,
         start: chosen.seal.end,
-        first_rule: first_rule(view, epoch, &chosen.seal, assessment),
+        first_quorum: first_quorum(view, epoch, &chosen.seal, assessment),
         sealed: known_seals(view, assessment),
-        live: state.live_rules.iter().map(|rule| rule.id).collect(),
+        live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason,
         loss,
     }
@@ -137,7 +137,7 @@ fn timelines_of(report: &MemberReport) -> impl Iterator<Item = TimelineId> {
 /// candidate's. If there are too few, commits block until others join or replication degrades.
 /// During a restore, members with pre-restore data are left out even if their WAL matches, because
 /// they keep that data untouched until the new primary is activated.
-fn first_rule(
+fn first_quorum(
     view: &ClusterView,
     epoch: Epoch,
     chosen: &SealReport,
@@ -148,9 +148,9 @@ fn first_rule(
     let start = (chosen.timeline, chosen.end);
     let is_pre_restore = |seal: &SealReport| {
         let restore = state.restore.as_ref().filter(|restore| restore.is_open());
-        let trunk = state.trunk.as_ref().filter(|_| restore.is_some());
+        let lineage = state.lineage.as_ref().filter(|_| restore.is_some());
         let at = state.ledger.position(seal.timeline, seal.end);
-        trunk.is_some_and(|trunk| at.is_none_or(|at| at.epoch <= trunk.after))
+        lineage.is_some_and(|lineage| at.is_none_or(|at| at.epoch <= lineage.after))
     };
     let is_eligible = |seal: &&SealReport| {
         k > 0
@@ -165,7 +165,7 @@ fn first_rule(
     let running = sealed.iter().filter(|seal| seal.is_running).count();
     let is_named = |seal: &&&SealReport| seal.is_running || running < k as usize;
     SyncQuorum {
-        id: SyncQuorumId(state.last_rule.0 + 1),
+        id: SyncQuorumId(state.last_quorum.0 + 1),
         epoch,
         k,
         set: sealed

@@ -31,7 +31,7 @@ pub fn record(view: &ClusterView) -> Verdict {
     }
     let names = record.members.iter().cloned().collect();
     propose(
-        Command::TellMissing(Box::new(record), blockage.at_risk),
-        Reason::TellsMissing(names),
+        Command::ReportMissing(Box::new(record), blockage.at_risk),
+        Reason::ReportMissing(names),
     )
 }

@@ -155,7 +155,7 @@ fn not_caught_up(end: WalEnd) -> String {
 
 fn probed_target(view: &ClusterView, probe: &RemoteProbe) -> Target {
     let unusable = |text: &str| Target::Unusable(text.to_owned());
-    let timeline = view.state.reign.as_ref().map(|epoch| epoch.timeline);
+    let timeline = view.state.latest_epoch.as_ref().map(|epoch| epoch.timeline);
     match probe.server {
         None => {
             let cause = probe.error.as_deref().unwrap_or("no answer");
@@ -180,7 +180,10 @@ fn probed_target(view: &ClusterView, probe: &RemoteProbe) -> Target {
 /// The former primary's verified end of WAL, provided that no member has more.
 fn final_position(view: &ClusterView) -> Option<WalEnd> {
     let state = view.state;
-    let epoch = state.reign.as_ref().filter(|_| state.granted().is_none())?;
+    let epoch = state
+        .latest_epoch
+        .as_ref()
+        .filter(|_| state.granted().is_none())?;
     let sealed = collect_seals(view, state.epoch().next()).sealed;
     let own = sealed
         .iter()
@@ -198,7 +201,11 @@ fn final_position(view: &ClusterView) -> Option<WalEnd> {
 /// Whether the epoch has ended and its holder is unreachable or has not sealed in time.
 fn is_primary_lost(view: &ClusterView) -> bool {
     let state = view.state;
-    let Some(epoch) = state.reign.as_ref().filter(|_| state.granted().is_none()) else {
+    let Some(epoch) = state
+        .latest_epoch
+        .as_ref()
+        .filter(|_| state.granted().is_none())
+    else {
         return false;
     };
     let report = view.reports.get(&epoch.holder);

@@ -204,7 +204,7 @@ fn reprovisioning(view: &ClusterView) -> Progress {
                 let receiver = standby.receiver.as_ref();
                 let follows = standby.follows.as_ref();
                 follows.is_some_and(|follows| follows.epoch == epoch.epoch)
-                    && (standby.lives_on_archive || receiver.is_some_and(|wal| wal.is_streaming))
+                    && (standby.is_archive_only || receiver.is_some_and(|wal| wal.is_streaming))
             }
             _ => false,
         });

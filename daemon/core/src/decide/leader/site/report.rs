@@ -47,7 +47,7 @@ pub fn remote_probe<'a>(view: &'a ClusterView) -> Option<&'a RemoteProbe> {
     let state = view.state;
     let (prober, target) = match (&state.settings.standby_cluster, state.site.open_demotion()) {
         (Some(source), _) => (state.standby_leader.as_ref()?, source),
-        (None, Some(demotion)) => (&state.reign.as_ref()?.holder, &demotion.to),
+        (None, Some(demotion)) => (&state.latest_epoch.as_ref()?.holder, &demotion.to),
         (None, None) => return None,
     };
     let probe = view.fresh(prober)?.health.remote.as_deref()?;

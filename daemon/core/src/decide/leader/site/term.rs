@@ -46,11 +46,14 @@ pub fn follow_term(view: &ClusterView) -> Verdict {
             return answer(view, offer);
         }
     }
-    let is_stopped = state.reign.as_ref().is_none_or(|epoch| match epoch.phase {
-        Phase::Granted => false,
-        Phase::Revoked => view.lease_waited_out,
-        Phase::Released => true,
-    });
+    let is_stopped = state
+        .latest_epoch
+        .as_ref()
+        .is_none_or(|epoch| match epoch.phase {
+            Phase::Granted => false,
+            Phase::Revoked => view.lease_waited_out,
+            Phase::Released => true,
+        });
     if state.settings.standby_cluster.is_some() && is_stopped && !site.is_fenced {
         let (term, text) = (site.term.clone(), "this site has no primary".to_owned());
         return propose_site(SiteCommand::Fenced { term }, Reason::SiteUpdated(text));

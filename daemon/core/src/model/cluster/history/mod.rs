@@ -73,7 +73,9 @@ pub enum EventKind {
     // Synchronous replication.
     RuleProposed,
     RuleActivated,
-    RuleWithdrawn,
+    #[serde(rename = "RuleWithdrawn")]
+    #[strum(serialize = "rule-withdrawn")]
+    QuorumWithdrawn,
     CommitsOverridden,
     WaitsCancelled,
     /// Replication connections that belong to no member were terminated.
@@ -236,7 +238,7 @@ impl HistoryEntry {
             Drill => Some(Outcome::Pending),
             DrillPassed | TlsChanged => Some(Outcome::Succeeded),
             DrillFailed | DrillSkipped => Some(Outcome::Failed),
-            RequestEnded | RuleWithdrawn | ScheduleDropped | BackupFailed | VerifyFailed
+            RequestEnded | QuorumWithdrawn | ScheduleDropped | BackupFailed | VerifyFailed
             | PruneFailed | SnapshotFailed | RestoreFailed => Some(Outcome::Failed),
             MembersMissing | CommitsOverridden | WaitsCancelled | StrangersEnded
             | CorruptionFound | CorruptionCleared | SnapshotMissing => None,
@@ -261,7 +263,7 @@ impl HistoryEntry {
             EventKind::Restore => {
                 let restore = state.restore.as_ref();
                 let restore = restore.filter(|restore| restore.index == self.index);
-                restore.map(|restore| restore.wish.by.as_str())
+                restore.map(|restore| restore.spec.by.as_str())
             }
             _ => self.by.as_deref(),
         };
@@ -296,7 +298,7 @@ pub fn message(what: &str, reason: &str) -> String {
                 None => reason.to_owned(),
             }
         }
-        Ok(EventKind::RuleWithdrawn) => "change of synchronous standbys withdrawn".to_owned(),
+        Ok(EventKind::QuorumWithdrawn) => "change of synchronous standbys withdrawn".to_owned(),
         Ok(EventKind::Initialize) => "bootstrapping the cluster".to_owned(),
         Ok(EventKind::MaintenanceEnded) if reason == Maintenance::BY_EXPIRY => {
             "the maintenance period expired".to_owned()

@@ -33,10 +33,10 @@ impl ClusterState {
                 return None;
             }
         };
-        let text = format!("restore to {}", restore.wish.target);
+        let text = format!("restore to {}", restore.spec.target);
         let operation = Operation::new(Kind::Restore(phase), &restore.id, text, stage, next)
-            .started(&restore.wish.by, restore.at_unix_ms)
-            .on([&restore.wish.member])
+            .started(&restore.spec.by, restore.at_unix_ms)
+            .on([&restore.spec.member])
             .awaiting_operator(phase == Unconfirmed);
         // A later undo discards commits, so the operator must ask for it by name.
         Some(operation.cancellable(matches!(phase, Copying | Stopping)))
@@ -46,10 +46,10 @@ impl ClusterState {
 pub(super) fn snapshots(state: &ClusterState) -> impl Iterator<Item = Operation> {
     let open = state.snapshots.iter().filter(|(_, it)| it.is_open());
     open.map(|(id, snapshot)| {
-        let text = format!("snapshot on {}", snapshot.taker);
+        let text = format!("snapshot on {}", snapshot.backup_member);
         Operation::new(Kind::Snapshot, id, text, "processing", "wait for its file")
             .started(&snapshot.by, snapshot.at_unix_ms)
-            .on([&snapshot.taker])
+            .on([&snapshot.backup_member])
             .cancellable(true)
     })
 }
@@ -63,11 +63,11 @@ pub(super) fn runs(state: &ClusterState) -> impl Iterator<Item = Operation> {
             RunKind::Verify => Kind::Verify,
             RunKind::Prune => Kind::Prune,
         };
-        let text = format!("{} run on {}", kind.as_str(), run.taker);
+        let text = format!("{} run on {}", kind.as_str(), run.backup_member);
         let next = format!("wait for it to end; {} controls later runs", run.what.key());
         Operation::new(kind, run.index, text, "running", next)
             .started("schedule", run.began_unix_ms)
-            .on([&run.taker])
+            .on([&run.backup_member])
     })
 }
 
