@@ -73,7 +73,6 @@ pub enum EventKind {
     // Synchronous replication.
     RuleProposed,
     RuleActivated,
-    #[serde(rename = "RuleWithdrawn")]
     #[strum(serialize = "rule-withdrawn")]
     QuorumWithdrawn,
     CommitsOverridden,
