@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Error;
-use super::session::Text;
-use super::yielding::YieldingSession;
-use crate::{Sessions, limits};
+use crate::session::Text;
+use crate::yielding::YieldingSession;
+use crate::{Error, Sessions, limits};
 
 /// The cost delay starts afresh in each statement, so it does not throttle many small tables.
 const PAUSE_BETWEEN_TABLES: Duration = Duration::from_millis(10);

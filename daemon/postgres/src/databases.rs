@@ -10,12 +10,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
-use super::conf::conninfo;
-use super::options::Upstream;
-use super::server::processes;
-use super::session::{Session, Text};
-use super::{Error, Postgres, lock};
-use crate::{ConfigFiles, Sessions, limits};
+use crate::conf::conninfo;
+use crate::options::Upstream;
+use crate::server::processes;
+use crate::session::{Session, Text};
+use crate::{ConfigFiles, Error, Postgres, Sessions, limits, lock};
 
 const DEFAULT: &str = "postgres";
 const FALLBACK: &str = "clusterd";

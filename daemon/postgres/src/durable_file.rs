@@ -11,7 +11,7 @@ use cluster_host::atomic_file::{self, Options};
 use cluster_host::files::{self, if_exists};
 use cluster_host::user::Owner;
 
-use super::Error;
+use crate::Error;
 
 /// Only PostgreSQL's user may read the files.
 const MODE: u32 = 0o600;

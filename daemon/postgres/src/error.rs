@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use cluster_core::model::{Lsn, TimelineId};
 
-use super::marker::Marker;
-use super::supervisor::{SupervisorError, ToolExit};
+use crate::marker::Marker;
+use crate::supervisor::{SupervisorError, ToolExit};
 
 /// A failed operation on the server. The variant tells the caller how it can recover.
 #[derive(Debug, thiserror::Error)]
@@ -234,6 +234,26 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn unusable(why: impl Into<String>) -> Error {
+        Error::Unusable { why: why.into() }
+    }
+
+    pub(crate) fn not_running(why: impl Into<String>) -> Error {
+        Error::NotRunning { why: why.into() }
+    }
+
+    pub(crate) fn not_sealed(why: impl Into<String>) -> Error {
+        Error::NotSealed { why: why.into() }
+    }
+
+    pub(crate) fn source_unreachable(why: impl Into<String>) -> Error {
+        Error::SourceUnreachable { why: why.into() }
+    }
+
+    pub(crate) fn needs_clone(why: impl Into<String>) -> Error {
+        Error::NeedsClone { why: why.into() }
+    }
+
     /// For `map_err`: names the failed operation and its file.
     pub(crate) fn file(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         move |source| Error::File {

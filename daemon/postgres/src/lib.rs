@@ -174,6 +174,8 @@ impl Postgres {
         let slots = Slots::new(major, owner, &state_dir, &data, &sessions);
         let prewarmer = Prewarmer::new(&options, &databases, &sessions, &remote);
         let scrubber = Scrubber::new(&options, major, &sessions);
+        config.load_builtin_tls();
+        let is_rewound = state_dir.may_have(provision::rewind_state::FLAG_FILE);
         let inner = Arc::new(Inner {
             options,
             owner,
@@ -204,14 +206,11 @@ impl Postgres {
             stays_stopped: tokio::sync::Mutex::default(),
             stopping: Mutex::default(),
             is_opening: AtomicBool::default(),
-            is_rewound: AtomicBool::default(),
+            is_rewound: AtomicBool::new(is_rewound),
             is_reading_files: Arc::default(),
             validating: tokio::sync::Mutex::default(),
         });
-        let postgres = Postgres { inner };
-        postgres.load_rewind_flag();
-        postgres.config().load_builtin_tls();
-        Ok(postgres)
+        Ok(Postgres { inner })
     }
 
     /// The options passed to [`Postgres::open`].

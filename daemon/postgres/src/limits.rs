@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use crate::Error;
+
 /// One statement of `observe`.
 pub const OBSERVE: Duration = Duration::from_millis(500);
 /// One connection attempt.
@@ -10,3 +14,11 @@ pub const CONNECT: Duration = Duration::from_millis(400);
 pub const STATEMENT: Duration = Duration::from_secs(10);
 /// A short tool such as `pg_controldata`.
 pub const SHORT_TOOL: Duration = Duration::from_secs(10);
+
+/// Fails once `what`, which started at `begin`, has taken longer than `limit`.
+pub fn check(begin: Instant, limit: Duration, what: &'static str) -> Result<(), Error> {
+    if begin.elapsed() > limit {
+        return Err(Error::TimedOut { what, limit });
+    }
+    Ok(())
+}

@@ -59,16 +59,14 @@ impl Postmaster {
             .map_err(Error::from)
     }
 
-    /// Terminates up to `max_count` client sessions by signal, idle ones first. Returns how many.
-    pub(crate) async fn terminate_clients(&self, max_count: usize) -> Result<usize, Error> {
+    /// Terminates up to `max_count` client sessions by signal, idle ones first.
+    pub(crate) async fn terminate_clients(&self, max_count: usize) -> Result<(), Error> {
         let ServerProcess::Running { pid, .. } = self.process().await? else {
-            return Ok(0);
+            return Ok(());
         };
-        let mut clients = processes::clients(pid);
-        clients.truncate(max_count);
-        for client in &clients {
-            processes::signal(*client, Signal::SIGTERM);
+        for client in processes::clients(pid).into_iter().take(max_count) {
+            processes::signal(client, Signal::SIGTERM);
         }
-        Ok(clients.len())
+        Ok(())
     }
 }

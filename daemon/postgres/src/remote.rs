@@ -68,9 +68,7 @@ impl Remote {
         if output.success {
             Ok(output.stdout)
         } else {
-            Err(Error::SourceUnreachable {
-                why: tool::tail(&output.stderr),
-            })
+            Err(Error::source_unreachable(tool::tail(&output.stderr)))
         }
     }
 }

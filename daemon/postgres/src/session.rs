@@ -7,15 +7,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_core::model::TimelineId;
 use cluster_core::model::operations::schedule::version_number;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{CancelToken, Client, Config, NoTls, Row, Statement};
 
-use super::sql::{OWN_PID, SWITCHOVER_STATEMENTS};
-use super::{Error, Major, lock};
-use crate::{Databases, PostgresOptions, Supervisor, limits};
+use crate::sql::{OWN_PID, SWITCHOVER_STATEMENTS};
+use crate::{Databases, Error, Major, PostgresOptions, Supervisor, limits, lock};
 
 /// Settings that any role may choose, in every supported version. Options in the startup packet
 /// take precedence over configuration files, `ALTER DATABASE` and `ALTER ROLE`.
@@ -351,5 +351,18 @@ fn reply<T>(
     let result = result.map_err(|_| Error::SqlTimedOut { limit })?;
     result.map_err(|source| Error::Sql {
         source: Box::new(source),
+    })
+}
+
+/// An `int8` column that cannot be negative.
+pub(crate) fn unsigned(value: i64) -> u64 {
+    u64::try_from(value).unwrap_or(0)
+}
+
+/// The timeline in the first eight digits of a WAL file's name.
+pub(crate) fn parse_timeline(hex: &str) -> Result<TimelineId, Error> {
+    let timeline = u32::from_str_radix(hex, 16).map(TimelineId);
+    timeline.map_err(|_| Error::ControlData {
+        label: format!("timeline `{hex}`"),
     })
 }

@@ -5,9 +5,8 @@
 
 use tokio_postgres::error::SqlState;
 
-use super::server::processes;
-use super::{Error, Postgres, lock};
-use crate::Sessions;
+use crate::server::processes;
+use crate::{Error, Postgres, Sessions, lock};
 
 /// Whether an SQLSTATE points at this host's storage, memory or processes.
 /// Source: the manual's appendix on error codes.

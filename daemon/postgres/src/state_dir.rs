@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cluster_host::files::if_exists;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -47,11 +48,29 @@ impl StateDir {
         json.map_err(Error::file("write", &self.join(name)))
     }
 
+    /// The content of a file, if it exists.
+    pub(crate) fn read(&self, name: &str) -> Result<Option<String>, Error> {
+        durable_file::read(&self.join(name))
+    }
+
+    /// Reads a record, if it exists. A damaged one is an error.
+    pub(crate) fn try_read_json<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, Error> {
+        let parsed = self.read(name)?.map(|text| serde_json::from_str(&text));
+        let parsed = parsed.transpose().map_err(io::Error::from);
+        parsed.map_err(Error::file("read", &self.join(name)))
+    }
+
+    /// Whether an entry exists. Any error other than "not found" counts as present.
+    pub(crate) fn may_have(&self, name: &str) -> bool {
+        !matches!(if_exists(self.join(name).symlink_metadata()), Ok(None))
+    }
+
     /// Reads a record that the daemon can rebuild. A missing or damaged one gives the default.
     pub(crate) fn read_json<T: DeserializeOwned + Default>(&self, name: &str) -> T {
-        let text = durable_file::read(&self.join(name)).ok().flatten();
-        text.and_then(|text| serde_json::from_str(&text).ok())
-            .unwrap_or_default()
+        self.try_read_json(name).ok().flatten().unwrap_or_default()
     }
 
     /// Removes the markers of interrupted operations, once the directory they describe has been
@@ -67,11 +86,13 @@ impl StateDir {
 
     /// Whether the operation was started and has not finished.
     pub fn has_marker(&self, marker: Marker) -> bool {
-        // Any error other than "not found" counts as present.
-        !matches!(
-            self.join(marker.file()).symlink_metadata(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound
-        )
+        self.may_have(marker.file())
+    }
+
+    /// Fails if an operation was interrupted.
+    pub(crate) fn require_no_marker(&self) -> Result<(), Error> {
+        let marker = self.any_marker();
+        marker.map_or(Ok(()), |marker| Err(Error::Unfinished { marker }))
     }
 
     /// The first marker found.

@@ -18,6 +18,9 @@ use crate::{
     Error, Major, PostgresOptions, StateDir, Supervisor, durable_file, limits, lock, version,
 };
 
+/// A cleanly stopped server has nothing to recover; this allows for a slow disk.
+const SINGLE_USER_LIMIT: Duration = Duration::from_secs(300);
+
 /// The result of a short tool.
 #[derive(Clone, Debug)]
 pub struct ToolOutput {
@@ -180,6 +183,16 @@ impl Tools {
     /// Kills all running tools, which makes a clone or rewind in progress fail.
     pub async fn cancel(&self) -> Result<(), Error> {
         Ok(self.supervisor.kill_tools().await?)
+    }
+
+    /// Starts a single-user server, which does not archive and shuts down at once for lack of input.
+    pub(crate) async fn run_single_user(&self, mut args: Vec<String>) -> Result<(), Error> {
+        args.insert(0, "--single".to_owned());
+        // With archiving on, shutdown switches to a new segment, which the standbys would have to
+        // fetch.
+        args.extend(["-c", "archive_mode=off", "template1"].map(str::to_owned));
+        self.run("postgres", args, Some(SINGLE_USER_LIMIT)).await?;
+        Ok(())
     }
 }
 

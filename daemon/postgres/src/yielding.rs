@@ -5,10 +5,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::Row;
 
-use super::Error;
-use super::session::Session;
-use super::sql::OWN_PID;
-use crate::Sessions;
+use crate::session::Session;
+use crate::sql::OWN_PID;
+use crate::{Error, Sessions};
 
 /// One statement may read a whole index or a large sample of a table.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);

@@ -15,11 +15,10 @@ use cluster_host::wal::SegmentName;
 use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 
-use super::datadir::tree::remove_tree;
-use super::options::Progress;
-use super::{Error, Postgres, durable_file};
+use crate::datadir::tree::remove_tree;
+use crate::options::Progress;
 use crate::wal::history_files::is_placeholder;
-use crate::{DataDir, WalDir};
+use crate::{DataDir, Error, Postgres, WalDir, durable_file};
 
 /// Depth limit when measuring a data directory, because symbolic links may form a cycle.
 const MAX_DEPTH: u32 = 12;

@@ -2,20 +2,14 @@
 
 use cluster_core::model::cluster::member::RepositoryIdentity;
 
-use crate::{Error, StateDir, durable_file};
+use crate::{Error, StateDir};
 
 const FILE: &str = "repository-identity.json";
 
 impl StateDir {
     /// The recorded repository, if there is one.
     pub fn repository_identity(&self) -> Result<Option<RepositoryIdentity>, Error> {
-        let path = self.join(FILE);
-        let parsed = durable_file::read(&path)?.map(|text| serde_json::from_str(&text));
-        parsed.transpose().map_err(|error| Error::File {
-            verb: "read",
-            path,
-            source: error.into(),
-        })
+        self.try_read_json(FILE)
     }
 
     /// Records the repository durably.

@@ -98,7 +98,7 @@ impl ConfigFiles {
         let compared = tokio::task::spawn_blocking(move || {
             let wanted = config.generated_files(&config.inputs());
             wanted.iter().all(|(name, text)| {
-                let found = durable_file::read(&config.state_dir.join(name));
+                let found = config.state_dir.read(name);
                 matches!(found, Ok(Some(found)) if found == *text)
             })
         });

@@ -55,7 +55,8 @@ impl ConfigFiles {
 
     /// Whether `pg_hba.conf` on disk admits clients.
     pub(crate) fn hba_is_open(&self) -> bool {
-        durable_file::read(&self.state_dir.join(HBA))
+        self.state_dir
+            .read(HBA)
             .ok()
             .flatten()
             .is_some_and(|text| text.lines().any(|line| line == GATE_OPEN))
@@ -74,17 +75,12 @@ impl ConfigFiles {
             Gate::Open => self.access_lines(inputs).ident,
             Gate::Closed => Vec::new(),
         };
+        let imported = self.data.imported().ident;
         users
             .iter()
             .map(|user| format!("clusterd {user} {superuser}\n"))
             .chain(lines.iter().map(|(_, line)| format!("{line}\n")))
-            .chain(
-                self.data
-                    .imported()
-                    .ident
-                    .iter()
-                    .map(|line| format!("{line}\n")),
-            )
+            .chain(imported.iter().map(|line| format!("{line}\n")))
             .collect()
     }
 

@@ -6,7 +6,6 @@
 //! with its previous values.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use cluster_core::model::{Lsn, TimelineId};
 
@@ -14,9 +13,6 @@ use crate::datadir::control_data::{ControlData, RecoveryParameters, recovery_def
 use crate::datadir::state::STANDBY_SIGNAL;
 use crate::options::{ConfigInputs, Gate};
 use crate::{ConfigFiles, Error, Postgres, durable_file};
-
-/// A cleanly stopped server has nothing to recover; this allows for a slow disk.
-const LIMIT: Duration = Duration::from_secs(300);
 
 impl Postgres {
     /// Records in WAL the lower values that `inputs` give to the recovery parameters
@@ -41,9 +37,7 @@ impl Postgres {
     ) -> Result<Lsn, Error> {
         let _lock = self.inner.change_lock.lock().await;
         self.postmaster().require_stopped().await?;
-        if let Some(marker) = self.state_dir().any_marker() {
-            return Err(Error::Unfinished { marker });
-        }
+        self.state_dir().require_no_marker()?;
         let end = self.clean_end(timeline).await?;
         if end != start {
             let why = format!("its WAL ends at {end} instead of {start}");
@@ -56,7 +50,10 @@ impl Postgres {
         self.config().write(&closed)?;
         self.data().block_starts();
         durable_file::remove(&self.data().join(STANDBY_SIGNAL))?;
-        let result = self.run_single_user_with_config().await;
+        // Uses the normal configuration: WAL also records `wal_level` and `track_commit_timestamp`,
+        // and lowering those would lose logical slots and commit timestamps.
+        let args = self.config().server_arguments(&RecoveryParameters::new());
+        let result = self.tools().run_single_user(args).await;
         self.data().write_standby_signal()?;
         if let Err(Error::ToolFailed { output, .. }) = &result {
             self.config().note_refused(&closed, output)?;
@@ -80,20 +77,6 @@ impl Postgres {
             return Err(Error::Unusable { why });
         }
         self.end_of_wal_on_disk(control.checkpoint, timeline).await
-    }
-
-    /// Uses the normal configuration: WAL also records `wal_level` and `track_commit_timestamp`,
-    /// and lowering those would lose logical slots and commit timestamps.
-    async fn run_single_user_with_config(&self) -> Result<(), Error> {
-        let mut args = vec!["--single".to_owned()];
-        args.extend(self.config().server_arguments(&RecoveryParameters::new()));
-        // With archiving on, shutdown switches to a new segment, which the standbys would have to
-        // fetch.
-        args.push("-c".to_owned());
-        args.push("archive_mode=off".to_owned());
-        args.push("template1".to_owned());
-        self.tools().run("postgres", args, Some(LIMIT)).await?;
-        Ok(())
     }
 }
 

@@ -38,12 +38,7 @@ impl Postgres {
             if row.get::<_, i64>(0) > before {
                 return Ok(());
             }
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "reloading",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "reloading")?;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -116,12 +111,7 @@ impl Postgres {
         self.supervisor().reload().await?;
         let begin = Instant::now();
         while !processes::has_handled_sighup(postmaster) {
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "reloading",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "reloading")?;
             if !matches!(
                 self.postmaster().process().await?,
                 ServerProcess::Running { .. }

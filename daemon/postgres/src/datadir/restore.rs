@@ -20,7 +20,7 @@ use crate::marker::Marker;
 use crate::{DataDir, Error, Postgres, durable_file};
 
 /// Files that the restore tool leaves in a restored data directory.
-pub(crate) const RESTORE_ARTIFACTS: &[&str] = &[READY_FILE, "restore.log", "backup_manifest"];
+const RESTORE_ARTIFACTS: &[&str] = &[READY_FILE, "restore.log", "backup_manifest"];
 
 impl DataDir {
     /// Where to restore the copy that [`Postgres::activate_restored`] activates.
@@ -122,9 +122,7 @@ impl Postgres {
         if !restored.exists() && has_no_data(data) {
             let why = "the restored copy is missing; run `clusterctl restore undo` to return to \
                  the pre-restore data";
-            return Err(Error::Unusable {
-                why: why.to_owned(),
-            });
+            return Err(Error::unusable(why));
         }
         self.volumes().require_mounts().await?;
         move_directory(&restored, data)?;
@@ -132,9 +130,7 @@ impl Postgres {
         if let Some(wal) = &self.data().separate_wal_dir()? {
             self.data().move_wal_out(data, wal)?;
         }
-        for name in RESTORE_ARTIFACTS {
-            remove_tree(&data.join(name))?;
-        }
+        remove_restore_artifacts(data)?;
         let pre_restore = DataDirSlot::PreRestore.path_for(data).join(AUTO_CONF);
         let text = durable_file::read(&pre_restore)?.unwrap_or_default();
         durable_file::write(&data.join(AUTO_CONF), text.as_bytes(), self.owner())?;
@@ -214,6 +210,12 @@ impl Postgres {
         self.data().empty_trash();
         Ok(())
     }
+}
+
+/// Removes [`RESTORE_ARTIFACTS`] from a restored directory.
+pub(crate) fn remove_restore_artifacts(data: &Path) -> Result<(), Error> {
+    let remove = |name: &&str| remove_tree(&data.join(name));
+    RESTORE_ARTIFACTS.iter().try_for_each(remove)
 }
 
 #[cfg(test)]

@@ -13,9 +13,8 @@ use cluster_host::user::Owner;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
-use crate::Error;
-use crate::durable_file;
 use crate::marker::STANDBY_SIGNAL;
+use crate::{Error, durable_file};
 
 /// Whether a directory must stay where it is while its contents are replaced. A mount point cannot be
 /// renamed, nor a directory in another user's, and renaming a link would leave its target behind.

@@ -250,12 +250,7 @@ impl Volumes {
     }
 
     fn read_record(&self) -> Result<Record, Error> {
-        let path = self.record_path();
-        let parsed = durable_file::read(&path)?.map(|text| serde_json::from_str(&text));
-        let record = parsed.transpose().map_err(io::Error::from);
-        Ok(record
-            .map_err(Error::file("read", &path))?
-            .unwrap_or_default())
+        Ok(self.state_dir.try_read_json(FILE)?.unwrap_or_default())
     }
 
     fn write_record(&self, record: &Record) -> Result<(), Error> {

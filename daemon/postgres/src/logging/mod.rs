@@ -14,8 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::Error;
-use crate::{DataDir, Owner, PostgresOptions, Sessions, StateDir, limits};
+use crate::{DataDir, Error, Owner, PostgresOptions, Sessions, StateDir, limits};
 
 pub(crate) use cause::cause_in_stderr;
 use entry::{Entry, Format};

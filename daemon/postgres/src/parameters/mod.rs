@@ -6,10 +6,9 @@ mod startable;
 
 use std::collections::BTreeMap;
 
-use super::conf::conf_file;
-use super::options::ConfigInputs;
-use super::{Error, Postgres, durable_file, sql};
-use crate::{Sessions, Tools, limits};
+use crate::conf::conf_file;
+use crate::options::ConfigInputs;
+use crate::{Error, Postgres, Sessions, Tools, durable_file, limits, sql};
 
 pub use super::conf::config_files::unmanaged_auto_conf;
 pub use start_check::StartCheck;

@@ -13,8 +13,7 @@ use cluster_host::user::Owner;
 use crate::conf::conf_file;
 use crate::durable_file::{self, blocking};
 use crate::logging::cause_in_stderr;
-use crate::tool;
-use crate::{Error, Major};
+use crate::{Error, Major, tool};
 
 use super::host;
 

@@ -1,14 +1,12 @@
 //! Lists the blocks in the primary's shared buffers, and chooses those that a standby loads.
 
 use std::collections::BTreeMap;
-use std::process::Stdio;
 
 use super::functions::{BUFFERS, Function};
 use super::{FIRST_USER_OID, PrewarmError, SCAN_LIMIT};
 use crate::conf::conninfo;
-use crate::durable_file;
 use crate::options::Upstream;
-use crate::{Remote, tool};
+use crate::{Remote, durable_file, tool};
 
 /// A row of the list has a bitmap of this many consecutive blocks.
 const EXTENT_BLOCKS: u32 = 64;
@@ -72,10 +70,7 @@ impl Remote {
         }
         script += query;
         let mut command = tool::command(&self.tools.program("psql"), self.owner);
-        command
-            .args(["-XAtqw", "-d", &login, "-c", &script])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.args(["-XAtqw", "-d", &login, "-c", &script]);
         let cause = match tokio::time::timeout(SCAN_LIMIT, command.output()).await {
             Ok(Ok(output)) if output.status.success() => {
                 return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

@@ -12,10 +12,9 @@ mod load;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Error;
-use super::session::Session;
-use super::yielding::RAW_DATABASE_NAME;
-use crate::{Databases, PostgresOptions, Remote, Sessions, limits};
+use crate::session::Session;
+use crate::yielding::RAW_DATABASE_NAME;
+use crate::{Databases, Error, PostgresOptions, Remote, Sessions, limits};
 
 /// The limit for one scan of the primary's shared buffers, which may be very large.
 const SCAN_LIMIT: Duration = Duration::from_secs(120);

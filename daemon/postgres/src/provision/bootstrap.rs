@@ -5,10 +5,9 @@
 //! replicated, so a member that is promoted midway sees it and runs the steps again from the start.
 
 use crate::conf::conninfo::{quote_identifier, quote_literal};
-use crate::datadir::restore::RESTORE_ARTIFACTS;
+use crate::datadir::restore::remove_restore_artifacts;
 use crate::datadir::slot::DataDirSlot;
 use crate::datadir::tablespaces;
-use crate::datadir::tree::remove_tree;
 use crate::{Error, Postgres, Roles, Tools, durable_file, limits};
 
 /// The role comment while post-bootstrap steps are pending. It is stored in the database and
@@ -34,8 +33,10 @@ impl Postgres {
         self.tools()
             .run_bootstrap_command("bootstrap.command", &bootstrap.command, arguments)
             .await?;
-        let unusable = |why: String| Error::Unusable {
-            why: format!("bootstrap.command created an invalid data directory: {why}"),
+        let unusable = |why: String| {
+            Error::unusable(format!(
+                "bootstrap.command created an invalid data directory: {why}"
+            ))
         };
         if let Some(why) = self.data().version_mismatch()? {
             return Err(unusable(why));
@@ -68,9 +69,7 @@ impl Postgres {
         self.tools()
             .run_bootstrap_command("bootstrap.restore", &options.bootstrap.restore, arguments)
             .await?;
-        for name in RESTORE_ARTIFACTS {
-            remove_tree(&self.data().join(name))?;
-        }
+        remove_restore_artifacts(&options.data_dir)?;
         tablespaces::move_all(&options.data_dir, Some(DataDirSlot::Restored), None)?;
         match &options.wal_dir {
             Some(wal_dir) => self.data().move_wal_out(&options.data_dir, wal_dir),
@@ -166,7 +165,7 @@ impl Postgres {
 impl Roles {
     /// The SQL that sets the [`PENDING`] comment if this member created the data; otherwise empty.
     pub(crate) fn mark_steps_pending_sql(&self) -> Result<String, Error> {
-        if durable_file::read(&self.state_dir.join(CREATED_MARKER))?.is_none() {
+        if self.state_dir.read(CREATED_MARKER)?.is_none() {
             return Ok(String::new());
         }
         Ok(self.role_comment_sql(&quote_literal(PENDING)))

@@ -4,8 +4,10 @@
 //! interrupted directory is never started. The superuser's password is passed in a file with mode
 //! 0600, never as an argument.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::datadir::control_data::RECOVERY_PARAMETERS;
 use crate::datadir::state::DataDirKind;
 use crate::marker::Marker;
 use crate::{DataDir, Error, Postgres, Tools, durable_file};
@@ -80,7 +82,7 @@ impl Postgres {
                 .is_some_and(|configured| configured < *recorded)
         });
         if needs_lowering {
-            self.tools().run_single_user(&wanted).await
+            self.tools().record_parameters(&wanted).await
         } else {
             Ok(())
         }
@@ -124,29 +126,15 @@ impl Tools {
 
     /// Runs `postgres --single` without input: it recovers if necessary, records the parameters and
     /// exits.
-    async fn run_single_user(
-        &self,
-        parameters: &std::collections::BTreeMap<String, String>,
-    ) -> Result<(), Error> {
-        let mut args = vec!["--single".to_owned()];
-        args.push("-D".to_owned());
-        args.push(self.options.data_dir.display().to_string());
-        for (name, _) in crate::datadir::control_data::RECOVERY_PARAMETERS {
+    async fn record_parameters(&self, parameters: &BTreeMap<String, String>) -> Result<(), Error> {
+        let mut args = vec!["-D".to_owned(), self.options.data_dir.display().to_string()];
+        for (name, _) in RECOVERY_PARAMETERS {
             if let Some(value) = parameters.get(name) {
-                args.push("-c".to_owned());
-                args.push(format!("{name}={value}"));
+                args.extend(["-c".to_owned(), format!("{name}={value}")]);
             }
         }
-        for (name, value) in [
-            ("archive_mode", "off"),
-            ("wal_level", "replica"),
-            ("wal_log_hints", "on"),
-        ] {
-            args.push("-c".to_owned());
-            args.push(format!("{name}={value}"));
-        }
-        args.push("template1".to_owned());
-        self.run("postgres", args, Some(LIMIT)).await.map(|_| ())
+        args.extend(["-c", "wal_level=replica", "-c", "wal_log_hints=on"].map(str::to_owned));
+        self.run_single_user(args).await
     }
 }
 
@@ -155,10 +143,7 @@ impl DataDir {
     /// marker is only ever set for an empty directory.
     fn empty_for_initdb(&self) -> Result<(), Error> {
         let options = &self.options;
-        for directory in [Some(&options.data_dir), options.wal_dir.as_ref()]
-            .into_iter()
-            .flatten()
-        {
+        for directory in std::iter::once(&options.data_dir).chain(&options.wal_dir) {
             crate::datadir::swap::empty_directory(directory)?;
             crate::datadir::mounts::remove_if_empty(directory)?;
             durable_file::make_directory(directory, self.owner)?;

@@ -9,7 +9,7 @@ use cluster_core::model::TimelineId;
 use cluster_core::model::backup::tablespace::tablespace_of;
 
 use crate::conf::conninfo;
-use crate::datadir::restore::RESTORE_ARTIFACTS;
+use crate::datadir::restore::remove_restore_artifacts;
 use crate::datadir::state::AUTO_CONF;
 use crate::datadir::swap::{CLONE, SwapDir};
 use crate::datadir::tablespaces;
@@ -120,9 +120,7 @@ impl Postgres {
             durable_file::make_directory(&dir.staging, self.owner())?;
         }
         let copy = &dirs.data.staging;
-        for name in RESTORE_ARTIFACTS {
-            remove_tree(&copy.join(name))?;
-        }
+        remove_restore_artifacts(copy)?;
         // `ALTER SYSTEM` settings belong to the member, not to the backup.
         let auto_conf = durable_file::read(&self.data().join(AUTO_CONF))?.unwrap_or_default();
         durable_file::write(&copy.join(AUTO_CONF), auto_conf.as_bytes(), self.owner())?;

@@ -45,35 +45,31 @@ impl Postgres {
     ) -> Result<RewindOutcome, Error> {
         let _lock = self.inner.change_lock.lock().await;
         self.postmaster().require_stopped().await?;
-        if let Some(marker) = self.state_dir().any_marker() {
-            return Err(Error::Unfinished { marker });
-        }
+        self.state_dir().require_no_marker()?;
         let control = self.control().read().await?;
-        let needs_clone = |why: &str| Error::NeedsClone {
-            why: why.to_owned(),
-        };
+
         // Save it before any check can demand a clone, which would discard it.
         let outcome = self
             .data()
             .save_divergent_wal(abandoned, fork, control.wal_segment_bytes)?;
         if self.data().contains_pre_restore_data()? {
-            return Err(needs_clone(
+            return Err(Error::needs_clone(
                 "it contains the pre-restore data, which pg_rewind would delete",
             ));
         }
         if self.data().contains_diverged_copy()? {
-            return Err(needs_clone(
+            return Err(Error::needs_clone(
                 "it contains a copy of diverged data, which pg_rewind would delete",
             ));
         }
         if !control.is_clean() {
-            return Err(needs_clone(&format!(
+            return Err(Error::needs_clone(format!(
                 "the server was not shut down cleanly (state `{}`)",
                 control.state
             )));
         }
         if !control.has_checksums && !control.wal_log_hints {
-            return Err(needs_clone(
+            return Err(Error::needs_clone(
                 "neither data checksums nor wal_log_hints are enabled",
             ));
         }
@@ -99,7 +95,7 @@ impl Postgres {
                 // histories share one timeline number.
                 self.data().write_standby_signal()?;
                 self.state_dir().clear_marker(Marker::Rewind)?;
-                Err(needs_clone(
+                Err(Error::needs_clone(
                     "pg_rewind found no divergence, but the cluster's timeline history shows \
                      one",
                 ))
@@ -135,13 +131,9 @@ impl Postgres {
         if has_reported && !log.contains("connected to server") {
             self.data().write_standby_signal()?;
             self.state_dir().clear_marker(Marker::Rewind)?;
-            return Err(Error::SourceUnreachable {
-                why: output.clone(),
-            });
+            return Err(Error::source_unreachable(output.clone()));
         }
-        Err(Error::NeedsClone {
-            why: output.clone(),
-        })
+        Err(Error::needs_clone(output.clone()))
     }
 }
 

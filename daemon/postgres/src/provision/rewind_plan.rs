@@ -4,8 +4,7 @@ use cluster_core::model::wal::timeline::HistoryLine;
 use cluster_core::model::{Lsn, TimelineId};
 
 use crate::options::Upstream;
-use crate::{Error, Postgres};
-use crate::{Remote, tool};
+use crate::{Error, Postgres, Remote, tool};
 
 /// The timeline that pg_rewind takes for the source's, before PostgreSQL 16.
 const CHECKPOINT_TIMELINE: &str = "SELECT timeline_id FROM pg_control_checkpoint()";
@@ -52,9 +51,7 @@ impl Remote {
         let output = self.tools.psql(&conninfo, CHECKPOINT_TIMELINE).await?;
         match output.stdout.trim().parse() {
             Ok(timeline) if output.success => Ok(TimelineId(timeline)),
-            Ok(_) | Err(_) => Err(Error::SourceUnreachable {
-                why: tool::tail(&output.stderr),
-            }),
+            Ok(_) | Err(_) => Err(Error::source_unreachable(tool::tail(&output.stderr))),
         }
     }
 }

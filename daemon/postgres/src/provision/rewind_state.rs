@@ -8,7 +8,6 @@
 //! We therefore keep our own flag file outside PGDATA, from the rewind until the server first
 //! accepts a session or is seen to have all WAL up to its minimum recovery point.
 
-use std::io;
 use std::sync::atomic::Ordering;
 
 use cluster_core::model::Epoch;
@@ -17,7 +16,7 @@ use crate::datadir::control_data::ControlData;
 use crate::{Error, Postgres, durable_file};
 
 /// The flag file in the state directory.
-const FLAG_FILE: &str = "rewound";
+pub(crate) const FLAG_FILE: &str = "rewound";
 
 /// How far recovery of a rewound directory has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,8 +75,7 @@ impl Postgres {
 
     /// Writes the flag file. Must be called after a rewind, before the directory may be started.
     pub(crate) fn set_rewind_flag(&self, source: &str) -> Result<(), Error> {
-        let path = self.state_dir().join(FLAG_FILE);
-        durable_file::write(&path, source.as_bytes(), self.owner())?;
+        self.state_dir().write(FLAG_FILE, source.as_bytes())?;
         self.inner.is_rewound.store(true, Ordering::Release);
         Ok(())
     }
@@ -92,15 +90,5 @@ impl Postgres {
         durable_file::remove(&self.state_dir().join(FLAG_FILE))?;
         self.inner.is_rewound.store(false, Ordering::Release);
         Ok(())
-    }
-
-    /// Loads the flag left by an earlier daemon process.
-    pub(crate) fn load_rewind_flag(&self) {
-        // Any error other than "not found" counts as present.
-        let is_gone = matches!(
-            self.state_dir().join(FLAG_FILE).symlink_metadata(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound
-        );
-        self.inner.is_rewound.store(!is_gone, Ordering::Release);
     }
 }

@@ -11,8 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::datadir::swap::{SwapDir, SwapDirs};
 use crate::datadir::tree::has_no_data;
 use crate::options::Upstream;
-use crate::{DataDir, Remote, tool};
-use crate::{Error, Postgres};
+use crate::{DataDir, Error, Postgres, Remote, tool};
 
 /// Each tablespace with the directory of its databases.
 const TABLESPACES: &str = "\
@@ -152,9 +151,8 @@ impl Remote {
             "WITH spaces AS ({TABLESPACES}) SELECT coalesce(json_agg(found), '[]') FROM ({query}) found"
         );
         let output = self.tools.psql(conninfo, &sql).await?;
-        serde_json::from_str(&output.stdout).map_err(|_| Error::SourceUnreachable {
-            why: tool::tail(&output.stderr),
-        })
+        serde_json::from_str(&output.stdout)
+            .map_err(|_| Error::source_unreachable(tool::tail(&output.stderr)))
     }
 }
 

@@ -25,14 +25,10 @@ impl Postgres {
     /// The server is not a standby, may still receive WAL, or its WAL cannot be read.
     pub async fn end_of_unreplayed_wal(&self) -> Result<(TimelineId, Lsn), Error> {
         let PostgresStatus::Standby(standby) = self.observe().await else {
-            return Err(Error::NotRunning {
-                why: "no standby is running".to_owned(),
-            });
+            return Err(Error::not_running("no standby is running"));
         };
         if standby.follows.is_some() || standby.receiver.is_some() {
-            return Err(Error::NotSealed {
-                why: "it may still receive WAL".to_owned(),
-            });
+            return Err(Error::not_sealed("it may still receive WAL"));
         }
         let segment = self.control().read().await?.wal_segment_bytes;
         let replayed = standby.replayed;
@@ -105,10 +101,7 @@ impl Postgres {
             Err(error) if error.is_refusal() => {
                 // Without SQL the blockers cannot be identified. This also frees a connection slot.
                 self.close_gate().await?;
-                self.postmaster()
-                    .terminate_clients(usize::MAX)
-                    .await
-                    .map(drop)
+                self.postmaster().terminate_clients(usize::MAX).await
             }
             resumed => resumed,
         }

@@ -97,12 +97,7 @@ impl Postgres {
                 tracing::warn!(why, "restarting PostgreSQL");
                 return self.kill(why).await;
             }
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "waiting for the WAL receiver to exit",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "waiting for the WAL receiver to exit")?;
             sleep(POLL_INTERVAL).await;
         }
     }

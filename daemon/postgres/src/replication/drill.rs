@@ -7,8 +7,7 @@ use cluster_core::model::Lsn;
 
 use crate::conf::conninfo;
 use crate::session::Session;
-use crate::{Error, Postgres, Upstream};
-use crate::{Remote, Sessions, tool};
+use crate::{Error, Postgres, Remote, Sessions, Upstream, tool};
 
 /// Longer than any fault of a drill blocks a commit.
 const COMMIT_LIMIT: Duration = Duration::from_secs(60);

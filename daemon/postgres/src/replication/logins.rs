@@ -1,10 +1,9 @@
 //! Tests this member's logins to another member, with the libpq settings that the real clients use.
 
-use crate::Error;
 use crate::conf::conninfo;
 use crate::databases::MAINTENANCE;
 use crate::options::Upstream;
-use crate::{Remote, tool};
+use crate::{Error, Remote, tool};
 
 /// Fails unless the role may call each function that pg_rewind needs.
 const REWIND_PROBE: &str = "\
@@ -39,8 +38,6 @@ impl Remote {
             errors.push(tool::tail(&output.stderr));
         }
         errors.dedup();
-        Err(Error::SourceUnreachable {
-            why: errors.join("; "),
-        })
+        Err(Error::source_unreachable(errors.join("; ")))
     }
 }

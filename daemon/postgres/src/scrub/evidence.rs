@@ -56,12 +56,8 @@ impl Scrubber {
 impl StateDir {
     /// The stored report. If it cannot be read, the data is suspect until the next scrub.
     pub fn load_integrity(&self) -> IntegrityReport {
-        let stored = match durable_file::read(&self.join(FILE)) {
-            Ok(None) => Some(IntegrityReport::default()),
-            Ok(Some(text)) => serde_json::from_str(&text).ok(),
-            Err(_) => None,
-        };
-        let mut report = stored.unwrap_or_else(|| {
+        let stored = self.try_read_json(FILE).map(Option::unwrap_or_default);
+        let mut report = stored.unwrap_or_else(|_| {
             let mut report = IntegrityReport::default();
             report.suspect("the result of the last scrub could not be read");
             report

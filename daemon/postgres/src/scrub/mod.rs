@@ -11,8 +11,7 @@ use cluster_core::model::operations::integrity::Coverage;
 use tokio::time::{Instant, sleep_until};
 use tokio_postgres::error::SqlState;
 
-use super::Error;
-use crate::{Major, PostgresOptions, Sessions};
+use crate::{Error, Major, PostgresOptions, Sessions};
 
 /// The limit for connecting and for catalog queries.
 const QUERY_LIMIT: Duration = Duration::from_secs(60);

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::datadir::state::DataDirKind;
 use crate::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
+use crate::session::unsigned;
 use crate::supervisor::{Program, ServerProcess};
 use crate::tool::environment;
 use crate::{Error, Postgres, Sessions, durable_file, limits, lock, sql};
@@ -40,16 +41,12 @@ impl Postgres {
     /// regardless of `inputs`; [`Postgres::open_gate`] admits them later.
     pub async fn start_standby(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
         let _lock = self.inner.change_lock.lock().await;
-        if let Some(marker) = self.state_dir().any_marker() {
-            return Err(Error::Unfinished { marker });
-        }
+        self.state_dir().require_no_marker()?;
         self.postmaster().require_stopped().await?;
         match self.data_dir_kind().await? {
             DataDirKind::Adoptable { .. } => {}
             DataDirKind::Empty => {
-                return Err(Error::Unusable {
-                    why: "it is empty".into(),
-                });
+                return Err(Error::unusable("it is empty"));
             }
             DataDirKind::Unusable { why, .. } => return Err(Error::Unusable { why }),
         }
@@ -123,12 +120,7 @@ impl Postgres {
             {
                 return Ok(());
             }
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "waiting for the server to accept connections",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "waiting for the server to accept connections")?;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -178,12 +170,7 @@ impl Postgres {
     async fn wait_stopped(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
         while self.postmaster().process().await? != ServerProcess::None {
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "stopping",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "stopping")?;
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -264,7 +251,7 @@ impl Sessions {
         let row = self
             .query_one(limits::STATEMENT, sql::END_CLIENT_SESSIONS, &[])
             .await?;
-        Ok(u64::try_from(row.get::<_, i64>(0)).unwrap_or(0))
+        Ok(unsigned(row.get(0)))
     }
 
     /// The drain progress, for the standby whose application name starts with `standby`.
@@ -272,7 +259,7 @@ impl Sessions {
         let row = self
             .query_one(limits::STATEMENT, sql::DRAIN, &[&standby])
             .await?;
-        let number = |name: &str| u64::try_from(row.get::<_, i64>(name)).unwrap_or(0);
+        let number = |name: &str| unsigned(row.get(name));
         Ok(Drain {
             clients: number("clients"),
             confirmed: Lsn(number("confirmed")),

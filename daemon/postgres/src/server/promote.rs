@@ -19,6 +19,7 @@ use tokio_postgres::error::SqlState;
 
 use super::{priority, processes};
 use crate::options::{ConfigInputs, Gate};
+use crate::session::{parse_timeline, unsigned};
 use crate::supervisor::ServerProcess;
 use crate::{Error, Postgres, Sessions, WalDir, durable_file, limits, sql};
 
@@ -131,27 +132,19 @@ impl Postgres {
             return Ok(());
         }
         match self.sessions().end_client_sessions().await {
-            Err(error) if error.is_refusal() || error.is_disconnect() => self
-                .postmaster()
-                .terminate_clients(usize::MAX)
-                .await
-                .map(drop),
+            Err(error) if error.is_refusal() || error.is_disconnect() => {
+                self.postmaster().terminate_clients(usize::MAX).await
+            }
             ended => ended.map(drop),
         }
     }
 
     async fn require_sealed(&self) -> Result<SealedStandby, Error> {
-        let not_sealed = |why: &str| {
-            Err(Error::NotSealed {
-                why: why.to_owned(),
-            })
-        };
+        let not_sealed = |why: &str| Err(Error::not_sealed(why));
         let pid = match self.postmaster().process().await? {
             ServerProcess::Running { pid, .. } => pid,
             ServerProcess::None => {
-                return Err(Error::NotRunning {
-                    why: "stopped".to_owned(),
-                });
+                return Err(Error::not_running("stopped"));
             }
             ServerProcess::Ending { why } => return Err(Error::NotRunning { why }),
         };
@@ -173,7 +166,7 @@ impl Postgres {
             sleep(POLL_INTERVAL).await;
         }
         let timeline: i32 = row.get("timeline");
-        let number = |name: &str| u64::try_from(row.get::<_, i64>(name)).unwrap_or(0);
+        let number = |name: &str| unsigned(row.get(name));
         Ok(SealedStandby {
             checkpointed: TimelineId(u32::try_from(timeline).unwrap_or(0)),
             end: Lsn(number("ended")),
@@ -195,9 +188,9 @@ impl Postgres {
                     segment: control.wal_segment_bytes,
                 })
             }
-            _ => Err(Error::NotSealed {
-                why: "it is not a detached standby at the end of its WAL".to_owned(),
-            }),
+            _ => Err(Error::not_sealed(
+                "it is not a detached standby at the end of its WAL",
+            )),
         }
     }
 
@@ -241,10 +234,7 @@ impl Postgres {
                     if let Some((startup, _)) = startup {
                         priority::restore_after_recovery(pid, startup);
                     }
-                    let timeline = u32::from_str_radix(&hex, 16).map(TimelineId);
-                    return timeline.map_err(|_| Error::ControlData {
-                        label: format!("timeline `{hex}`"),
-                    });
+                    return parse_timeline(&hex);
                 }
                 Ok(None) => {}
                 Err(error) => {
@@ -264,12 +254,7 @@ impl Postgres {
                     sleep(POLL_WITHOUT_SQL).await;
                 }
             }
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "promoting",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "promoting")?;
             sleep(POLL_INTERVAL).await;
         }
     }

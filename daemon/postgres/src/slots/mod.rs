@@ -14,11 +14,10 @@ use cluster_core::decide::member::slots::SlotStep;
 use cluster_core::model::Lsn;
 use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot};
 
-use super::options::ConfigInputs;
-use super::parameters::host::is_true;
-use super::session::Text;
-use super::{Error, sql};
-use crate::{ConfigFiles, DataDir, Major, Owner, Sessions, StateDir, limits};
+use crate::options::ConfigInputs;
+use crate::parameters::host::is_true;
+use crate::session::Text;
+use crate::{ConfigFiles, DataDir, Error, Major, Owner, Sessions, StateDir, limits, sql};
 
 /// Creating a logical slot waits for all running transactions. Longer ones are rare, and creation
 /// is retried.
@@ -190,14 +189,14 @@ impl Slots {
                     session.query(LOGICAL_LIMIT, create, &[name, plugin]).await
                 }
                 SlotStep::Create(name, PermanentSlot::Physical) => {
-                    let session = self.sessions.shared().await?;
                     let create = sql::CREATE_PHYSICAL_SLOT;
-                    session.query(limit, create, &[name]).await
+                    self.sessions.query(limit, create, &[name]).await
                 }
                 SlotStep::Advance(name, to) => {
-                    let session = self.sessions.shared().await?;
                     let to = to.to_string();
-                    session.query(limit, sql::ADVANCE_SLOT, &[name, &to]).await
+                    self.sessions
+                        .query(limit, sql::ADVANCE_SLOT, &[name, &to])
+                        .await
                 }
                 SlotStep::Decode(name, database, to) => {
                     let session = self.sessions.connect_to(database, LOGICAL_LIMIT).await?;
@@ -205,10 +204,7 @@ impl Slots {
                     let advance = sql::ADVANCE_SLOT;
                     session.query(LOGICAL_LIMIT, advance, &[name, &to]).await
                 }
-                SlotStep::Drop(name) => {
-                    let session = self.sessions.shared().await?;
-                    session.query(limit, sql::DROP_SLOT, &[name]).await
-                }
+                SlotStep::Drop(name) => self.sessions.query(limit, sql::DROP_SLOT, &[name]).await,
             }
         };
         result.await.map(drop)

@@ -18,11 +18,9 @@ use cluster_host::pid_file::{PidFile, ServerStatus};
 use tokio::time::{Instant, timeout};
 
 use self::without_sql::Evidence;
-use super::datadir::control_data::ControlData;
-use super::datadir::state::DataDirKind;
-use super::supervisor::ServerProcess;
-use super::{Error, Postgres, lock, sql};
-use crate::limits;
+use crate::datadir::state::DataDirKind;
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres, limits, lock, sql};
 
 /// The timeout for reading files, including the control file.
 const FILES_LIMIT: Duration = Duration::from_secs(1);
@@ -139,16 +137,15 @@ impl Postgres {
     ) -> (PostgresStatus, Option<String>) {
         let mut observer = self.inner.observer.lock().await;
         let mut refusal = None;
+        let unknown = |why| PostgresStatus::Unknown { why };
         let status = match process {
-            Err(error) => PostgresStatus::Unknown {
-                why: error.to_string(),
-            },
+            Err(error) => unknown(error.to_string()),
             Ok(ServerProcess::None) => {
                 match timeout(FILES_LIMIT, self.observe_stopped(&mut observer)).await {
-                    Ok(status) => status,
-                    Err(_) => PostgresStatus::Unknown {
-                        why: format!("could not read the data directory within {FILES_LIMIT:?}"),
-                    },
+                    Ok(status) => status.unwrap_or_else(|error| unknown(error.to_string())),
+                    Err(_) => unknown(format!(
+                        "could not read the data directory within {FILES_LIMIT:?}"
+                    )),
                 }
             }
             Ok(ServerProcess::Ending { .. }) => PostgresStatus::Stopping,
@@ -194,77 +191,45 @@ impl Postgres {
         Ok(status)
     }
 
-    async fn observe_stopped(&self, observer: &mut Observer) -> PostgresStatus {
+    async fn observe_stopped(&self, observer: &mut Observer) -> Result<PostgresStatus, Error> {
         self.sessions().close_shared().await;
         observer.last_answer = None;
         observer.evidence = Evidence::default();
         observer.retry_seen = None;
         let inspection = self.on_disk(|postgres| {
-            let is_copy = postgres.data().join("backup_label").is_file();
-            let flags = (
-                postgres.data().has_standby_signal(),
-                is_copy,
-                postgres.rewind_state(),
-            );
-            (
-                postgres.data().kind_by_files(),
-                flags,
-                postgres.control().cached().ok(),
-            )
+            let (data, control) = (postgres.data(), postgres.control());
+            let is_copy = data.join("backup_label").is_file();
+            let flags = (data.has_standby_signal(), is_copy, postgres.rewind_state());
+            (data.kind_by_files(), flags, control.cached().ok())
         });
-        let (kind, (has_signal, is_copy, rewound), cached) = match inspection.await {
-            Ok((Ok(kind), flags, cached)) => (kind, flags, cached),
-            Ok((Err(error), ..)) | Err(error) => {
-                return PostgresStatus::Unknown {
-                    why: error.to_string(),
-                };
-            }
+        let (kind, (has_signal, is_copy, rewound), cached) = inspection.await?;
+        let unusable = |why, clone_would_cure| PostgresStatus::Unusable {
+            why,
+            clone_would_cure,
         };
-        match kind {
-            Some(DataDirKind::Empty) => return PostgresStatus::Empty,
+        match kind? {
+            Some(DataDirKind::Empty) => return Ok(PostgresStatus::Empty),
             Some(DataDirKind::Unusable {
                 why,
                 clone_would_cure,
-            }) => {
-                return PostgresStatus::Unusable {
-                    why,
-                    clone_would_cure,
-                };
-            }
+            }) => return Ok(unusable(why, clone_would_cure)),
             Some(DataDirKind::Adoptable { .. }) | None => {}
         }
-        let found = |control: &ControlData| match rewound {
-            Some(rewound) if rewound.is_unfinished(control) => PostgresStatus::Unusable {
-                why: "the server was stopped after a rewind, before it reached a consistent state"
-                    .to_owned(),
-                clone_would_cure: true,
-            },
-            Some(_) | None => PostgresStatus::Stopped(control.stopped(has_signal, is_copy)),
-        };
         let control = match cached {
-            Some(cached) => Ok(cached),
-            None => self.control().read().await,
+            Some(cached) => cached,
+            None => match self.control().read().await {
+                Ok(control) => control,
+                Err(error) => return Ok(unusable(error.to_string(), true)),
+            },
         };
-        match (self.data().kind_by_control(&control), control) {
-            (
-                DataDirKind::Unusable {
-                    why,
-                    clone_would_cure,
-                },
-                _,
-            ) => PostgresStatus::Unusable {
-                why,
-                clone_would_cure,
-            },
-            (DataDirKind::Empty, _) => PostgresStatus::Empty,
-            (DataDirKind::Adoptable { .. }, Err(error)) => PostgresStatus::Unknown {
-                why: error.to_string(),
-            },
-            (DataDirKind::Adoptable { .. }, Ok(control)) => {
-                observer.segment_bytes = Some(control.wal_segment_bytes);
-                found(&control)
-            }
+        observer.segment_bytes = Some(control.wal_segment_bytes);
+        if rewound.is_some_and(|rewound| rewound.is_unfinished(&control)) {
+            let why = "the server was stopped after a rewind, before it reached a consistent state";
+            return Ok(unusable(why.to_owned(), true));
         }
+        Ok(PostgresStatus::Stopped(
+            control.stopped(has_signal, is_copy),
+        ))
     }
 
     /// Runs `read` on a blocking thread, with a timeout. Only one runs at a time, because it may

@@ -13,7 +13,7 @@ use super::{Observer, unchanged_for};
 use crate::conf::conninfo;
 use crate::replication::blocked_replay::is_in_conflict;
 use crate::server::processes;
-use crate::session::Text;
+use crate::session::{Text, parse_timeline, unsigned};
 use crate::{Error, Postgres};
 
 /// A detached standby whose replay makes no progress for this long is blocked, whatever the cause.
@@ -191,13 +191,7 @@ impl Postgres {
         row: &Row,
         senders: &[Row],
     ) -> Result<PostgresStatus, Error> {
-        let hex: String = row.get::<_, Option<String>>("timeline").unwrap_or_default();
-        let timeline =
-            u32::from_str_radix(&hex, 16)
-                .map(TimelineId)
-                .map_err(|_| Error::ControlData {
-                    label: format!("timeline `{hex}`"),
-                })?;
+        let timeline = parse_timeline(row.get::<_, Option<&str>>("timeline").unwrap_or(""))?;
         let path = self.data().join("global/pg_control");
         let files = self.on_disk(move |postgres| {
             // An open session keeps answering after the data directory was emptied or unmounted.
@@ -274,8 +268,4 @@ fn sender(row: &Row) -> Sender {
 fn lsn(row: &Row, column: &str) -> Option<Lsn> {
     row.get::<_, Option<i64>>(column)
         .map(|value| Lsn(unsigned(value)))
-}
-
-fn unsigned(value: i64) -> u64 {
-    u64::try_from(value).unwrap_or(0)
 }

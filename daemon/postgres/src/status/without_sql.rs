@@ -21,7 +21,6 @@ use super::Observer;
 use crate::datadir::control_data::ControlData;
 use crate::server::processes;
 use crate::server::processes::Replay;
-use crate::wal::history_files::is_placeholder;
 use crate::{ConfigFiles, Error, Postgres};
 
 /// An ordinary start opens hot standby within this time after replay has caught up.
@@ -280,17 +279,15 @@ impl Postgres {
         let control = self.control().read().await?;
         let files = self.on_disk(|postgres| {
             (
-                postgres.wal().histories(),
+                postgres.wal().real_timelines(),
                 postgres.config().hba_is_open(),
                 postgres.data().has_standby_signal(),
             )
         });
-        let (histories, is_open, has_signal) = files.await?;
+        let (timelines, is_open, has_signal) = files.await?;
         // The control file shows a new timeline only after the first checkpoint.
-        let timeline = histories?
-            .iter()
-            .filter(|(_, text)| !is_placeholder(text))
-            .map(|(timeline, _)| *timeline)
+        let timeline = timelines?
+            .into_iter()
             .fold(control.checkpoint_timeline, TimelineId::max);
         let fork = self.cached_fork(observer, timeline).await?;
         let evidence = &mut observer.evidence;

@@ -18,8 +18,7 @@ use tokio_postgres::Config;
 
 use crate::server::processes;
 use crate::session::{Session, superuser_options};
-use crate::tool;
-use crate::{Error, Major, durable_file, logging, version};
+use crate::{Error, Major, durable_file, limits, logging, tool, version};
 
 /// The polling interval. It adds to the downtime that clients see.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -177,19 +176,14 @@ impl UnmanagedServer {
             {
                 return Ok(());
             }
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "restarting the old server",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "restarting the old server")?;
             sleep(POLL_INTERVAL).await;
         }
         let cause =
             logging::cause_in_stderr(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
-        Err(Error::NotRunning {
-            why: cause.unwrap_or_else(|| format!("see {}", log.display())),
-        })
+        Err(Error::not_running(
+            cause.unwrap_or_else(|| format!("see {}", log.display())),
+        ))
     }
 
     /// Requests a fast shutdown and waits until no process is left in the data directory.
@@ -207,12 +201,7 @@ impl UnmanagedServer {
         }
         let begin = Instant::now();
         while self.is_alive() {
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "stopping the old server",
-                    limit,
-                });
-            }
+            limits::check(begin, limit, "stopping the old server")?;
             sleep(POLL_INTERVAL).await;
         }
         // The postmaster exits last, unless it was killed.

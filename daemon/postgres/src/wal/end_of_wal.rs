@@ -30,9 +30,7 @@ impl Postgres {
         if let ServerProcess::Running { pid, .. } = self.postmaster().process().await?
             && (self.config().inputs().upstream.is_some() || self.upstream_loaded_at(pid).is_none())
         {
-            return Err(Error::NotSealed {
-                why: "it may still receive WAL".to_owned(),
-            });
+            return Err(Error::not_sealed("it may still receive WAL"));
         }
         let is_copy = self.data().join("backup_label").exists();
         let control = self.control().read().await?;

@@ -24,9 +24,10 @@ use clusterd_guard::mutants::Mutant;
 use crate::{Error, Postgres, WalDir, durable_file};
 
 fn invalid_history(timeline: TimelineId) -> Error {
-    Error::Unusable {
-        why: format!("{} is not a valid history file", timeline.history_file()),
-    }
+    Error::unusable(format!(
+        "{} is not a valid history file",
+        timeline.history_file()
+    ))
 }
 
 impl WalDir {
@@ -45,12 +46,9 @@ impl WalDir {
     /// The timelines after `own` that have a real history file.
     pub async fn timelines_after(&self, own: TimelineId) -> Result<Vec<TimelineId>, Error> {
         let wal = self.clone();
-        let known = durable_file::blocking(move || wal.histories()).await??;
-        Ok(known
-            .into_iter()
-            .filter(|(timeline, text)| *timeline > own && !is_placeholder(text))
-            .map(|(timeline, _)| timeline)
-            .collect())
+        let mut known = durable_file::blocking(move || wal.real_timelines()).await??;
+        known.retain(|timeline| *timeline > own);
+        Ok(known)
     }
 
     /// Appends a new identifier to the history file of each timeline that recovery may be on, and
@@ -62,11 +60,8 @@ impl WalDir {
     ) -> Result<Vec<TimelineId>, Error> {
         let comment = promotion_comment(rand::random(), cluster);
         let mut parents = vec![checkpointed];
-        for (timeline, text) in self.histories()? {
-            if timeline > checkpointed && !is_placeholder(&text) {
-                parents.push(timeline);
-            }
-        }
+        let known = self.real_timelines()?.into_iter();
+        parents.extend(known.filter(|timeline| *timeline > checkpointed));
         for parent in &parents {
             let path = self.history_path(*parent);
             // No fsync is needed: PostgreSQL makes its copy durable, and the next start removes
@@ -80,6 +75,13 @@ impl WalDir {
             append().map_err(Error::file("write", &path))?;
         }
         Ok(parents)
+    }
+
+    /// The timelines that have a history file other than a placeholder, in order.
+    pub(crate) fn real_timelines(&self) -> Result<Vec<TimelineId>, Error> {
+        let mut known = self.histories()?;
+        known.retain(|(_, text)| !is_placeholder(text));
+        Ok(known.into_iter().map(|(timeline, _)| timeline).collect())
     }
 
     /// Undoes [`WalDir::append_promotion_comment`] for these timelines.

@@ -12,8 +12,7 @@ use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 
 use crate::options::Upstream;
 use crate::wal::history_files::is_placeholder;
-use crate::{Error, Postgres, durable_file};
-use crate::{Remote, WalDir, tool};
+use crate::{Error, Postgres, Remote, WalDir, durable_file, tool};
 
 /// How the local WAL relates to an upstream server's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +59,11 @@ impl Lineage {
                 history: Vec::new(),
             })
         };
-        parse().ok_or_else(|| Error::SourceUnreachable {
-            why: format!("unexpected reply to IDENTIFY_SYSTEM: {}", tool::tail(reply)),
+        parse().ok_or_else(|| {
+            Error::source_unreachable(format!(
+                "unexpected reply to IDENTIFY_SYSTEM: {}",
+                tool::tail(reply)
+            ))
         })
     }
 
@@ -69,11 +71,11 @@ impl Lineage {
     pub(crate) fn parse_history_reply(reply: &str) -> Result<Vec<TimelineSwitch>, Error> {
         let parsed = reply.split_once('|');
         let parsed = parsed.and_then(|(_name, content)| parse_switches(content));
-        parsed.ok_or_else(|| Error::SourceUnreachable {
-            why: format!(
+        parsed.ok_or_else(|| {
+            Error::source_unreachable(format!(
                 "unexpected reply to TIMELINE_HISTORY: {}",
                 tool::tail(reply)
-            ),
+            ))
         })
     }
 

@@ -13,8 +13,7 @@ use tokio::time::timeout;
 
 use super::lineage::Lineage;
 use crate::conf::conninfo;
-use crate::{Error, sql};
-use crate::{Remote, Sessions, limits, tool};
+use crate::{Error, Remote, Sessions, limits, sql, tool};
 
 /// The timeout of the first query, which includes libpq's `connect_timeout`.
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);
@@ -103,9 +102,7 @@ impl RemoteSession {
             Some(_) => QUERY_LIMIT,
         };
         let answer = timeout(limit, self.query_status()).await;
-        answer.map_err(|_| Error::SourceUnreachable {
-            why: format!("no answer within {limit:?}"),
-        })?
+        answer.map_err(|_| Error::source_unreachable(format!("no answer within {limit:?}")))?
     }
 
     async fn query_status(&mut self) -> Result<RemoteStatus, Error> {
