@@ -99,8 +99,8 @@ pub(crate) async fn enroll(
         };
     }
     Ok(v1::EnrollReply {
-        cluster_secret: reveal(enrollment.cluster_secret.expose(), request.dry_run),
-        admin_token: reveal(enrollment.admin_token.expose(), request.dry_run),
+        cluster_secret: reveal(&enrollment.cluster_secret, request.dry_run),
+        admin_token: reveal(&enrollment.admin_token, request.dry_run),
         database,
         require_viewer: enrollment.require_viewer,
         write_allowlist: enrollment.write_allowlist.clone(),
@@ -110,25 +110,25 @@ pub(crate) async fn enroll(
 }
 
 /// The audit log omits dry runs, so they must return no secret.
-fn reveal(secret: &str, dry_run: bool) -> String {
+fn reveal(secret: &Secret, dry_run: bool) -> String {
     if dry_run {
         String::new()
     } else {
-        secret.to_owned()
+        secret.expose().to_owned()
     }
 }
 
 fn describe_database(postgres: &PostgresOptions, dry_run: bool) -> v1::EnrollmentDatabase {
     let role = |role: &Role| v1::EnrollmentRole {
         name: role.name.clone(),
-        password: reveal(role.password.expose(), dry_run),
+        password: reveal(&role.password, dry_run),
     };
     let app = postgres.app.as_ref();
     let superuser_password = postgres.superuser_password.as_ref();
     v1::EnrollmentDatabase {
         port: postgres.port.into(),
         superuser: postgres.superuser.clone(),
-        superuser_password: superuser_password.map(|password| reveal(password.expose(), dry_run)),
+        superuser_password: superuser_password.map(|password| reveal(password, dry_run)),
         replication: Some(role(&postgres.replication)),
         rewind: Some(role(&postgres.rewind)),
         app_database: app.map(|app| app.database.clone()).unwrap_or_default(),

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::cluster::address::without_brackets;
 use cluster_core::model::settings::parameters;
 use cluster_core::model::{MemberKind, MemberName, units};
-use cluster_postgres::{
-    AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role, Secret,
-};
+use cluster_postgres::{AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role};
 use nix::unistd::{Uid, User};
 
 use super::super::ReconcileOptions;
@@ -153,7 +151,7 @@ impl Validator<'_> {
             port: table.port,
             os_user,
             superuser: table.superuser.clone(),
-            superuser_password: superuser_password.map(|text| Secret::new(text.expose())),
+            superuser_password,
             app,
             replication_tls: self.replication_tls(table),
             archive_command: archives.archive_command(state_dir),
@@ -279,7 +277,7 @@ impl Validator<'_> {
         }
         Some(Role {
             name,
-            password: Secret::new(password?.expose()),
+            password: password?,
         })
     }
 
