@@ -560,7 +560,7 @@ mod tests {
         ] {
             let text = logged(Style::Text, |telemetry| {
                 telemetry.set_level(filter).expect("a filter");
-                tracing::debug!(target: "cluster_postgres::wal", "read");
+                tracing::debug!(target: concat!("cluster_postgres", "::wal"), "read");
             });
             let found = text.contains(" clusterd::postgres::wal: read");
             assert_eq!(found, is_shown, "{filter}: {text}");

@@ -5,6 +5,7 @@
 //! position for a while, so a position counts as its end of WAL only once recovery is shown to have
 //! reached it.
 
+mod oldest_wal;
 mod rows;
 mod without_sql;
 
@@ -51,9 +52,9 @@ pub(crate) struct Observer {
     /// The fork LSN of each timeline.
     forks: Vec<(TimelineId, Lsn)>,
     /// The WAL segment size in bytes.
-    pub(crate) segment_bytes: Option<u64>,
+    segment_bytes: Option<u64>,
     /// The start of the oldest retained WAL, and when it was determined.
-    pub(crate) oldest_wal: Option<(Lsn, Instant)>,
+    oldest_wal: Option<(Lsn, Instant)>,
     /// The postmaster PID and position at which a detached standby is stuck before its end of WAL,
     /// and since when.
     stalled: Option<((i32, Lsn), Instant)>,

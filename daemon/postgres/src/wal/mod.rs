@@ -6,7 +6,6 @@ pub(crate) mod flush_position;
 pub(crate) mod history_files;
 mod last_commit;
 pub(crate) mod lineage;
-pub(crate) mod oldest_wal;
 pub(crate) mod remote;
 mod tail;
 

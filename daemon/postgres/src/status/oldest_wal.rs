@@ -6,7 +6,7 @@ use cluster_core::model::Lsn;
 use cluster_host::wal::segments_in;
 use tokio::time::Instant;
 
-use crate::status::Observer;
+use super::Observer;
 use crate::{Error, Postgres};
 
 /// How often `pg_wal` is listed. WAL is removed at checkpoints, which are less frequent.
@@ -14,7 +14,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Postgres {
     /// The start of the oldest segment in `pg_wal`, cached for [`REFRESH_INTERVAL`].
-    pub(crate) async fn oldest_wal(&self, observer: &mut Observer) -> Result<Option<Lsn>, Error> {
+    pub(super) async fn oldest_wal(&self, observer: &mut Observer) -> Result<Option<Lsn>, Error> {
         if let Some((oldest, checked_at)) = observer.oldest_wal
             && checked_at.elapsed() < REFRESH_INTERVAL
         {
