@@ -329,11 +329,8 @@ impl QuorumApplier {
             server.suspects = pids;
             server.suspected_at = Instant::now();
         } else if server.suspected_at.elapsed() >= SUSPECTED_FOR {
-            let ended = self
-                .postgres
-                .sessions()
-                .end_unknown_walsenders(&server.suspects)
-                .await?;
+            let sessions = self.postgres.sessions();
+            let ended = sessions.end_unknown_walsenders(&server.suspects).await?;
             if ended > 0 {
                 tracing::error!(
                     names = names.join(", "),
@@ -482,12 +479,8 @@ fn all_are_late(report: &MemberReport) -> bool {
 
 /// Whether the step needs no work or is already done.
 fn is_settled(server: &ServerState, step: &SetterStep) -> bool {
-    let is_proven = |rule| {
-        server
-            .status
-            .proven
-            .is_some_and(|proven| proven.rule == rule)
-    };
+    let proven = server.status.proven;
+    let is_proven = |rule| proven.is_some_and(|proven| proven.rule == rule);
     match step {
         SetterStep::Idle { .. } => true,
         SetterStep::ReportInEffect { rule } => is_proven(*rule),
