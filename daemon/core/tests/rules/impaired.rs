@@ -161,7 +161,7 @@ fn leader_that_a_majority_cannot_call_does_not_revoke() {
 
 #[test]
 fn leaving_member_starts_no_clone() {
-    let Fixture { state, reports, .. } = Fixture::new();
+    let (state, reports) = (without_b(), Fixture::new().reports);
     for is_leaving in [true, false] {
         let health = Health {
             is_leaving,
