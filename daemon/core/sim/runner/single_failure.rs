@@ -1,6 +1,8 @@
 //! L5: when a healthy cluster permanently loses any one member, writes resume without an operator.
 //! The loss of a primary, by any fault, is reported as unplanned.
 
+use cluster_core::model::PrimaryChange;
+use cluster_core::model::cluster::history::primary_changes;
 use cluster_core::model::settings::Mode;
 
 use crate::faults::mutant::Mutant;
@@ -48,7 +50,7 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
         lasts: None,
     });
     let lost = world.now;
-    let before = world.log.newest().primary_changes().len();
+    let before = changes(&world).len();
     // A primary that is still open right after the failure does not count.
     world.run_until(lost + SECOND);
     while world.violations.is_empty() && !is_writable(&world, victim) {
@@ -76,9 +78,15 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
     world.violations
 }
 
+/// Includes the history that the simulation has pruned from the state.
+fn changes(world: &World) -> Vec<PrimaryChange> {
+    let history = [&world.log.history[..], &world.log.newest().history[..]].concat();
+    primary_changes(&history, false, false)
+}
+
 /// The change of primary that follows the first `before` must be the unplanned loss of `victim`.
 fn check_reported(world: &mut World, victim: usize, before: usize) {
-    let change = world.log.newest().primary_changes().into_iter().nth(before);
+    let change = changes(world).into_iter().nth(before);
     let is_reported = change.as_ref().is_some_and(|change| {
         change.kind.is_unplanned()
             && change.failure_index.is_some()
@@ -145,7 +153,7 @@ fn every_injected_loss_of_a_primary_is_reported_as_unplanned() {
             let mut world = World::new(seed, &setup, Mutant::None);
             world.must_become_healthy();
             let victim = world.open_primary().expect("a primary");
-            let before = world.log.newest().primary_changes().len();
+            let before = changes(&world).len();
             let (kind, lasts) = (fault(victim), None);
             assert!(world.inject_fault(&Fault { kind, lasts }));
             world.run_until(world.now + 3 * BOUND);
