@@ -58,11 +58,13 @@ fn a_crashed_postmaster_leaves_no_computing_orphan(cgroup: &'static str) {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn postmaster_crash_leaves_no_busy_orphan_with_cgroup() {
     a_crashed_postmaster_leaves_no_computing_orphan("auto");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn postmaster_crash_leaves_no_busy_orphan_without_cgroup() {
     a_crashed_postmaster_leaves_no_computing_orphan("none");
 }
@@ -129,11 +131,13 @@ fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt(cgroup: &'static 
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn deadline_kills_all_and_fences_epoch_with_cgroup() {
     at_the_deadline_everything_is_killed_and_the_epoch_is_burnt("auto");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn deadline_kills_all_and_fences_epoch_without_cgroup() {
     at_the_deadline_everything_is_killed_and_the_epoch_is_burnt("none");
 }
@@ -208,11 +212,13 @@ fn a_dead_or_frozen_client_changes_nothing(cgroup: &'static str, signal: &str) {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn a_killed_client_changes_nothing() {
     a_dead_or_frozen_client_changes_nothing("auto", "KILL");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn a_frozen_client_changes_nothing() {
     a_dead_or_frozen_client_changes_nothing("none", "STOP");
 }
@@ -240,11 +246,13 @@ fn a_dead_guard_takes_postgres_with_it(cgroup: &'static str) {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn postgres_dies_with_guard_with_cgroup() {
     a_dead_guard_takes_postgres_with_it("auto");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn postgres_dies_with_guard_without_cgroup() {
     a_dead_guard_takes_postgres_with_it("none");
 }
@@ -274,16 +282,19 @@ fn a_new_guard_kills_left_overs_before_it_says_empty(cgroup: &'static str) {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn new_guard_kills_orphans_before_reporting_empty_with_cgroup() {
     a_new_guard_kills_left_overs_before_it_says_empty("auto");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn new_guard_kills_orphans_before_reporting_empty_without_cgroup() {
     a_new_guard_kills_left_overs_before_it_says_empty("none");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn requested_kill_is_verified_and_idempotent() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
@@ -314,6 +325,7 @@ fn requested_kill_is_verified_and_idempotent() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn a_clean_stop_leaves_the_epoch_usable_and_an_immediate_one_does_not() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -340,6 +352,7 @@ fn a_clean_stop_leaves_the_epoch_usable_and_an_immediate_one_does_not() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn promotion_needs_an_armed_deadline() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -404,16 +417,19 @@ fn fencing_works_on_linux_4_18(cgroup: &'static str) {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn fencing_works_on_linux_4_18_with_cgroup() {
     fencing_works_on_linux_4_18("auto");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn fencing_works_on_linux_4_18_without_cgroup() {
     fencing_works_on_linux_4_18("none");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn sigterm_shuts_postgres_down_cleanly() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -430,6 +446,7 @@ fn sigterm_shuts_postgres_down_cleanly() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn deadline_is_enforced_during_a_shutdown() {
     let scratch = Scratch::new();
     let data = scratch.data("data");

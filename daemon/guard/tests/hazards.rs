@@ -70,11 +70,13 @@ fn a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline(cgroup: &'stat
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn x12_a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline_with_a_cgroup() {
     a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline("auto");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn x12_a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline_without_a_cgroup() {
     a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline("none");
 }
@@ -82,6 +84,7 @@ fn x12_a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline_without_a_
 /// The parent-death signal is tied to the thread that forked, so a thread that exits would kill
 /// PostgreSQL. The guard must stay single-threaded, whatever requests and clients it serves.
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn x25_guard_stays_single_threaded_and_postgres_outlives_client() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();

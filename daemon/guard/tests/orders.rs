@@ -27,6 +27,7 @@ fn refused(result: Result<impl std::fmt::Debug, Error>) -> RefusalCode {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn start_requires_standby_own_directory_and_empty_process_set() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
@@ -63,6 +64,7 @@ fn start_requires_standby_own_directory_and_empty_process_set() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn exec_failure_is_reported_as_exit_and_output_line() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -197,11 +199,13 @@ fn foreign_processes_of_our_directory_are_seen_and_only_they_are_touched(cgroup:
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn foreign_processes_are_seen_and_only_they_are_touched_with_a_cgroup() {
     foreign_processes_of_our_directory_are_seen_and_only_they_are_touched("auto");
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn foreign_processes_are_seen_and_only_they_are_touched_without_a_cgroup() {
     foreign_processes_of_our_directory_are_seen_and_only_they_are_touched("none");
 }
@@ -222,6 +226,7 @@ fn descriptors_if_alive(pid: i32) -> Option<BTreeMap<i32, String>> {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn children_inherit_nothing_but_null_and_the_output_file() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -325,6 +330,7 @@ impl Drop for EndOnPanic {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn guard_closes_inherited_file_descriptors() {
     let scratch = Scratch::new();
     let data = scratch.path("data");
@@ -377,6 +383,7 @@ fn guard_closes_inherited_file_descriptors() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn sigterm_stops_postgres_before_the_guard_ends() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
@@ -408,6 +415,7 @@ fn sigterm_stops_postgres_before_the_guard_ends() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn tools_run_as_the_user_and_are_reported() {
     for cgroup in ["auto", "none"] {
         let scratch = Scratch::new();
@@ -495,6 +503,7 @@ fn tools_run_as_the_user_and_are_reported() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn malformed_request_gets_a_reply_and_connection_stays_open() {
     let scratch = Scratch::new();
     let guard = TestGuard::start(&scratch, &scratch.path("data"), "none");
@@ -531,6 +540,7 @@ fn malformed_request_gets_a_reply_and_connection_stays_open() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn only_root_and_the_user_may_use_the_socket() {
     let scratch = Scratch::new();
     let guard = TestGuard::start(&scratch, &scratch.path("data"), "none");
@@ -579,6 +589,7 @@ fn asking_process() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn there_is_one_guard_for_a_socket_and_one_for_a_directory() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -610,6 +621,7 @@ fn there_is_one_guard_for_a_socket_and_one_for_a_directory() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn bad_arguments_are_reported_at_once() {
     let output = Command::new(env!("CARGO_BIN_EXE_clusterd-guard"))
         .args([
@@ -630,6 +642,7 @@ fn bad_arguments_are_reported_at_once() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn the_watchdog_is_fed_by_the_lease_and_closed_when_the_set_is_empty() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -663,6 +676,7 @@ fn the_watchdog_is_fed_by_the_lease_and_closed_when_the_set_is_empty() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn the_user_can_kill_the_control_group_when_the_guard_is_gone() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -704,6 +718,7 @@ fn niceness(pid: i32) -> i32 {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn a_standby_refuses_tcp_connections_until_it_is_reloaded_or_promoted() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -753,6 +768,7 @@ fn a_standby_refuses_tcp_connections_until_it_is_reloaded_or_promoted() {
 }
 
 #[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn only_the_server_gets_higher_priority_and_backends_do_not_inherit_it() {
     let scratch = Scratch::new();
     let data = scratch.data("data");

@@ -1,5 +1,6 @@
 //! Loop-mounted disk images. A copy taken while a process writes holds what a power cut would
 //! leave.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -45,3 +45,20 @@ fn the_documented_cargo_install_provides_exactly_the_shipped_binaries() {
     binaries.sort_unstable();
     assert_eq!(binaries, BINARIES);
 }
+
+/// The compatibility tests run them, and cargo builds a package's binaries only for its own
+/// integration tests.
+#[test]
+fn plain_cargo_test_builds_the_shipped_binaries() {
+    let metadata = cargo(&["metadata", "--no-deps", "--format-version", "1"]);
+    let metadata: Value = serde_json::from_str(&capture_stdout(metadata).unwrap()).unwrap();
+    for name in PACKAGES {
+        let mut packages = metadata["packages"].as_array().unwrap().iter();
+        let package = packages.find(|package| package["name"] == name).unwrap();
+        let mut targets = package["targets"].as_array().unwrap().iter();
+        assert!(
+            targets.any(|target| target["kind"][0] == "test" && target["test"] == true),
+            "{name} needs a test target without `test = false`"
+        );
+    }
+}

@@ -38,6 +38,7 @@ impl Fixture {
 }
 
 #[tokio::test]
+#[ignore = "needs an S3 server: use cargo xtask test"]
 async fn prefetches_segments_before_recovery_requests_them() {
     let mut fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");
@@ -80,6 +81,7 @@ async fn prefetches_segments_before_recovery_requests_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs an S3 server: use cargo xtask test"]
 async fn put_only_client_streams_chunks_that_recovery_reads() {
     let fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");

@@ -44,6 +44,7 @@ fn pass(mut client: TcpStream, mut server: TcpStream) {
 }
 
 #[tokio::test]
+#[ignore = "needs an S3 server: use cargo xtask test"]
 async fn detects_store_that_overwrites_existing_objects() {
     let folder = tempfile::tempdir().expect("a directory");
     let server = Server::start();

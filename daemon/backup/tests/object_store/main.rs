@@ -186,6 +186,7 @@ impl Fixture {
 }
 
 #[tokio::test]
+#[ignore = "needs an S3 server: use cargo xtask test"]
 async fn put_only_client_backs_up_and_read_client_restores() {
     let fixture = Fixture::new();
     let file = fixture.path("segment");
@@ -272,6 +273,7 @@ fn assert_cli_reads_repository(fixture: &Fixture) {
 }
 
 #[tokio::test]
+#[ignore = "needs an S3 server: use cargo xtask test"]
 async fn store_outage_fails_promptly_and_work_resumes_afterwards() {
     let folder = tempfile::tempdir().expect("a directory");
     let mut server = Server::start();
