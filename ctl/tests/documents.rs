@@ -107,6 +107,8 @@ impl Sampler {
             field.full_name().trim_start_matches("clusterd.v1."),
         ) {
             (_, "MemberStatus.addresses" | "Addresses.peer" | "Status.cluster_id") => true,
+            // `scrub` would wait for the result.
+            (_, "MemberScrub.is_pending") => false,
             // It would hide the member that each of the six kinds names.
             (Fill::Populated, "Request.to") => index >= 6,
             (Fill::Populated, _) => true,
