@@ -177,7 +177,7 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> 
         .confirm("restart", &args.change, |status| {
             let when = at.map_or_else(String::new, |at| format!(" at {at}"));
             let mut question = format!("Restart PostgreSQL{when} on {}.", members.join(", "));
-            if members.iter().any(|name| *name == status.primary) {
+            if members.contains(&status.primary) {
                 question = format!("{question} This includes the primary. {START_COSTS}");
             }
             question
