@@ -78,6 +78,8 @@ impl Cuts {
 struct Host {
     name: MemberName,
     address: SocketAddr,
+    /// Bound but not listening, so that no other test gets the port while this host is down.
+    _reservation: tokio::net::TcpSocket,
     folder: PathBuf,
     running: Option<Running>,
 }
@@ -119,11 +121,13 @@ impl Group {
         let mut hosts = Vec::new();
         for index in 0..count {
             let text = char::from(b'a' + u8::try_from(index).unwrap()).to_string();
-            // The port is free again when the listener is dropped.
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.set_reuseaddr(true).unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
             hosts.push(Host {
                 name: name(&text),
-                address: listener.local_addr().unwrap(),
+                address: socket.local_addr().unwrap(),
+                _reservation: socket,
                 folder: folder.path().join(text),
                 running: None,
             });
