@@ -245,6 +245,8 @@ fn initial_durability_settings_are_read_and_validated_together() {
         "tags.failover_priority",
         "contradicts nofailover",
     );
+    let problems = fixture.problems(&with("backup_schedule = \"\"", ""));
+    assert_has(&problems, "settings.backup_schedule", "empty");
     let too_strict = with("mode = \"strict\"\nk = 9\nk_min = 2", "");
     let problems = fixture.problems(&too_strict);
     assert_has(&problems, "settings.k", "at most 8");

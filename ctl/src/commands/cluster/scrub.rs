@@ -64,7 +64,8 @@ async fn results(
     let deadline = Deadline::after(args.timeout);
     // `--status` has started nothing, so it fails like any other read.
     if args.status
-        && let Progress::Done(members) = Box::pin(poll()).await?
+        && let Ok(first) = tokio::time::timeout(args.timeout, Box::pin(poll())).await
+        && let Progress::Done(members) = first?
     {
         return Ok(members);
     }

@@ -39,6 +39,14 @@ impl Validator<'_> {
         for setting in SETTINGS.iter().filter(|setting| setting.is_in_config_file) {
             let key = format!("settings.{}", setting.key);
             if let Some(text) = self.valid(&key, scalar(&table[setting.key])) {
+                // An unset template variable must not turn a setting off.
+                if text.trim().is_empty() && setting.key != "standby_cluster" {
+                    self.problem(
+                        &key,
+                        "must not be empty; remove the line to use the default",
+                    );
+                    continue;
+                }
                 self.valid(&key, setting.add_to(&mut change, text.trim()));
             }
         }

@@ -55,6 +55,14 @@ impl OutageTimer {
             self.began = times.into_iter().flatten().min();
         } else if was_changing {
             self.finish(&change, backend, now);
+            // The label is the reason of the last grant, which differs from the cause after a failed promotion.
+            if let (Some(_), Some(epoch)) = (change.activation, &state.latest_epoch) {
+                let mut status = backend.lock_leader_status();
+                *status
+                    .failovers
+                    .entry(epoch.reason.to_string())
+                    .or_default() += 1;
+            }
         }
     }
 
@@ -77,12 +85,7 @@ impl OutageTimer {
             "{} completed",
             change.kind
         );
-        let mut status = backend.lock_leader_status();
-        status.last_failover = outage;
-        *status
-            .failovers
-            .entry(change.cause.to_string())
-            .or_default() += 1;
+        backend.lock_leader_status().last_failover = outage;
     }
 
     /// Proposes the latest measurement. That is refused until every member supports it, so the
