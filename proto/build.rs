@@ -78,7 +78,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("Snapshot", SKIP, "taker_peer taker_http"),
     ("Status", NULLABLE, "primary raft_leader initializer"),
     ("Status", NULLABLE, "system_identifier"),
-    ("Status", OPTIONAL, "site operations"),
+    ("Status", OPTIONAL, "site operations last_change"),
     ("Status", SKIP, "members security_advice"),
     ("SurvivingMember", LSN, "lsn"),
     ("TlsStatus", SKIP, "bundle"),

@@ -63,7 +63,7 @@ impl ExitKind {
             ExitKind::TimedOut => "timed out",
             ExitKind::NotAllowed => "not allowed",
             ExitKind::Failed => "failed",
-            ExitKind::NotReady => "not ready",
+            ExitKind::NotReady => "check failed",
         }
     }
 }

@@ -26,6 +26,39 @@ fn refused(cluster: &Cluster, arguments: &[&str], remedy: &str) -> Result<()> {
     Ok(())
 }
 
+fn list_manual_jobs(cluster: &Cluster, primary: usize) -> Result<()> {
+    // A backup begins with a checkpoint, so it stays open while the checkpointer is stopped.
+    let signal = |name: &str| {
+        let statement = format!(
+            "COPY (SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer') TO PROGRAM 'read pid; kill -{name} $pid'"
+        );
+        cluster.sql(primary, &statement)
+    };
+    wait_open(cluster, &[])?;
+    signal("STOP")?;
+    let create = [
+        "backup",
+        "create",
+        "--member",
+        &cluster.members[primary].name,
+    ];
+    let mut backup = cluster.ctl_command(&create)?.spawn()?;
+    let checked = wait_open(cluster, &["backup"]).and_then(|_| {
+        eventually("the refusals", || {
+            refused(cluster, &["cancel", "backup"], "cannot be cancelled")?;
+            refused(
+                cluster,
+                &["dr", "drill", "failover", "--accept-data-loss", "--dry-run"],
+                "backup run on",
+            )
+        })
+    });
+    signal("CONT")?;
+    ensure!(backup.wait()?.success());
+    checked?;
+    wait_open(cluster, &[]).map(drop)
+}
+
 #[test]
 fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<()> {
     let cluster = ClusterBuilder::new("operations")
@@ -37,6 +70,7 @@ fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<
     refused(&cluster, &["cancel", "restore"], "clusterctl status")?;
     cluster.sql(primary, "CREATE TABLE t AS SELECT 1 i")?;
     eventually("a backup", || cluster.ctl(&["backup", "create"]))?;
+    list_manual_jobs(&cluster, primary)?;
     cluster.sql(primary, "SELECT pg_create_restore_point('x')::text")?;
     cluster.sql(primary, "UPDATE t SET i = 2")?;
     cluster.wait_archived()?;
@@ -53,7 +87,8 @@ fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<
         ("snapshot", "snapshot create --plain"),
     ] {
         cluster.ctl(&start.split(' ').chain(["--yes"]).collect::<Vec<_>>())?;
-        eventually(kind, || cluster.ctl(&["cancel", kind, "--yes"]))?;
+        let output = eventually(kind, || cluster.ctl(&["cancel", kind, "--yes"]))?;
+        ensure!(output.contains("Cancelled: "), "{output}");
         wait_open(&cluster, &[])?;
     }
     wait_sql(&cluster, primary, "SELECT i::text FROM t", "2")?;

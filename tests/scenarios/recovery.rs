@@ -381,10 +381,22 @@ fn clusterctl_verifies_and_prunes_an_encrypted_repository() -> Result<()> {
         .status()?;
     ensure!(files.success());
     ensure!(run(&verify_old, 8)?["verdict"] == "FAILED");
+    let wait_warning = |is_expected: bool| {
+        crate::hosts::eventually("the warning in status", || {
+            let status = cluster.ctl(&["status"])?;
+            ensure!(
+                status.contains("The last verification failed") == is_expected,
+                "{status}"
+            );
+            Ok(())
+        })
+    };
+    wait_warning(true)?;
     run(&format!("{prune} --yes --reason space"), 0)?;
     run(&verify_old, 3)?;
 
     let verified = run("backup verify", 0)?;
+    wait_warning(false)?;
     ensure!(
         verified["backup"] == *new && verified["member"] == **reader && verified["rto_ms"].is_u64(),
         "{verified}"

@@ -11,9 +11,9 @@ use cluster_proto::v1::{self, schedule::Work, snapshots_client::SnapshotsClient}
 use super::cluster::{schedule, site_role};
 use super::request::requester;
 use super::{Context, backup, drill, handoff};
-use crate::cli::Cancel;
 use crate::cli::handoff::StepArgs;
 use crate::cli::site_role::{SiteRoleArgs, SiteRoleCommand};
+use crate::cli::{Cancel, Format};
 use crate::client::Admin;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Report, confirm};
@@ -33,7 +33,7 @@ pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
     }
     let Some(open) = found else {
         // The leader may know a request that an older or lagging member does not list.
-        return cancel_request(&context, wanted, reason).await;
+        return cancel_request(&context, wanted, &format!("request {wanted}"), reason).await;
     };
     let kind = open.kind.parse().map_err(|_| not_cancellable(open))?;
     if matches!(kind, Kind::Restore(_) | Kind::Demotion | Kind::Handoff(_)) && !context.global.yes {
@@ -53,9 +53,11 @@ pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
         | Kind::Restart
         | Kind::RollingRestart
         | Kind::Reload
-        | Kind::Reinit => cancel_request(context, &open.id, reason).await,
+        | Kind::Reinit => {
+            return cancel_request(context, &open.id, &open.description, reason).await;
+        }
         Kind::Restore(_) => backup::restore::undo(context, &change).await,
-        Kind::Snapshot => cancel_snapshot(context, &open.id, reason).await,
+        Kind::Snapshot => return cancel_snapshot(context, &open.id, reason).await,
         Kind::Drill => drill::cancel(context, reason).await,
         Kind::Demotion => {
             let abort = SiteRoleCommand::Abort(SiteRoleArgs { change, timeout });
@@ -69,17 +71,30 @@ pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
                 Some(Work::Restart(restart)) => What::RestartOf(restart.member),
                 None => return Err(not_open(&open.id)),
             };
-            schedule::unschedule(context, slot, &change).await
+            return schedule::unschedule(context, slot, &change).await;
         }
         Kind::Backup
         | Kind::Verify
         | Kind::Prune
+        | Kind::Scrub
         | Kind::Promotion
         | Kind::QuorumRecovery
         | Kind::CaRotation
         | Kind::MemberJoin
         | Kind::Pause
         | Kind::Maintenance => Err(not_cancellable(open)),
+    }?;
+    // The equivalent command has shown the resulting state, which is the only JSON document.
+    if context.global.output == Format::Table {
+        context.write(&cancelled(&open.description, ""))?;
+    }
+    Ok(())
+}
+
+fn cancelled(what: &str, text: &str) -> Report {
+    Report {
+        human: format!("Cancelled: {what}\n"),
+        ..Report::single("text", text)
     }
 }
 
@@ -96,6 +111,9 @@ fn select<'a>(status: &'a v1::Status, wanted: &str) -> Result<Option<&'a v1::Ope
         found.extend(all().filter(|open| open.kind == wanted));
     }
     match found[..] {
+        [] if status.operations.is_some() && wanted.parse::<Kind>().is_ok() => {
+            Err(not_open(wanted))
+        }
         [] => Ok(None),
         [open] if open.can_cancel => Ok(Some(open)),
         [open] => Err(not_cancellable(open)),
@@ -136,7 +154,12 @@ fn not_cancellable(open: &v1::Operation) -> CliError {
     CliError::new(ExitKind::Refused, text)
 }
 
-async fn cancel_request(context: &Context, id: &str, reason: Option<&str>) -> Result<(), CliError> {
+async fn cancel_request(
+    context: &Context,
+    id: &str,
+    what: &str,
+    reason: Option<&str>,
+) -> Result<(), CliError> {
     let message = v1::CancelRequestRequest {
         request_id: id.to_owned(),
         by: requester(reason),
@@ -149,7 +172,7 @@ async fn cancel_request(context: &Context, id: &str, reason: Option<&str>) -> Re
         }
         error
     })?;
-    context.write(&Report::single("text", &reply.text))
+    context.write(&cancelled(what, &reply.text))
 }
 
 async fn cancel_snapshot(
@@ -164,8 +187,8 @@ async fn cancel_snapshot(
     let call =
         |channel, request| async move { SnapshotsClient::new(channel).cancel(request).await };
     context.client.change_on(None, message, call).await?;
-    let text = format!("snapshot {id} is cancelled; a running copy is discarded when it ends");
-    context.write(&Report::single("text", &text))
+    let what = format!("snapshot {id}; a running copy is discarded when it ends");
+    context.write(&cancelled(&what, &format!("snapshot {id} is cancelled")))
 }
 
 #[cfg(test)]
@@ -204,6 +227,7 @@ mod tests {
             ("4", Err(ExitKind::Refused)),
             ("snapshot", Ok(None)),
             ("", Ok(None)),
+            ("backup", Err(ExitKind::Refused)),
         ] {
             let found = select(&status, wanted).map_err(|error| error.kind);
             assert_eq!(

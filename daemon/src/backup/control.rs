@@ -6,7 +6,11 @@ use async_trait::async_trait;
 use cluster_backup::Manifest;
 use cluster_backup::format::restore_messages::{Planned, RunningSandbox};
 use cluster_core::model::backup::restore::RestoreTarget;
-use cluster_core::model::{CataloguedBackup, MemberName};
+use cluster_core::model::operations::open::ManualJob;
+use cluster_core::model::text::shortened;
+use cluster_core::model::{CataloguedBackup, MemberName, RunKind};
+use cluster_host::clock::now_unix_ms;
+use tokio::sync::watch;
 
 use super::cli::BackupCli;
 use super::error::{BackupError, RestoreError};
@@ -26,6 +30,51 @@ pub trait BackupControl: Send + Sync {
     fn required_member(&self) -> Option<MemberName>;
     /// Lists the backups in the repository.
     async fn list(&self) -> ListedBackups;
+    /// The manual jobs in this member's report.
+    fn jobs(&self) -> &watch::Sender<Vec<ManualJob>>;
+}
+
+/// Lists a manual job among the open operations until it is dropped.
+pub(crate) struct RunningJob {
+    all: watch::Sender<Vec<ManualJob>>,
+    job: ManualJob,
+}
+
+impl RunningJob {
+    pub fn begin(backups: &dyn BackupControl, what: RunKind, by: &str) -> RunningJob {
+        let job = ManualJob {
+            what,
+            by: shortened(by),
+            began_unix_ms: now_unix_ms(),
+            ended_unix_ms: None,
+            failure: None,
+        };
+        let all = backups.jobs().clone();
+        all.send_modify(|all| all.push(job.clone()));
+        RunningJob { all, job }
+    }
+
+    /// Ends the job, and reports its result in place of the previous one.
+    pub fn keep_result(self, failure: Option<&str>) {
+        self.all.send_modify(|all| {
+            all.retain(|job| job.ended_unix_ms.is_none());
+            all.push(ManualJob {
+                ended_unix_ms: Some(now_unix_ms()),
+                failure: failure.map(shortened),
+                ..self.job.clone()
+            });
+        });
+    }
+}
+
+impl Drop for RunningJob {
+    fn drop(&mut self) {
+        self.all.send_modify(|all| {
+            if let Some(index) = all.iter().position(|job| *job == self.job) {
+                all.remove(index);
+            }
+        });
+    }
 }
 
 /// Progress of a base backup, in uncompressed bytes.

@@ -162,6 +162,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         backup_lock: context.backup_lock,
         catalog_updates: Arc::default(),
         meter: Arc::default(),
+        jobs: watch::Sender::default(),
     };
     backups.runtime.spawn(backups.clone().clear_left_over());
     std::thread::Builder::new()

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster_core::model::BackupOutcome;
 use cluster_core::model::backup::run::Verdict;
+use cluster_core::model::{BackupOutcome, RunKind};
 use cluster_proto::v1;
 use tokio::sync::Mutex;
 
@@ -11,7 +11,7 @@ use super::OpError;
 use super::handle::ClusterHandle;
 use super::restore::no_repository;
 use crate::backup::cli::{BackupCli, verification};
-use crate::backup::control::{BackupControl, RestoreControl};
+use crate::backup::control::{BackupControl, RestoreControl, RunningJob};
 use crate::status::model::LeaseView;
 
 /// This member's access to the backup repository.
@@ -47,6 +47,7 @@ impl RepositoryOperations {
             reply.backup = Some(self.find_backup(request.backup.as_deref()).await?);
             return Ok(reply);
         }
+        let job = RunningJob::begin(self.backups()?, RunKind::Verify, &request.by);
         // A scheduled verification may run at the same time, and clears its own directory.
         cli.scratch.set_file_name("manual");
         let by = format!("--by={}", request.by);
@@ -68,6 +69,13 @@ impl RepositoryOperations {
                 Verdict::Failed
             }
         };
+        let backup = reply.backup.as_deref().unwrap_or("unknown");
+        let result = format!(
+            "{}, backup {backup}: {}",
+            verdict.as_str(),
+            reply.problems.join("; ")
+        );
+        job.keep_result((verdict != Verdict::Successful).then_some(&result));
         reply.verdict = Some(verdict.as_str().to_owned());
         Ok(reply)
     }
@@ -107,6 +115,7 @@ impl RepositoryOperations {
             (reply.text, reply.would_delete) = (plan.text, plan.expired);
             return Ok(reply);
         }
+        let _job = RunningJob::begin(self.backups()?, RunKind::Prune, &request.by);
         let pruning = cli.prune(database, &status.state, &settings, &request.by);
         (reply.text, reply.has_failed) = match pruning.await {
             BackupOutcome::Pruned { what } => (what, false),
@@ -125,9 +134,7 @@ impl RepositoryOperations {
 
     /// Returns the ID of the wanted backup, or else of the latest.
     async fn find_backup(&self, wanted: Option<&str>) -> Result<String, OpError> {
-        let backups = self.backups.as_ref();
-        let backups = backups.ok_or_else(|| no_repository(&self.cluster))?;
-        let listed = backups.list().await;
+        let listed = self.backups()?.list().await;
         if let Some(error) = listed.read_error {
             return Err(self.refusal(error));
         }
@@ -141,6 +148,11 @@ impl RepositoryOperations {
                 None => "there is no readable backup; run `clusterctl backup create`".to_owned(),
             })
         })
+    }
+
+    fn backups(&self) -> Result<&dyn BackupControl, OpError> {
+        let backups = self.backups.as_deref();
+        backups.ok_or_else(|| no_repository(&self.cluster))
     }
 
     fn busy(&self) -> OpError {

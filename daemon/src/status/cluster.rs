@@ -3,9 +3,12 @@
 use cluster_core::decide::explain::{self, Check, Outcome};
 use cluster_core::decide::{self, Reason, StandbySyncStatus, SyncStatus};
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::open::Operation;
 use cluster_core::model::text::shortened;
-use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, RunKind};
+use cluster_core::model::{
+    ChangeKind, MemberKind, MemberName, PostgresStatus, RequestKind, RunKind,
+};
 use cluster_host::clock::{millis, wall_clock};
 use cluster_proto::v1;
 
@@ -32,6 +35,8 @@ pub fn build(
     let confirming = local_status.with_view(now, decide::sync_status);
     let lease_left = lease_left(local_status, lease, &all);
     let evaluated = objectives::evaluate(local_status, now, wall_clock());
+    let open = local_status.with_view(now, |view| view.operations());
+    let last_change = state.last_change();
     let mut status = v1::Status {
         cluster: identity
             .map(|identity| identity.name.to_string())
@@ -85,7 +90,10 @@ pub fn build(
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
-        last_failover_ms: local_status.state.last_outage_ms(),
+        last_failover_ms: last_change.as_ref().and_then(|change| change.outage.ms()),
+        last_change: last_change
+            .filter(|change| change.kind != ChangeKind::Bootstrap)
+            .map(|change| wire::primary_change(&change)),
         blocked: local_status
             .with_view(now, decide::blocked)
             .as_ref()
@@ -110,13 +118,38 @@ pub fn build(
             .map(|left| left.saturating_sub(millis(local_status.times.stop_soft))),
         site: Some(site::build(local_status, now)),
         operations: Some(v1::Operations {
-            open: state.operations().into_iter().map(operation).collect(),
+            open: open.into_iter().map(operation).collect(),
         }),
         security_advice: None,
         summary: None,
     };
-    status.summary = Some(summary::summarize(&status));
+    let mut summary = summary::summarize(&status);
+    summary
+        .warnings
+        .extend(local_status.with_view(now, |view| failed_verification(view, &status)));
+    status.summary = Some(summary);
     status
+}
+
+/// Warns if the last verification was a manual one and failed.
+fn failed_verification(view: &ClusterView, status: &v1::Status) -> Option<v1::Problem> {
+    let reports = view.reports.iter();
+    let jobs =
+        reports.flat_map(|(name, seen)| seen.report.health.jobs.iter().map(move |job| (name, job)));
+    let (member, job) = jobs.max_by_key(|(_, job)| job.ended_unix_ms)?;
+    let cause = job.failure.clone()?;
+    let scheduled = status
+        .verifications
+        .as_ref()
+        .and_then(|runs| runs.newest.as_ref()?.ended_unix_ms);
+    (job.ended_unix_ms > scheduled).then(|| v1::Problem {
+        code: "verification-failed".to_owned(),
+        member: member.to_string(),
+        summary: format!("The last verification failed on {member}"),
+        cause,
+        remedy: "fix the cause or take a new backup, then run `clusterctl backup verify`"
+            .to_owned(),
+    })
 }
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is

@@ -167,8 +167,11 @@ fn compare_readers(cluster: &Cluster, accepted: &Accepted, count: usize) -> Resu
         objective["measured_ms"] == *outage && objective["verdict"] == "breached",
         "{objective}, {reported}"
     );
-    let status = &ctl_json(cluster, &["status"])?["last_failover_ms"];
-    ensure!(status == outage, "{status}, {reported}");
+    let status = ctl_json(cluster, &["status"])?;
+    ensure!(
+        status["last_failover_ms"] == *outage,
+        "{status}, {reported}"
+    );
     let (history, kind) = (ctl_json(cluster, &["history"])?, &reported["kind"]);
     let mut entries = history.as_array().into_iter().flatten().rev();
     let change = entries
@@ -178,8 +181,22 @@ fn compare_readers(cluster: &Cluster, accepted: &Accepted, count: usize) -> Resu
         change["outage_ms"] == *outage && change["kind"] == *kind,
         "{change}, {reported}"
     );
+    ensure!(status["last_change"] == *change, "{status}, {change}");
+    let text = cluster.ctl(&["status"])?;
+    ensure!(
+        text.contains("Last change") && text.contains("(outage: "),
+        "{text}"
+    );
     for member in 0..cluster.members.len() {
         let page = cluster.get(member, "/ui/state")?.json();
+        let metrics = cluster.get(member, "/metrics")?.body;
+        let series = ["failover", "restart"]
+            .map(|kind| format!("clusterd_primary_changes{{kind=\"{kind}\""));
+        let lines = metrics
+            .lines()
+            .filter(|line| series.iter().any(|name| line.starts_with(name)));
+        let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok());
+        ensure!(counts.sum::<usize>() == count, "{metrics}");
         let shown = last(&page["failovers"]);
         ensure!(
             shown["duration_ms"] == *outage && shown["kind"] == *kind,
@@ -197,6 +214,16 @@ fn compare_readers(cluster: &Cluster, accepted: &Accepted, count: usize) -> Resu
     let pages = accepted
         .iter()
         .filter(|body| body["severity"] == "critical" && body["what"] != "members-missing");
+    let has_cause = pages
+        .clone()
+        .any(|body| body["change"]["cause"] == change["cause"]);
+    let has_end = accepted
+        .iter()
+        .any(|body| body["what"] == "activated" && body["change"] == *change);
+    ensure!(has_cause && has_end, "{accepted:?}, {change}");
+    // The first failure leaves the Raft leader running, so nothing needs to be resent.
+    let ids: Vec<_> = pages.clone().map(|body| &body["id"]).collect();
+    ensure!(!ids[1..].contains(&ids[0]), "paged twice: {ids:?}");
     let times: BTreeSet<_> = pages.map(|body| body["at_unix_ms"].as_u64()).collect();
     ensure!(
         times.len() == count && times.contains(&reported["at_unix_ms"].as_u64()),
@@ -210,6 +237,7 @@ fn every_reader_gives_the_same_account_of_a_lost_primary() -> Result<()> {
     let mut cluster = ClusterBuilder::new("account").config(WEBHOOK).make()?;
     let address = format!("{}:{PORT}", cluster.clients.address);
     for member in 0..cluster.members.len() {
+        cluster.edit_config(member, "least = \"info\"", "")?;
         cluster.edit_config(member, "ENDPOINT", &address)?;
     }
     let accepted = Accepted::default();

@@ -47,7 +47,7 @@ pub(super) async fn verify(context: &Context, args: &VerifyBackup) -> Result<(),
     if reply.verdict() == Verdict::Successful.as_str() {
         return Ok(());
     }
-    let remedy = "fix the cause, or take a new backup with `clusterctl backup create --full`";
+    let remedy = "the backup could not be verified; fix the cause, or take a new backup with `clusterctl backup create --full`";
     Err(CliError::new(ExitKind::NotReady, remedy))
 }
 

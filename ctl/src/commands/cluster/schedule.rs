@@ -97,7 +97,7 @@ pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: boo
         "Nothing was changed.\n"
     } else {
         "It is checked again when it is due. Show it with `clusterctl status`; cancel it \
-         with `clusterctl flush`.\n"
+         with `clusterctl cancel schedule`.\n"
     });
     let extra = json!({ "dry_run": dry_run, "notes": notes });
     report(scheduled, human, extra)

@@ -54,7 +54,7 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
         .map(|entry| {
             let mut text = message(&entry.what, &entry.reason);
             if let Some(change) = &entry.change {
-                text = format!("{}; {text}", describe(change));
+                text = format!("{} completed ({}); {text}", change.kind, impact(change));
             }
             if let Some(drill) = entry.drill {
                 text = format!("[drill {drill}] {text}");
@@ -72,7 +72,8 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
     }
 }
 
-fn describe(change: &v1::PrimaryChange) -> String {
+/// The outage and the data loss, each with its precision.
+pub(super) fn impact(change: &v1::PrimaryChange) -> String {
     let outage = format_estimate(match change.outage_ms {
         Some(ms) if !change.is_outage_measured => Estimate::AtLeast(ms),
         ms => Estimate::measured(ms),
@@ -81,8 +82,5 @@ fn describe(change: &v1::PrimaryChange) -> String {
         Some(0) => "none".to_owned(),
         ms => format_estimate(ms.map_or(Estimate::Unknown, Estimate::AtMost)),
     };
-    format!(
-        "{} completed (outage: {outage}, data loss: {loss})",
-        change.kind
-    )
+    format!("outage: {outage}, data loss: {loss}")
 }

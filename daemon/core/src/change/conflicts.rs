@@ -95,7 +95,10 @@ pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
         Open::Maintenance if starting == Repair => return Some(Conflict::SameMember),
         Open::Maintenance | Open::MemberJoin => &[&[FailoverDrill]],
         Open::Schedule if starting == MemberRemoval => return Some(Conflict::SameMember),
-        Open::Schedule | Open::QuorumRecovery | Open::Handoff(HandoffPhase::Promoted) => &[],
+        Open::Scrub
+        | Open::Schedule
+        | Open::QuorumRecovery
+        | Open::Handoff(HandoffPhase::Promoted) => &[],
     };
     let is_refused = refused.iter().any(|group| group.contains(&starting));
     is_refused.then_some(Conflict::Always)
@@ -107,12 +110,21 @@ pub fn obstacle(
     starting: Start,
     member: Option<&MemberName>,
 ) -> Option<String> {
+    obstacle_among(state.operations(), starting, member)
+}
+
+/// Like [`obstacle`], for a list that may include the operations that members report.
+pub fn obstacle_among(
+    open: Vec<Operation>,
+    starting: Start,
+    member: Option<&MemberName>,
+) -> Option<String> {
     let prevents = |open: &Operation| match conflict(starting, open.kind) {
         Some(Conflict::Always) => true,
         Some(Conflict::SameMember) => member.is_some_and(|name| open.members.contains(name)),
         None => false,
     };
-    let open = state.operations().into_iter().find(prevents)?;
+    let open = open.into_iter().find(prevents)?;
     let mut text = match open.kind {
         OperationKind::Pause => "the cluster is paused".to_owned(),
         OperationKind::Schedule => format!("the {} is scheduled", open.description),

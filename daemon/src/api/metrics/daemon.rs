@@ -1,6 +1,8 @@
 //! Metrics of this daemon: epoch, lease, Raft, failovers, disk probes and callbacks.
 
-use cluster_core::model::MemberReport;
+use std::collections::BTreeMap;
+
+use cluster_core::model::{MemberReport, Progress};
 
 use crate::notify::callbacks::CallbackStats;
 use crate::peer::wire;
@@ -110,9 +112,25 @@ fn failovers(scrape: &mut Scrape, local_status: &LocalStatus) {
         .collect();
     scrape.counters(
         "clusterd_failovers_total",
-        "Failovers observed by this daemon as Raft leader, by reason.",
+        "Changes of primary that the current Raft leader observed; prefer clusterd_primary_changes.",
         &["reason"],
         &rows,
+    );
+    let mut counts = BTreeMap::new();
+    for change in local_status.state.primary_changes() {
+        if change.progress == Progress::Completed {
+            let labels = (change.kind.to_string(), change.cause.to_string());
+            *counts.entry(labels).or_insert(0.0) += 1.0;
+        }
+    }
+    let rows = counts
+        .iter()
+        .map(|((kind, cause), count)| (vec![kind.as_str(), cause.as_str()], *count));
+    scrape.gauges(
+        "clusterd_primary_changes",
+        "Completed changes of primary in the retained history.",
+        &["kind", "reason"],
+        &rows.collect::<Vec<_>>(),
     );
     if let Some(outage_ms) = local_status.state.last_outage_ms() {
         scrape.gauge(

@@ -1,12 +1,10 @@
 //! The number of open operations.
 
-use cluster_core::model::ClusterState;
-use cluster_core::model::operations::open::OperationKind;
+use cluster_core::model::operations::open::{Operation, OperationKind};
 
 use super::scrape::{Scrape, number};
 
-pub(super) fn operations(scrape: &mut Scrape, state: &ClusterState) {
-    let open = state.operations();
+pub(super) fn operations(scrape: &mut Scrape, open: &[Operation]) {
     let rows = OperationKind::all().map(|kind| {
         let of_kind = open.iter().filter(|it| it.kind.as_str() == kind.as_str());
         (vec![kind.as_str()], number(of_kind.count() as u64))

@@ -40,11 +40,20 @@ pub(super) fn client() -> Result<Client, reqwest::Error> {
     // The client needs a crypto provider. In clusterd one is already installed, so the error is
     // ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    Client::builder()
-        .timeout(REQUEST_TIMEOUT)
-        // The default policy would turn the POST into a GET without the event.
-        .redirect(redirect::Policy::none())
-        .build()
+    // The default policy would turn the POST into a GET without the event.
+    let builder = || {
+        Client::builder()
+            .timeout(REQUEST_TIMEOUT)
+            .redirect(redirect::Policy::none())
+    };
+    builder().build().or_else(|error| {
+        tracing::warn!(
+            error = cluster_host::error_chain(&error),
+            "https webhooks will fail; install ca-certificates and restart clusterd"
+        );
+        // No server is trusted. Plain HTTP works, and the metrics count the other attempts.
+        builder().tls_certs_only([]).build()
+    })
 }
 
 pub(super) struct Endpoint {
@@ -68,7 +77,7 @@ impl Endpoint {
                 Err(error) => {
                     return Outcome::Failed(Failure {
                         // The URL may contain a key.
-                        error: error.without_url().to_string(),
+                        error: cluster_host::error_chain(&error.without_url()),
                         is_misconfigured: false,
                         retry_after: Duration::ZERO,
                     });

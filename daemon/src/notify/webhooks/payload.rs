@@ -1,7 +1,7 @@
 //! The severity of an event, and the request body for each webhook format.
 
 use cluster_core::model::cluster::history::{Outcome, message};
-use cluster_core::model::{EventKind, PrimaryChange};
+use cluster_core::model::{ClusterState, EventKind, PrimaryChange};
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
@@ -47,6 +47,21 @@ pub fn resolves_outage(event: &v1::Event) -> bool {
     event.what.parse::<EventKind>() == Ok(EventKind::Activated)
 }
 
+/// The change of primary that the event begins, turns into a failure, or completes.
+pub(super) fn change_of(event: &v1::Event, state: &ClusterState) -> Option<PrimaryChange> {
+    let kind = event.what.parse::<EventKind>().ok()?;
+    let mut changes = state.primary_changes().into_iter();
+    changes.rfind(|change| match kind {
+        EventKind::Activated => change
+            .activation
+            .is_some_and(|end| end.index == event.index),
+        EventKind::Revoked | EventKind::Released => {
+            change.failure_index == Some(event.index) || change.began_unix_ms == event.at_unix_ms
+        }
+        _ => false,
+    })
+}
+
 /// Where an event comes from, and what its place in the history adds to it.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
@@ -58,6 +73,8 @@ pub struct Source<'a> {
     pub ordinal: usize,
     /// The event's severity.
     pub severity: Severity,
+    /// The change of primary that the event begins or completes.
+    pub change: Option<&'a v1::PrimaryChange>,
 }
 
 /// Returns an id that differs between events and is the same for a resent one.
@@ -102,9 +119,21 @@ pub fn body(
         who: truncate(&event.who, DETAIL_ACTOR).to_owned(),
         ..event.clone()
     };
+    let with_change = |event: &v1::Event| {
+        let mut fields = event_json(event);
+        if let Some(change) = source.change {
+            fields["change"] = json!(change);
+        }
+        fields
+    };
+    // Opsgenie's fields are plain text.
+    let description = match source.change {
+        Some(change) => format!("{summary}\n{}", json!(change)),
+        None => summary.clone(),
+    };
     match format {
         WebhookFormat::Json => {
-            let mut body = event_json(event);
+            let mut body = with_change(event);
             body["id"] = json!(event_id(source, event));
             body["cluster"] = json!(source.cluster);
             body["cluster_id"] = json!(source.id);
@@ -130,7 +159,7 @@ pub fn body(
                     "component": event.member,
                     "group": source.cluster,
                     "class": event.what,
-                    "custom_details": event_json(&details),
+                    "custom_details": with_change(&details),
                 },
             });
             (String::new(), body)
@@ -139,7 +168,7 @@ pub fn body(
             let path = format!("/{}/close?identifierType=alias", dedup_key(source, event));
             let body = json!({
                 "source": truncate(source.cluster, OPSGENIE_SOURCE),
-                "note": truncate(&summary, OPSGENIE_DESCRIPTION),
+                "note": truncate(&description, OPSGENIE_DESCRIPTION),
             });
             (path, body)
         }
@@ -152,7 +181,7 @@ pub fn body(
             let body = json!({
                 "message": truncate(&summary, OPSGENIE_MESSAGE),
                 "alias": dedup_key(source, event),
-                "description": truncate(&summary, OPSGENIE_DESCRIPTION),
+                "description": truncate(&description, OPSGENIE_DESCRIPTION),
                 "priority": priority,
                 "source": truncate(source.cluster, OPSGENIE_SOURCE),
                 "entity": event.member,
@@ -186,6 +215,7 @@ mod tests {
         cluster: "main",
         id: "c1",
         ordinal: 0,
+        change: None,
         severity: Severity::Warning,
     };
 
@@ -305,6 +335,28 @@ mod tests {
             let details = alert["details"].as_object().expect("an object");
             let sizes = details.iter().map(|(key, value)| key.len() + length(value));
             assert!(sizes.sum::<usize>() <= 8000);
+        }
+    }
+
+    #[test]
+    fn every_format_carries_the_change_of_primary() {
+        let change = v1::PrimaryChange {
+            outage_ms: Some(60_123),
+            ..Default::default()
+        };
+        let source = Source {
+            change: Some(&change),
+            ..OUTAGE
+        };
+        for format in [
+            WebhookFormat::Json,
+            WebhookFormat::Pagerduty,
+            WebhookFormat::Opsgenie,
+        ] {
+            for what in ["released", "activated"] {
+                let (_, sent) = body(format, "", source, &event(what, ""));
+                assert!(sent.to_string().contains("60123"), "{sent}");
+            }
         }
     }
 

@@ -16,7 +16,7 @@ use cluster_host::atomic_file;
 use cluster_host::clock::{millis, wall_clock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::config::WebhookConfig;
 use crate::status::model::{LocalStatus, Propose};
@@ -26,7 +26,7 @@ const FILE_VERSION: u32 = 1;
 /// A new webhook also gets the events of this long before the daemon started. This covers clock
 /// skew, and what a leader of release 0.1.0 had not sent yet.
 const LOOKBACK: Duration = Duration::from_secs(60);
-/// The minimum time between two proposals, and between two attempts to write the file.
+/// The usual time between two proposals, and between two attempts to write the file.
 const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Where delivery to one webhook continues.
@@ -215,12 +215,22 @@ async fn replicate(
         positions.send_if_modified(|positions| positions.merge(&latest.state));
         let known = changes.borrow_and_update().known();
         if latest.raft.is_ready_leader && known != latest.state.security.webhooks.positions {
-            let command = WebhooksCommand::RecordPositions { positions: known };
+            let command = WebhooksCommand::RecordPositions {
+                positions: known.clone(),
+            };
             let command = SecurityCommand::Webhooks(command);
             if let Err(error) = proposer.propose(command.into()).await {
                 tracing::debug!(%error, "could not record the webhook positions in Raft");
             }
-            sleep(BATCH_INTERVAL).await;
+            // Leadership often moves after a change of primary, and waits for this record.
+            let has_passed_activation = |positions: &Positions| {
+                let change = status.borrow().state.last_change();
+                let end = change.and_then(|change| Some(change.activation?.index));
+                let mut cursors = positions.webhooks.iter();
+                cursors
+                    .any(|(name, cursor)| known.get(name).copied() < end && end <= cursor.position)
+            };
+            let _ = timeout(BATCH_INTERVAL, changes.wait_for(has_passed_activation)).await;
             continue;
         }
         tokio::select! {

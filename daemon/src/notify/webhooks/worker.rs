@@ -4,20 +4,23 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::state::Identity;
+use cluster_core::model::{ClusterState, Estimate};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::endpoint::{Endpoint, Failure, Outcome};
-use super::payload::Source;
+use super::payload::{Source, change_of, resolves_outage};
 use super::positions::Positions;
 use super::queue::{Notification, Queue};
+use crate::peer::wire;
 use crate::status::model::{LocalStatus, WebhookStats};
 
 /// The initial delay between attempts; it doubles up to `MAX_RETRY_DELAY`.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// How long an activation waits for its outage, which the leader records just after it.
+const OUTAGE_WAIT: Duration = Duration::from_secs(1);
 
 /// A delivery attempt, including the wait before it.
 type Attempt = Pin<Box<dyn Future<Output = (Notification, Outcome)> + Send>>;
@@ -121,13 +124,26 @@ impl Worker {
     fn attempt(&self, identity: &Identity, next: Notification, wait: Duration) -> Attempt {
         let endpoint = Arc::clone(&self.endpoint);
         let (cluster, id) = (identity.name.to_string(), identity.id.to_string());
+        let mut status = self.status.clone();
         Box::pin(async move {
             sleep(wait).await;
+            if resolves_outage(&next.event) {
+                let is_final = |latest: &Arc<LocalStatus>| {
+                    change_of(&next.event, &latest.state).is_none_or(|change| {
+                        !change.kind.is_unplanned()
+                            || matches!(change.outage, Estimate::Measured(_))
+                    })
+                };
+                let _ = timeout(OUTAGE_WAIT, status.wait_for(is_final)).await;
+            }
+            let change = change_of(&next.event, &status.borrow().state);
+            let change = change.as_ref().map(wire::primary_change);
             let source = Source {
                 cluster: &cluster,
                 id: &id,
                 ordinal: next.ordinal,
                 severity: next.severity,
+                change: change.as_ref(),
             };
             let outcome = endpoint.deliver(source, &next.event).await;
             (next, outcome)

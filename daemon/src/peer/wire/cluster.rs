@@ -47,9 +47,11 @@ pub fn rule(rule: &SyncQuorum) -> v1::Rule {
     }
 }
 
-fn primary_change(change: &PrimaryChange) -> v1::PrimaryChange {
+/// Encodes the account of a change of primary.
+pub fn primary_change(change: &PrimaryChange) -> v1::PrimaryChange {
     v1::PrimaryChange {
         kind: change.kind.to_string(),
+        cause: cluster_core::model::text::shortened(&change.cause.to_string()),
         is_unplanned: change.kind.is_unplanned(),
         from: change.from.as_ref().map(ToString::to_string),
         outage_ms: change.outage.ms(),

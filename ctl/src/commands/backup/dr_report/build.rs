@@ -149,7 +149,12 @@ fn drill(drill: &v1::Drill) -> Entry {
         Estimate::measured(drill.rto_ms),
         Estimate::measured(drill.rpo_ms),
     );
-    what.judge(rto, rpo, objectives)
+    let mut entry = what.judge(rto, rpo, objectives);
+    // Like a skipped drill, a cancelled one says nothing about recovery.
+    if drill.detail.starts_with(stored_text::CANCELLED_BY) {
+        entry.verdict = entry.rto.verdict.max(entry.rpo.verdict);
+    }
+    entry
 }
 
 /// The verifications that started a server or failed. The history outlives the records of the

@@ -429,3 +429,21 @@ fn a_file_is_replaced_whole_and_anything_else_is_left_alone() {
     assert_eq!(std::fs::read_to_string(&file).expect("read"), "second");
     assert_eq!(std::fs::read_dir(folder.path()).expect("listed").count(), 2);
 }
+
+#[test]
+fn a_cancelled_drill_is_not_missed() {
+    for (detail, expected) in [
+        ("cancelled by ann", Verdict::Unknown),
+        ("no primary", Verdict::Missed),
+    ] {
+        let mut records = records(&[]);
+        records.drills = Some(vec![v1::Drill {
+            detail: detail.to_owned(),
+            ..drill(3, "failed", None)
+        }]);
+        assert_eq!(
+            report(&records).drills.expect("drills")[0].verdict,
+            expected
+        );
+    }
+}

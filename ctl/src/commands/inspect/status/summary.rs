@@ -47,6 +47,7 @@ impl Screen {
         self.text.push('\n');
         let primary = self.primary(status, since, now);
         self.line("Primary", &primary);
+        self.last_change(status);
         if status.primary().is_some() && !status.is_stale() {
             self.durability_mode(status);
         }

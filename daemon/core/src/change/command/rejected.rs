@@ -109,7 +109,9 @@ pub enum Rejected {
     #[error("timeline {0} is already allocated")]
     TimelineUsed(TimelineId),
     /// The schedule slot is occupied.
-    #[error("a {what} is already scheduled for {due}; cancel it first (`clusterctl flush`)")]
+    #[error(
+        "a {what} is already scheduled for {due}; cancel it first (`clusterctl cancel schedule`)"
+    )]
     Scheduled {
         /// The scheduled action.
         what: String,

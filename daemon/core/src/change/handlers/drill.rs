@@ -6,6 +6,7 @@ use crate::model::backup::drill::{
     DRILLS_KEPT, Drill, DrillKind, DrillOutcome, DrillRequest, DrillResult, DrillRunner,
 };
 use crate::model::cluster::history::DRILL_ACTOR;
+use crate::model::cluster::history::stored_text::CANCELLED_BY;
 use crate::model::settings::Mode;
 use crate::model::{Cause, ClusterState, Epoch, EventKind, Restore, RunKind};
 
@@ -47,7 +48,7 @@ pub(in crate::change) fn apply(
             let running = state.drills.running.take_if(|found| found.index == *drill);
             let running = running
                 .ok_or_else(|| Rejected::Refused(format!("drill {drill} is not running")))?;
-            let result = DrillResult::failed(format!("cancelled by {by}"));
+            let result = DrillResult::failed(format!("{CANCELLED_BY}{by}"));
             finish(state, at, running, result, Some(by));
         }
     }

@@ -3,9 +3,9 @@
 
 use std::ops::Range;
 
-use crate::change::Command;
 use crate::change::command::DrillCommand;
 use crate::change::handlers::drill::{interruption, obstacle};
+use crate::change::{Command, conflicts};
 use crate::decide::explain::{Outcome, checks};
 use crate::decide::reason::Reason;
 use crate::model::backup::drill::{Drill, DrillKind, DrillRequest, DrillResult, DrillRunner};
@@ -41,7 +41,8 @@ pub fn decide(view: &ClusterView) -> Verdict {
 /// # Errors
 /// Why the drill cannot start.
 pub fn plan(view: &ClusterView, request: &DrillRequest) -> Result<DrillCommand, String> {
-    if let Some(cause) = obstacle(view.state, request) {
+    let conflict = || conflicts::obstacle_among(view.operations(), request.kind.into(), None);
+    if let Some(cause) = obstacle(view.state, request).or_else(conflict) {
         return Err(cause);
     }
     let report = match request.kind {

@@ -154,7 +154,7 @@ fn activate(view: &ClusterView, seen: &PrimaryView) -> Verdict {
             at: proven.x,
             by,
         },
-        Reason::QuorumVerified(rule.to_string()),
+        Reason::QuorumVerified(rule.describe()),
     )
 }
 

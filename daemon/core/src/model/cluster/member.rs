@@ -11,7 +11,7 @@ use super::volumes::MissingVolume;
 use crate::model::backup::archive_audit::ArchiveAudit;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
-use crate::model::operations::integrity::IntegrityReport;
+use crate::model::operations::{integrity::IntegrityReport, open::ManualJob};
 use crate::model::replication::slots::SlotReport;
 use crate::model::replication::sync_standbys::SyncReport;
 use crate::model::settings::parameters::NEEDED_BY_RECOVERY;
@@ -254,6 +254,9 @@ pub struct Health {
     /// On a primary: the stalled standbys whose replication connection shows no network fault.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub intact_links: BTreeSet<MemberName>,
+    /// The running manual jobs, and the last manual verification that ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<ManualJob>,
 }
 
 /// A backup repository and the identifier in its marker.

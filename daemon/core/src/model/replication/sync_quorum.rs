@@ -80,6 +80,20 @@ impl SyncQuorum {
             _ => format!("commits continue if {spare} of them fail; {durability}"),
         }
     }
+
+    /// The quorum for people. `Display` is the form that the history stores.
+    pub fn describe(&self) -> String {
+        let names: Vec<&str> = self.set.keys().map(MemberName::as_str).collect();
+        describe_standbys(self.k, &names.join(", "))
+    }
+}
+
+pub(crate) fn describe_standbys(count: u32, names: &str) -> String {
+    match (count, names) {
+        (0, _) => "synchronous standbys: none".to_owned(),
+        (_, "") => format!("synchronous standbys: {count} required, none available"),
+        _ => format!("synchronous standbys: {count} of {names}"),
+    }
 }
 
 impl fmt::Display for SyncQuorum {

@@ -266,6 +266,7 @@ pub fn with_open(idle: &ClusterState, kind: Kind) -> ClusterState {
         Kind::Snapshot => state.snapshots = after(Start::Snapshot).snapshots,
         Kind::Backup => state.backup_runs = after(Start::Backup).backup_runs,
         Kind::Verify => state.backup_runs = after(Start::Verify).backup_runs,
+        Kind::Scrub => unreachable!("only members report a scrub"),
         Kind::Prune => state.backup_runs = after(Start::Prune).backup_runs,
         Kind::Drill => state.drills = after(Start::FailoverDrill).drills,
         Kind::Demotion => state.site = after(Start::Demotion).site,

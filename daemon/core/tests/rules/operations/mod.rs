@@ -23,6 +23,8 @@ fn kinds() -> impl Iterator<Item = Kind> {
     Kind::all().flat_map(|kind| match kind {
         Kind::Restore(_) => RestorePhase::iter().map(Kind::Restore).collect(),
         Kind::Handoff(_) => HandoffPhase::iter().map(Kind::Handoff).collect(),
+        // It is never in the replicated state.
+        Kind::Scrub => Vec::new(),
         _ => vec![kind],
     })
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::model::RunKind;
 use cluster_host::error_chain;
 use cluster_proto::v1;
 use tokio::sync::mpsc;
@@ -10,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::replies::backup;
-use crate::backup::control::{BackupControl, BackupProgress, RequestedBackupType};
+use crate::backup::control::{BackupControl, BackupProgress, RequestedBackupType, RunningJob};
 
 /// Error metadata key naming the only member that can take the backup. `clusterctl` reads the same
 /// key.
@@ -27,6 +28,7 @@ pub(super) fn create(
 ) -> ReceiverStream<Result<v1::Backup, Status>> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
+        let job = RunningJob::begin(backups.as_ref(), RunKind::Backup, &by);
         let creating = backups.create(&by, backup_type);
         tokio::pin!(creating);
         let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
@@ -41,6 +43,7 @@ pub(super) fn create(
                 }
             }
         };
+        drop(job);
         let last = result.map(|manifest| backup(&manifest.entry()));
         let last = last.map_err(|error| error_status(error_chain(&error), backups.as_ref()));
         let _ = sender.send(last).await;

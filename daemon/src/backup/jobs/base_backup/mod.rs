@@ -16,6 +16,7 @@ use cluster_backup::storage::manifest;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
 use cluster_backup::{Extent, Manifest, Repository};
+use cluster_core::model::operations::open::ManualJob;
 use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
 use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
@@ -59,6 +60,8 @@ pub struct Backups {
     pub catalog_updates: Arc<CatalogUpdates>,
     /// Progress of the running backup.
     pub meter: Meter,
+    /// The manual jobs in this member's report.
+    pub jobs: watch::Sender<Vec<ManualJob>>,
 }
 
 /// Bytes uploaded so far, and the estimated total.
@@ -322,6 +325,10 @@ impl BackupControl for Backups {
         let take = self.clone().take(by.to_owned(), requested);
         let taken = self.runtime.spawn(take).await;
         taken.unwrap_or_else(|error| Err(error.into()))
+    }
+
+    fn jobs(&self) -> &watch::Sender<Vec<ManualJob>> {
+        &self.jobs
     }
 
     fn progress(&self) -> Option<BackupProgress> {

@@ -161,6 +161,10 @@ fn print_plan(flags: &Flags, plan: &PrunePlan) -> Result<()> {
     Ok(())
 }
 
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 fn describe_plan(
     out: &mut String,
     database: u64,
@@ -181,24 +185,25 @@ fn describe_plan(
         let (first, last) = (first.as_str(), last.as_str());
         writeln!(
             out,
-            "  delete  {count} WAL files of timeline {timeline}, {first} to {last}"
+            "  delete  {} of timeline {timeline}, {first} to {last}",
+            counted(count, "WAL file")
         )?;
     }
     if !plan.partial_wal.is_empty() {
         writeln!(
             out,
-            "  delete  {} partial WAL chunks of archived or deleted segments",
-            plan.partial_wal.len()
+            "  delete  {} of archived or deleted segments",
+            counted(plan.partial_wal.len(), "partial WAL chunk")
         )?;
     }
     if !plan.keys.is_empty() {
         writeln!(
             out,
-            "  delete  {} data keys of deleted backups",
-            plan.keys.len()
+            "  delete  {} of deleted backups",
+            counted(plan.keys.len(), "data key")
         )?;
     }
-    writeln!(out, "  keep    {} WAL files", plan.wal_kept)?;
+    writeln!(out, "  keep    {}", counted(plan.wal_kept, "WAL file"))?;
     for pin in &inventory.pins {
         if !inventory
             .backups

@@ -10,6 +10,7 @@ pub mod stored_text;
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
 
+use crate::model::replication::sync_quorum::describe_standbys;
 use crate::model::settings::secrets;
 use crate::model::{Cause, ClusterState, Epoch, Lsn, Maintenance, MemberName, TimelineId};
 
@@ -287,13 +288,8 @@ pub fn message(what: &str, reason: &str) -> String {
         }
         Ok(EventKind::Activated | EventKind::RuleProposed | EventKind::RuleActivated) => {
             match stored_text::sync_quorum(reason) {
-                Some((0, _, rest)) => format!("synchronous standbys: none{rest}"),
-                Some((count, "", _)) => {
-                    format!("synchronous standbys: {count} required, none available")
-                }
-                Some((count, names, rest)) => {
-                    format!("synchronous standbys: {count} of {names}{rest}")
-                }
+                Some((count @ 1.., "", _)) => describe_standbys(count, ""),
+                Some((count, names, rest)) => describe_standbys(count, names) + rest,
                 None => reason.to_owned(),
             }
         }

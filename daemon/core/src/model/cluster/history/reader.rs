@@ -27,13 +27,15 @@ impl ClusterState {
         changes.rfind(|change| change.kind.is_unplanned())
     }
 
-    /// The outage of the latest change that resulted in a primary, planned or not.
-    pub fn last_outage_ms(&self) -> Option<u64> {
+    /// The latest change that resulted in a primary, planned or not.
+    pub fn last_change(&self) -> Option<PrimaryChange> {
         let mut changes = self.primary_changes().into_iter();
-        changes
-            .rfind(|change| change.activation.is_some())?
-            .outage
-            .ms()
+        changes.rfind(|change| change.activation.is_some())
+    }
+
+    /// The outage of [`Self::last_change`].
+    pub fn last_outage_ms(&self) -> Option<u64> {
+        self.last_change()?.outage.ms()
     }
 }
 

@@ -12,6 +12,8 @@ pub(crate) const SITE_SWITCHOVER: &str = "site switchover";
 pub(crate) const ALL_WAL_SENT: &str = "the other site has all WAL";
 pub(crate) const LOSSLESS: &str = "; data loss: none";
 pub(crate) const OVERRIDES_ENDED: &str = "no synchronous_commit override";
+/// Begins the result of a drill that an operator cancelled.
+pub const CANCELLED_BY: &str = "cancelled by ";
 /// Begins the error of a handoff whose test restore failed.
 pub const NOT_VERIFIED: &str = "could not verify";
 

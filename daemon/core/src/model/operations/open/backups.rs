@@ -54,15 +54,21 @@ pub(super) fn snapshots(state: &ClusterState) -> impl Iterator<Item = Operation>
     })
 }
 
+impl From<RunKind> for Kind {
+    fn from(what: RunKind) -> Kind {
+        match what {
+            RunKind::Backup => Kind::Backup,
+            RunKind::Verify => Kind::Verify,
+            RunKind::Prune => Kind::Prune,
+        }
+    }
+}
+
 /// A run cannot be cancelled: its member would keep working, and the leader would retry it.
 pub(super) fn runs(state: &ClusterState) -> impl Iterator<Item = Operation> {
     let open = state.backup_runs.iter().filter(|run| run.is_open());
     open.map(|run| {
-        let kind = match run.what {
-            RunKind::Backup => Kind::Backup,
-            RunKind::Verify => Kind::Verify,
-            RunKind::Prune => Kind::Prune,
-        };
+        let kind = Kind::from(run.what);
         let text = format!("{} run on {}", kind.as_str(), run.backup_member);
         let next = format!("wait for it to end; {} controls later runs", run.what.key());
         Operation::new(kind, run.index, text, "running", next)

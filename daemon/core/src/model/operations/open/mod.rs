@@ -2,7 +2,10 @@
 
 mod backups;
 mod members;
+mod reported;
 mod sites;
+
+pub use reported::ManualJob;
 
 use crate::model::{ClusterState, MemberName};
 
@@ -25,6 +28,7 @@ pub enum OperationKind {
     Backup,
     Verify,
     Prune,
+    Scrub,
     Drill,
     /// The demotion of this site, with which a site switchover also begins.
     Demotion,

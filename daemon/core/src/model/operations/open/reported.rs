@@ -1,0 +1,45 @@
+//! The operations that members run without a record in Raft, and name in their reports.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Operation, OperationKind as Kind};
+use crate::model::RunKind;
+use crate::model::cluster::view::ClusterView;
+
+/// A backup, verification or prune that an operator requested from one member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManualJob {
+    /// What it does.
+    pub what: RunKind,
+    /// The actor and the reason.
+    pub by: String,
+    /// When it began, by the member's clock.
+    pub began_unix_ms: u64,
+    /// When it ended.
+    pub ended_unix_ms: Option<u64>,
+    /// Why it failed.
+    pub failure: Option<String>,
+}
+
+impl ClusterView<'_> {
+    /// The open operations of the replicated state, followed by those of reachable members.
+    pub fn operations(&self) -> Vec<Operation> {
+        let mut open = self.state.operations();
+        let reports = self.reports.iter();
+        for (name, seen) in reports.filter(|(_, seen)| seen.age <= self.times.lease) {
+            let running = |kind: Kind| {
+                let id = format!("{}-{name}", kind.as_str());
+                let text = format!("{} run on {name}", kind.as_str());
+                Operation::new(kind, id, text, "running", "wait for it to end").on([name])
+            };
+            let health = &seen.report.health;
+            for job in health.jobs.iter().filter(|job| job.ended_unix_ms.is_none()) {
+                open.push(running(job.what.into()).started(&job.by, job.began_unix_ms));
+            }
+            if health.integrity.as_ref().is_some_and(|it| it.is_scrubbing) {
+                open.push(running(Kind::Scrub));
+            }
+        }
+        open
+    }
+}
