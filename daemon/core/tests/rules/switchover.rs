@@ -106,6 +106,29 @@ fn raft_leadership_stays_on_the_primary_with_two_voters() {
     assert_eq!(verdict, Verdict::Pass);
 }
 
+#[test]
+fn raft_leadership_waits_briefly_for_webhooks_to_report_the_activation() {
+    let mut fixture = Fixture::new();
+    let end = fixture
+        .state
+        .last_change()
+        .and_then(|change| change.activation)
+        .expect("an activation");
+    for (unsent, age_ms, moves) in [(1, 0, false), (1, 3000, true), (0, 0, true)] {
+        let positions = &mut fixture.state.security.webhooks.positions;
+        positions.insert("pager".to_owned(), end.index - unsent);
+        let verdict = fixture.with_view(&[0, 1, 2].map(NodeId), |view| {
+            placement(&ClusterView {
+                me: NodeId(0),
+                leading_for: Duration::from_secs(100),
+                wall_unix_ms: Some(end.at_unix_ms + age_ms),
+                ..view.clone()
+            })
+        });
+        assert_eq!(matches!(verdict, Verdict::Elect(..)), moves, "{verdict:?}");
+    }
+}
+
 /// Each leader restarts the step timers, so frequent leader changes would prevent a timeout.
 #[test]
 fn raft_leadership_does_not_move_during_switchover() {

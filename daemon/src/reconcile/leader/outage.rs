@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{ClusterState, Epoch, PrimaryChange, Progress};
-use cluster_host::clock::{millis, now_unix_ms};
+use cluster_host::clock::millis;
 
 use crate::reconcile::backend::Backend;
 
@@ -101,16 +101,4 @@ impl OutageTimer {
             Err(error) => tracing::trace!(%error, "could not record the outage; will retry"),
         }
     }
-}
-
-/// Whether webhooks are still reporting a change of primary that has just ended. Another Raft leader
-/// would send its events again.
-pub(super) fn is_being_reported(state: &ClusterState) -> bool {
-    const LIMIT_MS: u64 = 3000;
-    let mut positions = state.security.webhooks.positions.values();
-    let end = state.last_change().and_then(|change| change.activation);
-    end.is_some_and(|end| {
-        now_unix_ms().abs_diff(end.at_unix_ms) < LIMIT_MS
-            && positions.any(|position| *position < end.index)
-    })
 }

@@ -108,7 +108,11 @@ pub fn placement(view: &ClusterView) -> Verdict {
             .elect_asked_age
             .is_some_and(|age| age < MIN_ELECTION_INTERVAL);
     let lease_left = view.times.lease.saturating_sub(view.base_age);
-    if !leads_on_primary || is_too_soon || lease_left <= view.times.election() * 2 {
+    if !leads_on_primary
+        || is_too_soon
+        || lease_left <= view.times.election() * 2
+        || is_being_reported(view)
+    {
         return Verdict::Pass;
     }
     let wanted = view
@@ -123,4 +127,19 @@ pub fn placement(view: &ClusterView) -> Verdict {
         Some(name) => Verdict::Elect(name.clone(), Reason::LeaderOnPrimary(name)),
         None => Verdict::Pass,
     }
+}
+
+/// Whether webhooks are still reporting a change of primary that has just ended. Another Raft leader
+/// would send its events again.
+fn is_being_reported(view: &ClusterView) -> bool {
+    const LIMIT_MS: u64 = 3000;
+    let Some(slowest) = view.state.security.webhooks.positions.values().min() else {
+        return false;
+    };
+    let end = view
+        .state
+        .last_change()
+        .and_then(|change| change.activation);
+    end.zip(view.wall_unix_ms)
+        .is_some_and(|(end, now)| *slowest < end.index && now.abs_diff(end.at_unix_ms) < LIMIT_MS)
 }

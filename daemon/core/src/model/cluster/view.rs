@@ -61,7 +61,7 @@ pub struct ClusterView<'a> {
     pub recent_grants: &'a [Duration],
     /// For each open request, the time since this leader first saw it in its current step.
     pub request_ages: &'a BTreeMap<crate::model::ids::RequestId, Duration>,
-    /// The leader's wall clock in Unix milliseconds, used only for schedules. `None` disables
+    /// The leader's wall clock in Unix milliseconds, never used for safety. `None` disables
     /// scheduled actions.
     pub wall_unix_ms: Option<u64>,
     /// The paired site, and the timers of site operations.
