@@ -19,7 +19,7 @@ pub const ALL: [&str; 4] = ["--workspace", "--lib", "--bins", "--test=*"];
 const ENTRY_POINTS: [&str; 6] = [
     "fencing::client_process",
     "guard_client::unprivileged_daemon",
-    "majors::lifecycle",
+    "majors::externally_installed_major_fails_over_and_switches_over",
     "orders::asking_process",
     "raft_store::torture_worker",
     "runner::campaign::campaign",
