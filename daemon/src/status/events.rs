@@ -8,11 +8,11 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::history::{HistoryEntry, message};
 use cluster_core::model::cluster::state::HISTORY_KEPT;
 use cluster_core::model::settings::secrets::mask_message;
 use cluster_core::model::text::shortened;
+use cluster_core::model::{ClusterState, EventKind, PrimaryChange};
 use cluster_proto::json::extend;
 use cluster_proto::v1;
 use cluster_proto::v1::follow_events_reply::Told;
@@ -237,4 +237,26 @@ pub fn json(event: &v1::Event) -> Value {
     let time = timestamp_iso(event.at_unix_ms);
     let message = message(&event.what, &event.reason);
     extend(event, json!({ "time": time, "message": message }))
+}
+
+/// The change of primary that the event begins, turns into a failure, or completes.
+pub(crate) fn change_of(event: &v1::Event, state: &ClusterState) -> Option<PrimaryChange> {
+    let kind = event.what.parse::<EventKind>().ok()?;
+    let mut changes = state.primary_changes().into_iter();
+    changes.rfind(|change| match kind {
+        EventKind::Activated => change
+            .activation
+            .is_some_and(|end| end.index == event.index),
+        EventKind::Revoked | EventKind::Released => {
+            change.failure_index == Some(event.index) || change.began_unix_ms == event.at_unix_ms
+        }
+        _ => false,
+    })
+}
+
+/// [`change_of`] in the form that clients receive.
+pub(crate) fn account_of(event: &v1::Event, state: &ClusterState) -> Option<v1::PrimaryChange> {
+    change_of(event, state)
+        .as_ref()
+        .map(crate::peer::wire::primary_change)
 }

@@ -1,7 +1,7 @@
 //! The severity of an event, and the request body for each webhook format.
 
 use cluster_core::model::cluster::history::{Outcome, message};
-use cluster_core::model::{ClusterState, EventKind, PrimaryChange};
+use cluster_core::model::{EventKind, PrimaryChange};
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
@@ -45,21 +45,6 @@ pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
 /// Whether the event resolves the outage that a critical event reported.
 pub fn resolves_outage(event: &v1::Event) -> bool {
     event.what.parse::<EventKind>() == Ok(EventKind::Activated)
-}
-
-/// The change of primary that the event begins, turns into a failure, or completes.
-pub(super) fn change_of(event: &v1::Event, state: &ClusterState) -> Option<PrimaryChange> {
-    let kind = event.what.parse::<EventKind>().ok()?;
-    let mut changes = state.primary_changes().into_iter();
-    changes.rfind(|change| match kind {
-        EventKind::Activated => change
-            .activation
-            .is_some_and(|end| end.index == event.index),
-        EventKind::Revoked | EventKind::Released => {
-            change.failure_index == Some(event.index) || change.began_unix_ms == event.at_unix_ms
-        }
-        _ => false,
-    })
 }
 
 /// Where an event comes from, and what its place in the history adds to it.

@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::endpoint::{Endpoint, Failure, Outcome};
-use super::payload::{Source, change_of, resolves_outage};
+use super::payload::{Source, resolves_outage};
 use super::positions::Positions;
 use super::queue::{Notification, Queue};
-use crate::peer::wire;
+use crate::status::events::{account_of, change_of};
 use crate::status::model::{LocalStatus, WebhookStats};
 
 /// The initial delay between attempts; it doubles up to `MAX_RETRY_DELAY`.
@@ -136,8 +136,7 @@ impl Worker {
                 };
                 let _ = timeout(OUTAGE_WAIT, status.wait_for(is_final)).await;
             }
-            let change = change_of(&next.event, &status.borrow().state);
-            let change = change.as_ref().map(wire::primary_change);
+            let change = account_of(&next.event, &status.borrow().state);
             let source = Source {
                 cluster: &cluster,
                 id: &id,
