@@ -12,6 +12,13 @@ pub const STATE_VOLUME: &str = "state-volume";
 /// Name of the check that fails while the other members cannot connect to this one.
 pub const INBOUND_CALLS: &str = "inbound-calls";
 
+/// Name of the check that fails while a member cannot write to its backup repository.
+pub const REPOSITORY: &str = "repository";
+
+/// Name of the check that fails while a member lacks the cluster's backup configuration, or has
+/// another one. Like [`REPOSITORY`], it runs on standbys too.
+pub const BACKUP_CONFIGURATION: &str = "backup-configuration";
+
 /// Name of the check that fails while a member's data is corrupt.
 pub const DATA_INTEGRITY: &str = "data-integrity";
 
