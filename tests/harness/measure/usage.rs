@@ -32,6 +32,17 @@ pub fn of_host(host: &Host, names: &[&str]) -> Result<ResourceUsage> {
     Ok(sum)
 }
 
+/// The CPU time so far of all processes of a host, including those that have exited.
+pub fn total_cpu_time(host: &Host) -> Result<Duration> {
+    let stat = std::fs::read_to_string(host.cgroup.join("cpu.stat")).context("read cpu.stat")?;
+    let usage = stat
+        .lines()
+        .find_map(|line| line.strip_prefix("usage_usec "));
+    Ok(Duration::from_micros(
+        usage.context("no usage in cpu.stat")?.parse()?,
+    ))
+}
+
 fn of_process(pid: i32) -> Result<ResourceUsage> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields: Vec<&str> = stat

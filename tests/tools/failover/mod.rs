@@ -10,6 +10,7 @@ mod measure;
 mod report;
 mod sites;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -49,6 +50,9 @@ pub struct Arguments {
     /// Measure only the idle cluster, and do not update docs/internals/benchmarks.md.
     #[arg(long)]
     only_idle: bool,
+    /// Compare the idle CPU usage with that of the binaries in this directory.
+    #[arg(long, value_name = "DIR", requires = "only_idle")]
+    beside: Option<PathBuf>,
     /// Alternate local and site switchovers on two paired sites instead, and compare their outages.
     #[arg(long, conflicts_with_all = ["event", "only_idle", "calm"])]
     sites: bool,
@@ -130,7 +134,11 @@ pub fn run(arguments: Arguments) -> Result<()> {
     }
     if arguments.only_idle {
         let time = Duration::from_secs(arguments.idle);
-        println!("{}", watch_idle(&arguments, time)?);
+        let result = match &arguments.beside {
+            Some(other) => idle::compare(arguments.builder("bench-idle"), other, time)?,
+            None => watch_idle(&arguments, time)?,
+        };
+        println!("{result}");
         return Ok(());
     }
     let events = if arguments.event.is_empty() {
