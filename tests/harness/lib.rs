@@ -9,6 +9,7 @@ pub mod clients;
 pub mod cluster;
 pub mod debian;
 pub mod faults;
+pub mod health_campaign;
 pub mod measure;
 pub mod native;
 pub mod orphans;

@@ -2,6 +2,7 @@
 
 mod backups;
 mod failover;
+mod health;
 mod restores;
 mod roles;
 mod storm;
@@ -19,6 +20,7 @@ enum Tool {
     BenchFailover(failover::Arguments),
     BenchRoles(roles::Arguments),
     BenchThroughput(throughput::Arguments),
+    Health(health::Arguments),
     Restores(restores::Arguments),
     Storm(storm::Arguments),
 }
@@ -29,6 +31,7 @@ fn main() -> Result<ExitCode> {
         Tool::BenchFailover(arguments) => failover::run(arguments)?,
         Tool::BenchRoles(arguments) => roles::run(arguments)?,
         Tool::BenchThroughput(arguments) => throughput::run(arguments)?,
+        Tool::Health(arguments) => health::run(arguments)?,
         Tool::Restores(arguments) => restores::run(arguments)?,
         Tool::Storm(arguments) => return storm::run(arguments),
     }

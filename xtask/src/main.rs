@@ -72,6 +72,12 @@ enum Command {
     Dist(dist::Options),
     /// Disable each safety rule in turn and check that a test fails.
     Mutants(mutants::Options),
+    /// Test the HEALTHY verdict on installed hosts, under random actions and host differences.
+    Health {
+        /// Pass arguments to the tool, such as `--seed 7 --steps 100 --keep-going`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Restore to random targets in a seeded history, and check every result and rejection.
     Restores {
         /// Pass arguments to the tool, such as `--points 100 --rounds 2 --seed 7`.
@@ -152,6 +158,9 @@ enum Bench {
         /// Measure for this many seconds.
         #[arg(long, default_value_t = 600)]
         seconds: u64,
+        /// Compare the CPU usage, including PostgreSQL's, with that of the latest release.
+        #[arg(long)]
+        beside_release: bool,
         /// Set the timing preset: `fast`, `lan` or `wan`.
         #[arg(long, default_value = "lan")]
         preset: String,
@@ -189,8 +198,13 @@ fn main() -> ExitCode {
             what: Bench::Failover { arguments },
         } => tools::release_tool("bench-failover", &arguments),
         Command::Bench {
-            what: Bench::Idle { seconds, preset },
-        } => tools::bench_idle(seconds, &preset),
+            what:
+                Bench::Idle {
+                    seconds,
+                    beside_release,
+                    preset,
+                },
+        } => tools::bench_idle(seconds, &preset, beside_release),
         Command::Bench {
             what: Bench::Backup { arguments },
         } => tools::release_tool("bench-backup", &arguments),
@@ -199,6 +213,7 @@ fn main() -> ExitCode {
         } => tools::release_tool("bench-throughput", &arguments),
         Command::Mutants(args) => return mutants::campaign(&args),
         Command::Dist(options) => dist::make(&options),
+        Command::Health { arguments } => tools::health(&arguments),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),
         Command::Storm { arguments } => tools::release_tool("storm", &arguments),
         Command::Campaign(args) => campaign::run(&args),

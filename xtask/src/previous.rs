@@ -1,4 +1,4 @@
-//! Builds the binaries of earlier releases for the upgrade tests.
+//! Builds the binaries of earlier releases for the upgrade tests and the idle benchmark.
 //!
 //! The build uses its own target directory, seeded with the dependencies that are already compiled.
 
@@ -8,6 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::dist::PACKAGES;
 use crate::run::{cargo, repository, run, target_folder};
 use crate::targets::Test;
 use crate::tools::PROGRAMS;
@@ -56,6 +57,29 @@ pub fn binaries(commit: &str, variable: &str) -> Result<PathBuf> {
             .with_context(|| format!("could not move {}", built.display()))?;
     }
     fs::remove_dir_all(&work).with_context(|| format!("could not remove {}", work.display()))?;
+    Ok(programs)
+}
+
+/// Builds the latest release with its own `cargo xtask dist` profile, and returns the directory of
+/// its binaries.
+///
+/// # Errors
+/// The commit is not in this checkout, or does not build.
+pub fn latest_as_shipped() -> Result<PathBuf> {
+    let [.., (_, commit)] = RELEASES;
+    let work = target_folder().join(format!("previous/{commit}-dist"));
+    let programs = work.join("build/dist");
+    if !PROGRAMS.iter().all(|name| programs.join(name).exists()) {
+        export_source(commit, &work)?;
+        let mut build = cargo(&["build", "--locked", "--profile", "dist"]);
+        for package in PACKAGES {
+            build.args(["-p", package]);
+        }
+        build
+            .current_dir(work.join("source"))
+            .env("CARGO_TARGET_DIR", work.join("build"));
+        run(build).context("could not build the earlier release")?;
+    }
     Ok(programs)
 }
 

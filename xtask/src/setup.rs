@@ -58,8 +58,8 @@ impl Need {
             | Need::ObjectStore
             | Need::CheckPatroni
             | Need::LibpqHeaders
-            | Need::Python
-            | Need::Image => &[],
+            | Need::Python => &[],
+            Need::Image => &[("systemd-nspawn", "systemd-container")],
             Need::Hosts => &[
                 ("ip", "iproute2"),
                 ("nft", "nftables"),

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 
 use crate::run::{cargo, repository, run, target_folder};
 use crate::setup::{self, Need};
-use crate::{Simulate, dist, root};
+use crate::{Simulate, dist, image, previous, root};
 
 /// The binaries of a release.
 pub const PROGRAMS: &[&str] = &[
@@ -89,6 +89,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         "bench-failover" => needs.extend([Need::LibpqHeaders, Need::Haproxy]),
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.push(Need::Pgbackrest),
+        "health" => needs.extend([Need::Packaging, Need::Image]),
         _ => {}
     }
     let mut words = arguments
@@ -146,6 +147,19 @@ pub fn release_tool(tool: &str, arguments: &[String]) -> Result<()> {
     run(command)
 }
 
+/// Runs the health campaign on a package of the debug binaries.
+pub fn health(arguments: &[String]) -> Result<()> {
+    let tool = "health";
+    setup::install(&needs(tool, arguments))?;
+    build("dev", tool)?;
+    let mut command = built_tool("debug", tool);
+    command.env(dist::PACKAGE_VARIABLE, dist::test_package()?);
+    command.env(image::VARIABLE, image::root_folder());
+    command.args(arguments);
+    root::use_memory(&mut command);
+    run(command)
+}
+
 fn built_tool(profile: &str, tool: &str) -> Command {
     let (binary, subcommand) = binary_of(tool);
     let path = target_folder().join(profile).join(binary);
@@ -156,7 +170,7 @@ fn built_tool(profile: &str, tool: &str) -> Command {
 
 /// Measures an idle cluster with the `dist` binaries, which are optimized for size and are cheaper
 /// to wake.
-pub fn bench_idle(seconds: u64, preset: &str) -> Result<()> {
+pub fn bench_idle(seconds: u64, preset: &str, beside_release: bool) -> Result<()> {
     let tool = "bench-failover";
     setup::install(&[Need::Postgres, Need::Hosts])?;
     build("release", tool)?;
@@ -170,6 +184,9 @@ pub fn bench_idle(seconds: u64, preset: &str) -> Result<()> {
     ];
     let mut command = built_tool("release", tool);
     command.args(arguments).env("MATRIARCH_PROGRAMS", programs);
+    if beside_release {
+        command.arg("--beside").arg(previous::latest_as_shipped()?);
+    }
     run(command)
 }
 

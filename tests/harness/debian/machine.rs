@@ -12,6 +12,7 @@ use super::{PACKAGE, package};
 use crate::cluster::WAIT_TIMEOUT;
 use crate::cluster::host::{Host, log_file};
 use crate::cluster::systemd;
+use crate::faults::network::{self, Cut};
 use crate::wait::wait_until;
 
 /// Not needed without a console, and the timers would start work at random times.
@@ -28,8 +29,14 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Creates the host's file system below `folder`, without booting it.
-    pub(super) fn create(host: Host, prefix: &str, folder: &Path, image: &Path) -> Result<Self> {
+    /// Creates the host's file system below `folder`, without booting it. `layers` are its
+    /// read-only directories, topmost first.
+    pub(super) fn create(
+        host: Host,
+        prefix: &str,
+        folder: &Path,
+        layers: &[PathBuf],
+    ) -> Result<Self> {
         let [root, upper, work] =
             ["root", "upper", "work"].map(|name| folder.join(&host.name).join(name));
         for path in [&root, &upper, &work] {
@@ -38,7 +45,7 @@ impl Machine {
         let mut mount = Command::new("mount");
         mount.args(["-t", "overlay", "overlay", "-o"]).arg(format!(
             "lowerdir={},upperdir={},workdir={}",
-            image.display(),
+            std::env::join_paths(layers)?.display(),
             upper.display(),
             work.display()
         ));
@@ -60,8 +67,10 @@ impl Machine {
             fs::write(root.join(file), text).with_context(|| format!("write {file}"))?;
         }
         for unit in MASKED {
-            symlink("/dev/null", root.join("etc/systemd/system").join(unit))
-                .with_context(|| format!("mask {unit}"))?;
+            let link = root.join("etc/systemd/system").join(unit);
+            if !link.is_symlink() {
+                symlink("/dev/null", link).with_context(|| format!("mask {unit}"))?;
+            }
         }
         Ok(Self {
             container: format!("{prefix}-{name}"),
@@ -118,6 +127,47 @@ impl Machine {
         Host::run(remove).map(drop)
     }
 
+    /// Stops the units in order, and then the host.
+    pub fn shut_down(&self) -> Result<()> {
+        // The shutdown may kill the command that requested it.
+        let requested = self.sh("systemctl --no-block start poweroff.target");
+        wait_until(
+            &format!("{} shuts down", self.name()),
+            WAIT_TIMEOUT,
+            || match self.host.processes().as_slice() {
+                [] => Ok(()),
+                left => Err(format!("{left:?} after {requested:?}")),
+            },
+        )?;
+        self.power_off()
+    }
+
+    /// Shuts the host down for good, and returns the directory with its changes to the image.
+    pub(super) fn into_layer(self) -> Result<PathBuf> {
+        self.shut_down()?;
+        let mut unmount = Command::new("umount");
+        unmount.arg(&self.root);
+        Host::run(unmount)?;
+        Ok(self.root.with_file_name("upper"))
+    }
+
+    /// Drops some of the host's traffic.
+    pub fn cut(&self, what: &Cut) -> Result<()> {
+        network::cut(self.namespace()?, what)
+    }
+
+    /// Removes the host's cuts.
+    pub fn heal(&self) -> Result<()> {
+        network::heal(self.namespace()?)
+    }
+
+    fn namespace(&self) -> Result<&str> {
+        self.host
+            .namespace
+            .as_deref()
+            .context("the host has no network namespace")
+    }
+
     /// The arguments that run the command after them on this host, as root.
     pub fn enter(&self) -> Result<Vec<String>> {
         let init = systemd::init_pid(&self.host)?.to_string();
@@ -140,11 +190,12 @@ impl Machine {
     }
 
     /// The last lines that the daemon and the guard logged, or the reason why they are unavailable.
-    pub(super) fn journal(&self) -> String {
+    pub(crate) fn journal(&self, lines: usize) -> String {
         let mut read = Command::new("journalctl");
         read.arg("--directory")
             .arg(self.root.join("var/log/journal"))
-            .args(["--no-pager", "--quiet", "--output=cat", "--lines=80"])
+            .args(["--no-pager", "--quiet", "--output=cat"])
+            .arg(format!("--lines={lines}"))
             .args(["--unit=clusterd.service", "--unit=clusterd-guard.service"]);
         Host::run(read).unwrap_or_else(|error| format!("{error:#}"))
     }

@@ -41,6 +41,8 @@ pub struct Machines {
     group: PathBuf,
     network: Network,
     clients: Host,
+    /// The read-only layers of a new host's file system, topmost first.
+    layers: Vec<PathBuf>,
     all: Mutex<Vec<Machine>>,
     // Must be dropped last: it kills the remaining processes and removes the directory.
     _reaper: Reaper,
@@ -73,6 +75,7 @@ impl Machines {
             group,
             network,
             clients,
+            layers: vec![prepared("MATRIARCH_IMAGE")?],
             all: Mutex::default(),
             _reaper: reaper,
         };
@@ -80,6 +83,20 @@ impl Machines {
             machines.add(name)?;
         }
         Ok(machines)
+    }
+
+    /// Runs `script` on a fresh host, of which every host added later is a copy.
+    pub fn from_template(script: &str) -> Result<Self> {
+        let mut machines = Self::boot(&[])?;
+        let template = machines.add("template")?;
+        template.sh(script)?;
+        machines.layers.insert(0, template.into_layer()?);
+        Ok(machines)
+    }
+
+    /// Removes the hosts without printing their journals.
+    pub fn remove(self) {
+        self.list().clear();
     }
 
     /// Creates and boots one more host.
@@ -93,8 +110,7 @@ impl Machines {
             mounts: None,
             cgroup: self.group.join(name),
         };
-        let image = prepared("MATRIARCH_IMAGE")?;
-        let machine = Machine::create(host, &self.prefix, &self.folder, &image)?;
+        let machine = Machine::create(host, &self.prefix, &self.folder, &self.layers)?;
         self.list().push(machine.clone());
         machine.power_on()?;
         Ok(machine)
@@ -131,7 +147,7 @@ impl Drop for Machines {
     /// Prints the end of each host's journal. The test runner shows it only if the test failed.
     fn drop(&mut self) {
         for machine in self.list().iter() {
-            eprintln!("--- {}\n{}", machine.name(), machine.journal());
+            eprintln!("--- {}\n{}", machine.name(), machine.journal(80));
         }
     }
 }

@@ -2,5 +2,6 @@
 
 mod adopt;
 mod ansible;
+mod health;
 mod package;
 mod readme;

@@ -29,7 +29,7 @@ pub use self::debian::check_scripts;
 pub const PACKAGE_VARIABLE: &str = "MATRIARCH_PACKAGE";
 
 /// The Cargo packages that provide the shipped binaries.
-const PACKAGES: [&str; 4] = ["clusterd", "clusterd-guard", "clusterctl", "cluster-backup"];
+pub const PACKAGES: [&str; 4] = ["clusterd", "clusterd-guard", "clusterctl", "cluster-backup"];
 
 /// Options of `cargo xtask dist`.
 #[derive(Args)]
