@@ -42,9 +42,10 @@ impl Machine {
         for path in [&root, &upper, &work] {
             fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))?;
         }
+        // Without `redirect_dir`, a directory of a lower layer cannot be renamed.
         let mut mount = Command::new("mount");
         mount.args(["-t", "overlay", "overlay", "-o"]).arg(format!(
-            "lowerdir={},upperdir={},workdir={}",
+            "redirect_dir=on,lowerdir={},upperdir={},workdir={}",
             std::env::join_paths(layers)?.display(),
             upper.display(),
             work.display()
