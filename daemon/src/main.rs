@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, Parser};
 use cluster_host::{error_chain, manual};
 use cluster_postgres::datadir::mounts;
+use clusterd::certificates::checks::Review;
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::runtime;
 use clusterd::runtime::{forget, pid1, startup};
@@ -122,9 +123,6 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if flags.check_config {
-        for warning in &config.warnings {
-            eprintln!("clusterd: warning: {warning}");
-        }
         return check_config(&config, &flags.config);
     }
     if flags.forget_cluster {
@@ -189,18 +187,27 @@ fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
 }
 
 /// Finishes `--check-config`: the file has parsed, so let PostgreSQL check the parameters and hba
-/// lines.
+/// lines, and verify the certificates.
 fn check_config(config: &Config, path: &Path) -> ExitCode {
-    match as_postgres_user(config, takeover::config_problems(config)) {
-        Ok(problems) if problems.is_empty() => {}
-        Ok(problems) => {
-            let path = path.to_owned();
-            telemetry::print_error(config::Error::Invalid { path, problems });
-            return ExitCode::from(2);
-        }
+    let mut review = Review::default();
+    let checked = as_postgres_user(config, async {
+        review = Review::before_loading(config).await;
+        takeover::config_problems(config).await
+    });
+    for warning in config.warnings.iter().chain(&review.warnings) {
+        eprintln!("clusterd: warning: {warning}");
+    }
+    let mut problems = review.problems;
+    match checked {
+        Ok(more) => problems.extend(more),
         Err(error) => eprintln!(
             "clusterd: could not check the PostgreSQL parameters and hba lines: {error:#}"
         ),
+    }
+    if !problems.is_empty() {
+        let path = path.to_owned();
+        telemetry::print_error(config::Error::Invalid { path, problems });
+        return ExitCode::from(2);
     }
     println!("{} is valid", path.display());
     ExitCode::SUCCESS
@@ -215,7 +222,11 @@ fn as_postgres_user<T>(
     {
         privileges::drop_to(&Account::by_name(&postgres.os_user)?)?;
     }
-    timers::runtime()?.0.block_on(work)
+    let runtime = timers::runtime()?.0;
+    let result = runtime.block_on(work);
+    // A DNS lookup that has timed out must not delay the exit.
+    runtime.shutdown_background();
+    result
 }
 
 /// Must run before privileges are dropped.

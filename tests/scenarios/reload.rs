@@ -239,6 +239,30 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     cluster.sql(index.context("the primary")?, writer::TABLE)?;
     let writers = cluster.writers(&cluster.writer_options(2));
     let begun = std::time::Instant::now();
+    // Each step that is taken too early is refused, and the working files stay in use.
+    let old_authority = folder.join("old.crt").display().to_string();
+    let name = cluster.members[0].name.as_str();
+    new.sign(&cluster)?;
+    wait_until(
+        "the bad renewal in the status",
+        WAIT_TIMEOUT,
+        || match ctl(&cluster, &["status"]) {
+            Ok(text) if text.contains("CN=new") => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )?;
+    for (authorities, expected) in [
+        (&["old"][..], "is not trusted"),
+        (&["new"], "which issued the certificate of"),
+        (&["old", "new"], "does not trust this certificate's CA"),
+    ] {
+        trust(authorities)?;
+        let refused = cluster.ctl(&["--tls-ca", &old_authority, "reload", name, "--yes"]);
+        let message = format!("{:#}", refused.expect_err(expected));
+        ensure!(message.contains(expected), "{message}");
+    }
+    ensure!(is_signed_by("old")? == [true; 3]);
+    old.sign(&cluster)?;
     trust(&["old", "new"])?;
     ctl(&cluster, &["reload", "--yes"])?;
     new.sign(&cluster)?;
@@ -248,6 +272,25 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     println!("three reloads of three members: {:.1?}", begun.elapsed());
     ensure!(is_signed_by("new")? == [true; 3]);
     ensure!(is_signed_by("old")? == [false; 3]);
+    let log = std::fs::read_to_string(cluster.members[0].log())?;
+    ensure!(
+        log.contains("refused the certificate in security.tls_cert"),
+        "{log}"
+    );
+
+    // A bound certificate has its role over HTTP, although none is required there.
+    ctl(&cluster, &["access", "bind", name, "--role", "operator"])?;
+    wait_until("the certificate's role", WAIT_TIMEOUT, || {
+        let mut curl = cluster.clients.command(Path::new("curl"));
+        curl.args(["--silent", "-X", "PATCH", "--cacert", &authority]);
+        curl.arg("--cert").arg(folder.join(format!("{name}.crt")));
+        curl.arg("--key").arg(folder.join(format!("{name}.key")));
+        curl.arg(format!("https://{}/config", cluster.members[0].http()));
+        match Host::run(curl) {
+            Ok(text) if text.contains("has the role operator") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
     ensure!(primary(&cluster)? == first, "there was a failover");
     let history = writers.stop();
     ensure!(history.changes_of_primary() == 0);

@@ -1,6 +1,8 @@
-//! The built-in certificate authority, and the task that keeps this member's certificate current.
+//! The built-in certificate authority, and the tasks that renew and verify this member's certificates.
 
 mod authority;
+pub mod checks;
+pub mod expiry;
 mod installer;
 mod saved;
 

@@ -8,14 +8,12 @@ use cluster_core::model::{ClusterState, EventKind};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 
+use crate::certificates::expiry::{DAY_MS, EXPIRY_NOTICE_DAYS, expiring, is_near};
 use crate::config::Config;
 use crate::sys::tls::Tls;
 
-/// How long before its expiry a certificate or token is reported.
-const EXPIRY_NOTICE_DAYS: u64 = 14;
 /// How long after a member's removal the rotation of the cluster secret is advised.
 const REMOVAL_NOTICE_DAYS: u64 = 7;
-const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// The parts of a member's configuration that the advice depends on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +55,13 @@ impl Advisor {
         let mut advisories = Vec::new();
         advisories.extend(transport(&self.tls));
         advisories.extend(settings(self.configured, state));
-        advisories.extend(certificates(&self.tls.expiries(), now_ms));
+        for problem in expiring(&self.tls.expiries(), now_ms) {
+            advisories.push(advisory(
+                "certificate-expiry",
+                &problem.message,
+                &problem.remedy,
+            ));
+        }
         advisories.extend(credentials(&state.security.access, now_ms));
         advisories.extend(removed_member(state, now_ms));
         v1::SecurityAdvice { advisories }
@@ -122,7 +126,7 @@ fn settings(configured: Configured, state: &ClusterState) -> Vec<v1::Advisory> {
             replicates && is_unverified,
             "replication-not-verified",
             "standbys do not verify the certificate of their upstream server",
-            "run `clusterctl tls require`, or set postgres.sslmode = \"verify-full\" and sslrootcert",
+            "run `clusterctl tls require`, or set postgres.sslmode = \"verify-full\" and postgres.ssl_ca",
         ),
     ];
     let found = findings.into_iter().filter(|(is_found, ..)| *is_found);
@@ -155,34 +159,6 @@ fn bindings(access: &AccessState) -> impl Iterator<Item = &Binding> {
     let tokens = tokens.map(|(_, token)| &token.binding);
     let issued = access.issued.values().map(|issued| &issued.binding);
     tokens.chain(access.common_names.values()).chain(issued)
-}
-
-fn is_near(expires_unix_ms: u64, now_ms: u64) -> bool {
-    expires_unix_ms.saturating_sub(now_ms) < EXPIRY_NOTICE_DAYS * DAY_MS
-}
-
-fn certificates(expiries: &[(&str, i64)], now_ms: u64) -> Vec<v1::Advisory> {
-    let mut found = Vec::new();
-    for (name, seconds) in expiries {
-        let expires_ms = u64::try_from(*seconds).unwrap_or(0).saturating_mul(1000);
-        if !is_near(expires_ms, now_ms) {
-            continue;
-        }
-        let message = match expires_ms.checked_sub(now_ms) {
-            Some(left) => format!(
-                "certificate {name} expires within {} days",
-                left / DAY_MS + 1
-            ),
-            None => format!("certificate {name} has expired"),
-        };
-        let remedy = match *name {
-            "builtin" => "find out why it was not renewed: `clusterctl tls status`",
-            "builtin-ca" => "replace the CA: `clusterctl tls rotate-ca`",
-            _ => "replace the file, then run `clusterctl reload`",
-        };
-        found.push(advisory("certificate-expiry", &message, remedy));
-    }
-    found
 }
 
 fn credentials(access: &AccessState, now_ms: u64) -> Option<v1::Advisory> {
@@ -236,24 +212,5 @@ mod tests {
             access.tokens.insert(name.to_owned(), token.clone());
             assert_eq!(credentials(&access, 0).is_some(), is_reported, "{name}");
         }
-    }
-
-    #[test]
-    fn a_certificate_is_reported_shortly_before_and_after_its_expiry() {
-        let day = 24 * 3600;
-        let expiries = [
-            ("external", 99 * day),
-            ("external-ca", 102 * day + 1),
-            ("builtin", 200 * day),
-        ];
-        let found = certificates(&expiries, 100 * DAY_MS);
-        let messages: Vec<&str> = found.iter().map(|found| found.message.as_str()).collect();
-        assert_eq!(
-            messages,
-            [
-                "certificate external has expired",
-                "certificate external-ca expires within 3 days"
-            ]
-        );
     }
 }

@@ -236,13 +236,19 @@ impl Subsystems<'_> {
         runner.start(self.io_runtime, &self.shutdown);
     }
 
-    /// Starts the task that installs and renews the certificates of the built-in CA.
+    /// Starts the tasks that verify certificates, and that install and renew those of the built-in CA.
     pub(super) fn start_certificates(
         &self,
         hold: &RuntimeHold,
         secret: crate::sys::secret::ClusterSecret,
         tls: crate::sys::tls::Tls,
     ) {
+        self.io_runtime.spawn(crate::certificates::checks::watch(
+            Arc::new(self.config.clone()),
+            tls.clone(),
+            self.store.clone(),
+            Arc::clone(&self.findings),
+        ));
         let server = self.server.as_ref();
         let installer = crate::certificates::CertificateInstaller {
             me: self.config.name.clone(),

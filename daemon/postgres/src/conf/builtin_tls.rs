@@ -1,6 +1,7 @@
 //! Gives PostgreSQL the certificates of the built-in CA, unless the user has configured `ssl`.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -76,6 +77,30 @@ impl ConfigFiles {
         let path = self.state_dir.join(SERVER_FILE).display().to_string();
         let values = ["on".to_owned(), path.clone(), path];
         PARAMETERS.into_iter().zip(values).collect()
+    }
+}
+
+impl crate::PostgresOptions {
+    /// The `ssl_cert_file` and `ssl_ca_file` that the server would load, if `pending` were added to
+    /// the generated configuration. Neither is set if `ssl` is off.
+    pub fn server_tls_files(
+        &self,
+        pending: &BTreeMap<String, String>,
+    ) -> (Option<PathBuf>, Option<PathBuf>) {
+        let read = |path: PathBuf| {
+            let text = durable_file::read_lossy(&path).ok().flatten();
+            conf_file::parse(&text.unwrap_or_default())
+        };
+        let mut all = read(self.state_dir.join("postgresql.conf"));
+        all.extend(pending.clone());
+        all.extend(read(self.data_dir.join(AUTO_CONF)));
+        let ssl = all.get("ssl").map(|value| value.to_ascii_lowercase());
+        let is_on = ssl.is_some_and(|value| value == "on" || value.starts_with(['t', 'y', '1']));
+        let file = |name: &str, default: &str| {
+            let value = all.get(name).map_or(default, String::as_str);
+            (is_on && !value.is_empty()).then(|| self.data_dir.join(value))
+        };
+        (file("ssl_cert_file", "server.crt"), file("ssl_ca_file", ""))
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::LazyConfigAcceptor;
 
 use super::Connection;
-use crate::sys::tls::{Port, Stream, Tls};
+use crate::sys::tls::{Port, Stream, Tls, log_refusal};
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 22;
@@ -100,7 +100,9 @@ async fn secure(
     let server = tls
         .server(port, server_name.as_deref())
         .ok_or_else(|| io::Error::other("this member has no TLS certificate"))?;
-    let stream = Box::pin(start.into_stream(server.config())).await?;
+    let log = |error: &io::Error| log_refusal(&address.ip().to_string(), tls.has_external(), error);
+    let accepted = Box::pin(start.into_stream(server.config())).await;
+    let stream = accepted.inspect_err(log)?;
     let chain = stream.get_ref().1.peer_certificates();
     let chain = chain.unwrap_or_default().to_vec();
     let certificate = server.identify(&chain);

@@ -1,7 +1,5 @@
 //! Outgoing gRPC connections. Whether and how to use TLS is decided at every reconnection.
 
-use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::without_brackets;
@@ -10,11 +8,12 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
+use super::failures;
 use super::handle::Tls;
 use super::member::MEMBER_SERVER_NAME;
 
@@ -24,8 +23,6 @@ pub const TLS_REQUIRED_HEADER: &str = "clusterd-tls-required";
 
 /// The lower bound of the handshake timeout, which is otherwise twice the connect timeout.
 const MIN_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The minimum time between two warnings about a rejected certificate.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -118,11 +115,16 @@ impl Connector {
             Ok(Err(error)) => error,
             Err(_elapsed) => return Err("the TLS handshake timed out".into()),
         };
-        if is_certificate_error(&error) {
+        if let Some(rustls::Error::InvalidCertificate(_)) = failures::cause(&error) {
             if !plan.is_member {
+                let message =
+                    "could not verify the certificate in another member's security.tls_cert";
+                failures::warn(message, &host, &error);
                 return Err(error.into());
             }
-            warn_of_other_secret(&host, &error);
+            let message =
+                "could not verify another member's certificate: it has a different cluster secret";
+            failures::warn(message, &host, &error);
             return Err(format!("the member has a different cluster secret ({error})").into());
         }
         // A plain-text server answers with an HTTP/2 frame or closes the connection, so the fallback
@@ -137,23 +139,4 @@ impl Connector {
 fn boxed(stream: impl Stream + 'static) -> TokioIo<Box<dyn Stream>> {
     let stream: Box<dyn Stream> = Box::new(stream);
     TokioIo::new(stream)
-}
-
-fn is_certificate_error(error: &io::Error) -> bool {
-    let cause = error.get_ref();
-    let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
-}
-
-fn warn_of_other_secret(host: &str, error: &io::Error) {
-    static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
-    if warned_at.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
-        *warned_at = Some(Instant::now());
-        tracing::warn!(
-            host,
-            %error,
-            "could not verify another member's certificate: it has a different cluster secret"
-        );
-    }
 }

@@ -12,6 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+use super::chain::Chain;
 use super::material::{self, Authority, Error, Issuer};
 
 /// Which HTTP requests need a client certificate signed by the CA.
@@ -47,6 +48,11 @@ pub struct TlsFiles {
 pub(super) struct External {
     pub(super) identity: Arc<CertifiedKey>,
     pub(super) authority: Authority,
+    pub(super) chain: Chain,
+    /// The paths of the certificate and of the CA file.
+    pub(super) paths: [PathBuf; 2],
+    /// [`Chain::expiries`], which every status request reads.
+    pub(super) expiries: [Option<i64>; 2],
     /// For calls to other members and to the paired site.
     pub(super) client: Arc<ClientConfig>,
     pub(super) client_auth: bool,
@@ -78,7 +84,8 @@ impl External {
         };
         let identity = material::identity(chain, private).map_err(|error| {
             Error::one(format!(
-                "security.tls_key: does not match security.tls_cert ({error})"
+                "security.tls_key: does not match security.tls_cert, which must start with this \
+                 member's own certificate ({error})"
             ))
         })?;
         let unusable = |error: rustls::Error| {
@@ -86,11 +93,18 @@ impl External {
                 "security.tls_ca: contains no usable CA certificate ({error})"
             ))
         };
+        let chain = Chain {
+            presented: identity.cert.clone(),
+            trusted: trusted.clone(),
+        };
         let authority = Authority::new(Issuer::External, trusted).map_err(unusable)?;
         Ok(External {
             client: material::client_config(&identity, &authority).map_err(unusable)?,
             identity,
             authority,
+            expiries: chain.expiries(),
+            chain,
+            paths: [files.certificate.clone(), files.authority.clone()],
             client_auth: files.client_auth,
             http_client_auth: files.http_client_auth,
         })

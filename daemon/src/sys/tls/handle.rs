@@ -1,5 +1,6 @@
 //! A member's TLS configuration. The built-in part changes at run time.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,6 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
+use super::chain::Chain;
 use super::files::{External, HttpClientAuth, TlsFiles};
 use super::material::{self, ALPN_H2, Authority, Error, Issuer};
 use super::member::{MEMBER_SERVER_NAME, Member};
@@ -35,7 +37,7 @@ pub enum BuiltInMode {
     Off,
     /// Members call each other over TLS. Plain text is still accepted.
     Prefer,
-    /// Plain text is refused, except for health probes and the paired site's signed calls.
+    /// Plain text is refused, except for health probes, monitoring and the paired site's signed calls.
     Require,
 }
 
@@ -122,8 +124,8 @@ impl Current {
         let http = match external.map(|external| external.http_client_auth) {
             Some(HttpClientAuth::All) => ClientPolicy::Required,
             Some(HttpClientAuth::Writes) | None => ClientPolicy::Optional,
-            Some(HttpClientAuth::None) if builtin.authority.is_some() => ClientPolicy::Lenient,
-            Some(HttpClientAuth::None) => ClientPolicy::NotRequested,
+            // A certificate is not needed, but it can carry a role.
+            Some(HttpClientAuth::None) => ClientPolicy::Lenient,
         };
         let grpc = match external.map(|external| external.client_auth) {
             Some(true) => ClientPolicy::Required,
@@ -291,7 +293,19 @@ impl Tls {
         self.has_external() || self.builtin_mode() != BuiltInMode::Off
     }
 
-    fn requires_external(&self) -> bool {
+    /// The external chain in use, and the paths of `security.tls_cert` and `security.tls_ca`.
+    pub fn external_chain(&self) -> Option<(&Chain, &[PathBuf; 2])> {
+        let external = self.external.as_deref()?;
+        Some((&external.chain, &external.paths))
+    }
+
+    /// Whether members verify each other's external certificates.
+    pub fn members_use_external(&self) -> bool {
+        self.outgoing_to_site().is_some() && self.builtin_mode() == BuiltInMode::Off
+    }
+
+    /// Whether `security.tls_mode` requires TLS.
+    pub fn requires_external(&self) -> bool {
         self.has_external() && self.mode == TlsMode::Require
     }
 
@@ -328,8 +342,9 @@ impl Tls {
         let leaf = |identity: &CertifiedKey| identity.cert.first().and_then(material::not_after);
         let mut found = Vec::new();
         if let Some(external) = &self.external {
-            found.push(("external", leaf(&external.identity)));
-            found.push(("external-ca", external.authority.not_after_unix));
+            let [own, issuer] = external.expiries;
+            found.push(("external", own));
+            found.push(("external-ca", issuer.or(external.authority.not_after_unix)));
         }
         let current = self.shared.current.borrow();
         if let Some(identity) = &current.builtin.identity {

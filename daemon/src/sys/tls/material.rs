@@ -70,7 +70,7 @@ impl ClientCertificate {
 #[derive(Clone, Debug)]
 pub(super) struct Authority {
     pub(super) issuer: Issuer,
-    roots: Arc<RootCertStore>,
+    pub(super) roots: Arc<RootCertStore>,
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     /// When the last of the CAs expires.
     pub(super) not_after_unix: Option<i64>,

@@ -16,8 +16,6 @@ use super::material::{Authority, ClientCertificate, Issuer, provider};
 /// What a server demands of client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientPolicy {
-    /// None is requested.
-    NotRequested,
     /// An invalid one is ignored. Without `client_auth`, members may present certificates that are
     /// valid only for servers.
     Lenient,
@@ -110,10 +108,6 @@ impl Clients {
 }
 
 impl ClientCertVerifier for Clients {
-    fn offer_client_auth(&self) -> bool {
-        self.policy != ClientPolicy::NotRequested
-    }
-
     fn client_auth_mandatory(&self) -> bool {
         self.policy == ClientPolicy::Required
     }

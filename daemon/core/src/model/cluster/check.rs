@@ -25,6 +25,12 @@ pub const DATA_INTEGRITY: &str = "data-integrity";
 /// Name of the check that fails while an action of the member loop keeps failing.
 pub const LAST_ACTION: &str = "last-action";
 
+/// Name of the check that finds a certificate that the member's own CA file does not cover.
+pub const CERTIFICATE_CHAIN: &str = "certificate-chain";
+
+/// Name of the check that finds a certificate that expires soon.
+pub const CERTIFICATE_EXPIRY: &str = "certificate-expiry";
+
 /// Name of the check that finds links and mounts that some operations cannot preserve.
 pub const DATA_LAYOUT: &str = "data-layout";
 
@@ -47,6 +53,8 @@ pub const TABLE_STATISTICS: &str = "table-statistics";
 /// affect neither its health nor its readiness.
 pub fn is_advisory(name: &str) -> bool {
     [
+        CERTIFICATE_CHAIN,
+        CERTIFICATE_EXPIRY,
         DATA_LAYOUT,
         HBA_ORDER,
         PAIRED_ADDRESSES,
