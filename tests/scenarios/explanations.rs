@@ -195,7 +195,11 @@ fn bundle_covers_reachable_members_and_contains_no_secrets() -> Result<()> {
     let lost = (primary + 1) % 3;
     let lost_name = cluster.members[lost].name.clone();
     // A secret that an operator types by mistake ends up in the history and in every member's log.
-    let slip = format!("the password is {PASSWORD}, the token {TOKEN}");
+    let (old_key, key) = ("signing-key-5e81c0a7", "x9-Qz");
+    for value in [old_key, key] {
+        cluster.ctl(&["settings", "set", &format!("parameters.app.jwt={value}")])?;
+    }
+    let slip = format!("the password is {PASSWORD}, the token {TOKEN}, the key {old_key}");
     cluster.ctl(&["pause", "--yes", "--reason", &slip])?;
     cluster.ctl(&["resume"])?;
     cluster.members[lost].kill_host()?;
@@ -233,7 +237,14 @@ fn bundle_covers_reachable_members_and_contains_no_secrets() -> Result<()> {
     ] {
         ensure!(text.contains(wanted), "`{wanted}` is missing");
     }
-    for secret in [TOKEN, PASSWORD, SECRET, "Mock authentication nonce"] {
+    for secret in [
+        TOKEN,
+        PASSWORD,
+        SECRET,
+        old_key,
+        key,
+        "Mock authentication nonce",
+    ] {
         ensure!(!text.contains(secret), "`{secret}` is in it");
     }
     let again = cluster.ctl(&["bundle", &path]);

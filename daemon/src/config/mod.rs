@@ -14,6 +14,7 @@ pub mod archiving;
 pub mod file;
 mod file_tables;
 mod integrations;
+pub mod masked;
 mod read;
 mod schema;
 mod validate;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::operations::request::Step;
+use cluster_core::model::settings::secrets::is_secret_at;
 use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, RequestOutcome};
 use cluster_host::error_chain;
 use cluster_postgres::Postgres;
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 
 use super::OpError;
 use super::local_control::{Diagnostics, LocalControl};
+use crate::config::masked::MaskedConfig;
 use crate::notify::callbacks::Callbacks;
 use crate::status::model::{LocalStatus, Propose, ProposeError};
 use crate::sys::secret::Redactor;
@@ -27,6 +29,9 @@ const STOP_BUDGET: Duration = Duration::from_secs(30);
 const LEAVE_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for `pg_controldata`, which hangs on a stalled disk.
 const CONTROL_DATA_TIMEOUT: Duration = Duration::from_secs(5);
+/// A shorter value that is only suspected to be a secret, such as `app.port`, is masked under its
+/// key but not elsewhere, where it would match unrelated words and numbers.
+const MIN_SUSPECTED_LEN: usize = 8;
 
 /// A failed step that is reported in the operation's result instead of failing the operation.
 #[derive(Debug, thiserror::Error)]
@@ -69,9 +74,7 @@ pub struct LocalOperations {
     /// Logging control.
     pub telemetry: Telemetry,
     /// The effective configuration, with secrets masked.
-    pub config: String,
-    /// This member's secrets, to be redacted from diagnostics.
-    pub masks: Redactor,
+    pub config: MaskedConfig,
     /// Finds this member's weak security settings.
     pub advisor: super::advisories::Advisor,
 }
@@ -83,6 +86,21 @@ fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
 }
 
 impl LocalOperations {
+    /// Covers this member's files, and the current and earlier cluster settings.
+    fn redactor(&self) -> Redactor {
+        let state = Arc::clone(&self.status.borrow().state);
+        let earlier = state.settings_log.iter().map(|revision| &revision.settings);
+        let rows = earlier
+            .chain([&state.settings])
+            .flat_map(|settings| settings.rows());
+        let suspected = rows
+            .filter(|(key, value)| is_secret_at(key, value))
+            .map(|(_, value)| value)
+            .chain(self.config.suspected.clone())
+            .filter(|value| value.len() >= MIN_SUSPECTED_LEN);
+        Redactor::new(suspected.chain(self.config.secrets.clone()).collect())
+    }
+
     /// Requests a switchover, waits for it to finish and returns its result message.
     async fn switch_over(&self, by: &str, limit: Duration) -> Result<String, StepError> {
         let id = RequestId(format!("leave-{:016x}", rand::random::<u64>()));
@@ -186,7 +204,7 @@ impl LocalControl for LocalOperations {
                 .problems
                 .push(format!("{name}: {}", error_chain(&error))),
         };
-        add("config.toml", Ok(self.config.clone()));
+        add("config.toml", Ok(self.config.text.clone()));
         add(
             "clusterd.log",
             self.telemetry.recent().ok_or(StepError::LogBusy),
@@ -194,8 +212,10 @@ impl LocalControl for LocalOperations {
         if let Some(postgres) = self.postgres.clone() {
             add("pg_controldata.txt", self.control_data(postgres).await);
         }
-        for (_, text) in &mut collected.files {
-            *text = self.masks.redact(text);
+        let redactor = self.redactor();
+        let texts = collected.files.iter_mut().map(|(_, text)| text);
+        for text in texts.chain(&mut collected.problems) {
+            *text = redactor.redact(text);
         }
         collected
     }

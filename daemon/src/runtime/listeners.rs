@@ -17,7 +17,7 @@ use crate::ops::local::LocalOperations;
 use crate::ops::quorum_recovery::Recoverer;
 use crate::raft::Inbox;
 use crate::reconcile::leader::forecast::DecisionForecast;
-use crate::sys::secret::{AdminToken, Redactor};
+use crate::sys::secret::AdminToken;
 
 /// The running servers, and what they share with the rest of the daemon.
 pub(super) struct Apis {
@@ -30,6 +30,7 @@ pub(super) struct Apis {
 pub(super) async fn start(parts: &Components<'_>, inbox: &Inbox) -> anyhow::Result<Apis> {
     let (config, options) = (&parts.config, options(parts));
     crate::certificates::load_saved(&config.state_dir, &parts.tls);
+    crate::certificates::checks::log_defects(config, &parts.tls);
     let mut listeners = Listeners::open(&options).await?;
     listeners.open_local(&config.state_dir);
     let recoverer = quorum_recovery::recoverer(
@@ -111,8 +112,7 @@ fn dependencies(
             leaving: parts.leaving.clone(),
             callbacks: parts.callbacks.clone(),
             telemetry: parts.telemetry.clone(),
-            config: config.dump(),
-            masks: Redactor::new(config.secrets()),
+            config: config.masked(),
             advisor: crate::ops::advisories::Advisor::new(config, parts.tls.clone()),
         }),
         replication_roles: config.postgres.as_ref().map(|postgres| {

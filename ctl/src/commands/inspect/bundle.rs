@@ -10,9 +10,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_core::model::settings::secrets::{MASK, is_secret_at};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::cli::Bundle;
 use crate::client::Admin;
@@ -226,7 +228,7 @@ async fn public_files(
     let history = with_timeout(admin.get_history(v1::GetHistoryRequest { limit: 0 })).await;
     let history = history.map(|reply| reply.entries);
     let settings = with_timeout(admin.get_settings(v1::GetSettingsRequest {})).await;
-    let settings = settings.map(|reply| crate::output::settings::document(&reply));
+    let settings = settings.map(|reply| masked("", crate::output::settings::document(&reply)));
     let all = [
         ("status.json", json(Ok(status))),
         ("history.json", json(history)),
@@ -244,6 +246,19 @@ async fn public_files(
         }
     }
     (files, problems)
+}
+
+/// Masks the secret settings, which a member shows to every caller with a role.
+fn masked(path: &str, value: Value) -> Value {
+    match value {
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(key, value)| (key.clone(), masked(&format!("{path}.{key}"), value)))
+            .collect(),
+        Value::Array(items) => items.into_iter().map(|item| masked(path, item)).collect(),
+        Value::String(text) if is_secret_at(path, &text) => MASK.into(),
+        other => other,
+    }
 }
 
 fn json(data: Result<impl Serialize, String>) -> Result<String, String> {
@@ -301,7 +316,7 @@ fn readme(collection: &Collection) -> String {
         "\nEach member's directory contains its view of the status, history and settings, \
          its\n`explain` output, its configuration, the end of its log and its control data. \
          With the admin\ntoken, the secrets of reachable members are replaced by ***; without it, \
-         nothing is redacted.\nThe PostgreSQL log is not included because it may contain row \
+         only secret settings are.\nThe PostgreSQL log is not included because it may contain row \
          data.\n",
     );
     text

@@ -96,6 +96,13 @@ fn is_secret(key: &str, value: &str) -> bool {
     parameter_of(key).is_some_and(is_secret_name) || (is_maskable(key) && has_credential(value))
 }
 
+/// Whether a value in a document may be a secret. `path` joins its keys with dots, and a table of
+/// parameters has a key that ends in `parameters`.
+pub fn is_secret_at(path: &str, value: &str) -> bool {
+    let name = path.split_once("parameters.").map(|(_, name)| name);
+    (name.is_some_and(is_secret_name) && !is_switch(value)) || has_credential(value)
+}
+
 /// The value of a parameter, or [`MASK`] if it may be a secret. `name` may also be the settings key
 /// of an access rule.
 pub fn mask_value<'a>(name: &str, value: &'a str) -> &'a str {
