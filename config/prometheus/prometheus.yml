@@ -18,8 +18,9 @@ rule_files:
 scrape_configs:
   # alerts.yml refers to this job name.
   - job_name: clusterd
-    # The metrics path is the default, /metrics, and needs no token. If security.tls_cert is set in
-    # clusterd.toml, uncomment:
+    # The metrics path is the default, /metrics, and needs no token. Plain HTTP works after
+    # `clusterctl init`. With security.tls_cert, or to send a token, uncomment these lines. The
+    # built-in CA is in /etc/clusterd/ca.crt.
     #scheme: https
     #tls_config:
     #  ca_file: /etc/prometheus/clusterd-ca.pem

@@ -1,5 +1,6 @@
 //! Checks on the repository itself: module layers, source conventions and documentation.
 
+mod commands;
 mod cycles;
 mod docs;
 mod host;

@@ -87,7 +87,7 @@ pub const EXAMPLES: &[&str] = &[
     "access whoami",
     "audit list --since 12h",
     "dsn --role replica",
-    "query -U postgres -c 'SELECT now()'",
+    "query -c 'SELECT now()'",
     "wait --healthy --timeout 5min",
     "completions bash",
     "version",

@@ -835,7 +835,8 @@ pub struct Query {
     /// Connect to this database
     #[arg(short, long, value_name = "NAME", default_value = "postgres")]
     pub dbname: String,
-    /// Connect as this PostgreSQL user (default: chosen by psql)
+    /// Connect as this PostgreSQL user (default: chosen by psql; for root on a member's host, the
+    /// superuser if the server is local, and otherwise the application's role)
     #[arg(short = 'U', long, value_name = "NAME")]
     pub username: Option<String>,
 }

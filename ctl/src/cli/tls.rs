@@ -26,7 +26,7 @@ pub enum TlsCommand {
     Ca,
     /// Create the built-in CA and use TLS between members; plain text is still accepted
     Enable(ChangeArgs),
-    /// Refuse plain text except for health probes, and verify replication connections
+    /// Refuse plain text except for health probes and monitoring, and verify replication connections
     Require(ChangeArgs),
     /// Turn built-in TLS off and discard the CA
     Disable(TlsDisable),

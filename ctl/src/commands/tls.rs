@@ -25,8 +25,8 @@ const FILES: [&str; 3] = ["client.key", "client.crt", "ca.crt"];
 
 const ENABLE: &str = "Members use TLS with each other and offer it to clients, as does PostgreSQL \
                       unless it has its own ssl parameters. Plain text is still accepted.";
-const REQUIRE: &str = "Members refuse plain text except for health probes. clusterctl, Prometheus \
-                       and other API clients need the CA from `clusterctl tls ca`.";
+const REQUIRE: &str = "Members refuse plain text except for health probes, metrics and the web \
+                       page. clusterctl and other API clients need the CA from `clusterctl tls ca`.";
 const RELAX: &str = "Members accept plain text again, and standbys do not verify their upstream.";
 const DISABLE: &str = "The CA and its certificates are discarded. Clients that require them, \
                        including PostgreSQL's, cannot connect.";

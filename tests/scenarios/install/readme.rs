@@ -28,6 +28,7 @@ fn three_fresh_hosts_form_a_cluster_that_survives_a_host_loss() -> Result<()> {
     readme.set("STRING", word_after(&printed, "clusterctl join ")?);
     let join = readme.block("clusterctl join STRING")?;
     db2.sh(&join)?;
+    a_start_failure_is_reported(db3, join.trim())?;
     let printed = db3.sh(&join)?;
     let application = Application {
         machines: &machines,
@@ -47,7 +48,12 @@ fn three_fresh_hosts_form_a_cluster_that_survives_a_host_loss() -> Result<()> {
     }
     repeating_changes_nothing(db1, "clusterctl init")?;
     repeating_changes_nothing(db2, join.trim())?;
-    plain_text_is_refused(db2)?;
+    plain_text_serves_only_monitoring(db2)?;
+    for (host, expected) in [(db1, "postgres\tf"), (db2, "app\tf")] {
+        host.sh("echo 'SELECT current_user, pg_is_in_recovery()' > /root/query.sql")?;
+        let output = host.sh("clusterctl query -o tsv --file /root/query.sql")?;
+        ensure!(output.contains(expected), "{output}");
+    }
 
     db1.power_off()?;
     wait_until("the application writes again", WAIT_TIMEOUT, || {
@@ -99,6 +105,20 @@ fn connection_string(text: &str) -> Result<String> {
     Ok(line.trim().to_owned())
 }
 
+/// Only a real start finds that the socket's lock file cannot be created.
+fn a_start_failure_is_reported(host: &Machine, join: &str) -> Result<()> {
+    let obstacle = "/var/run/postgresql/.s.PGSQL.5432.lock";
+    host.sh(&format!(
+        "pg_dropcluster --stop $(ls /etc/postgresql) main && mkdir {obstacle}"
+    ))?;
+    let output = host.sh(&format!("! {join} --timeout 2min 2>&1"))?;
+    ensure!(
+        output.contains("cannot start") && output.contains(obstacle),
+        "{output}"
+    );
+    host.sh(&format!("rmdir {obstacle}")).map(drop)
+}
+
 fn repeating_changes_nothing(host: &Machine, command: &str) -> Result<()> {
     let state = || -> Result<_> {
         let files = host.sh("find /etc/clusterd -type f | sort | xargs sha256sum")?;
@@ -114,12 +134,23 @@ fn repeating_changes_nothing(host: &Machine, command: &str) -> Result<()> {
     Ok(())
 }
 
-fn plain_text_is_refused(host: &Machine) -> Result<()> {
+fn plain_text_serves_only_monitoring(host: &Machine) -> Result<()> {
     let status = |path: &str| {
         let url = format!("http://{}:8008{path}", host.address());
         host.sh(&format!("curl -s -o /dev/null -w '%{{http_code}}' {url}"))
     };
     assert_eq!(status("/cluster")?, "403");
-    assert_eq!(status("/health")?, "200");
+    assert_eq!(status("/config")?, "403");
+    assert_eq!(
+        status("/metrics -u admin:$(cat /etc/clusterd/admin-token)")?,
+        "403"
+    );
+    for path in ["/replica -X OPTIONS", "/metrics", "/ui", "/ui/state"] {
+        assert_eq!(status(path)?, "200", "{path}");
+    }
+    host.sh(&format!(
+        "curl -sf --cacert /etc/clusterd/ca.crt https://{}:8008/cluster",
+        host.address()
+    ))?;
     Ok(())
 }

@@ -51,8 +51,8 @@ fn report(sandbox: &v1::Sandbox) -> Report {
     let human = format!(
         "A read-only copy is running on {member}: {newest}, LSN {}. It will be removed \
          at {until}.\nOn {member}, as the PostgreSQL user:\n  psql '{dsn}'\n  pg_dump \
-         'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  pg_ctl -D {folder} \
-         stop    # stops and removes it early\n",
+         'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  kill -INT \
+         $(head -n 1 {folder}/postmaster.pid)    # stops and removes it early\n",
         sandbox.at
     );
     let data = extend(sandbox, json!({ "dsn": dsn }));

@@ -56,6 +56,8 @@ struct Evidence {
     has_certificate: bool,
     /// Whether a browser would send the credential on behalf of any web page.
     is_ambient: bool,
+    /// Whether it reads the metrics or the web page, and sends no token.
+    is_anonymous_monitoring: bool,
 }
 
 impl Gate {
@@ -171,6 +173,9 @@ impl Rules {
             role: credential.map(|valid| valid.role),
             has_certificate,
             is_ambient,
+            is_anonymous_monitoring: rule == Rule::Read
+                && table::is_monitoring(request.uri().path())
+                && !request.headers().contains_key(header::AUTHORIZATION),
         };
         (caller, evidence)
     }
@@ -237,8 +242,14 @@ impl Rules {
             return Ok(());
         }
         if !connection.is_tls {
+            // No browser or scraper knows the built-in CA, and anyone could read this over TLS. Under
+            // `require_viewer`, the 401 would make a browser send its token in plain text.
+            let is_public = evidence.is_anonymous_monitoring
+                && !self.require_viewer
+                && !self.tls.requires_external();
             // The other site has another secret, so built-in TLS gives it no certificate.
-            let is_exempt = evidence.rule == Rule::PairedSite
+            let is_exempt = is_public
+                || evidence.rule == Rule::PairedSite
                 || (evidence.rule == Rule::Probe && self.tls.allows_plain_probes());
             if self.tls.refuses_plain_text() && !is_exempt {
                 return Err(Denial::PlainText);

@@ -150,3 +150,11 @@ pub(in crate::api) const READ_SEGMENTS: [&str; 13] = [
     "patroni", "cluster", "config", "history", "site", "dsn", "metrics", "failsafe", "events",
     "ui", "snapshot", "handoff", "drills",
 ];
+
+/// Whether a read of `path` serves the metrics or the web page, which never show a secret.
+pub(super) fn is_monitoring(path: &str) -> bool {
+    matches!(
+        path.trim_matches('/'),
+        "metrics" | "ui" | "ui/state" | "events"
+    )
+}

@@ -236,6 +236,7 @@ pub struct PostgresTable {
     pub socket_dir: Option<PathBuf>,
     pub port: u16,
     pub os_user: Option<String>,
+    pub superuser: Option<String>,
     pub app_database: Option<String>,
     pub app_user: Option<String>,
     pub app_password_file: Option<PathBuf>,

@@ -6,6 +6,7 @@
 mod checks;
 pub mod config;
 pub mod debian;
+mod failures;
 pub mod files;
 pub mod network;
 pub mod postgres;
@@ -44,7 +45,7 @@ pub const CONFIG_DIR: &str = "/etc/clusterd";
 
 const LOCK: &str = "/run/clusterctl-install.lock";
 /// After this many polls, the operator should see why the daemon is not ready.
-const SLOW_POLLS: u32 = 120;
+const SLOW_POLLS: u32 = 60;
 /// A daemon that systemd has restarted this often during a wait will not recover.
 const MAX_RESTARTS: u64 = 10;
 const AFTER_ROLLBACK: &str = "That server runs outside its own service and does not start at boot. \
@@ -302,16 +303,22 @@ impl Host {
     }
 
     /// Polls the status until `unmet` returns `None`. Otherwise it describes what is awaited.
+    /// The wait ends early if `member`, which is this host's, keeps failing to start.
     pub async fn wait(
         &self,
         client: &Client,
+        member: &str,
         mut unmet: impl FnMut(&v1::Status) -> Option<String>,
     ) -> Result<v1::Status, CliError> {
         let mut waiting = self.waiting()?;
+        let mut failures = failures::Failures::default();
         loop {
             let awaited = match Box::pin(best_member(client)).await {
                 Ok((_, status)) => match unmet(&status) {
-                    Some(awaited) => awaited,
+                    Some(awaited) => {
+                        failures.update(&status, member, tokio::time::Instant::now())?;
+                        awaited
+                    }
                     None => return Ok(status),
                 },
                 Err(error) if error.kind == ExitKind::Unreachable => {

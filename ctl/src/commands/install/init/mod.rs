@@ -74,7 +74,7 @@ pub async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
     }
     eprintln!("Waiting for the primary");
     let client = Box::pin(host.connect()).await?;
-    let status = Box::pin(host.wait(&client, awaited_primary)).await?;
+    let status = Box::pin(host.wait(&client, &name, awaited_primary)).await?;
     if is_adopting {
         adopt::finish()?;
         host.start()?;

@@ -183,5 +183,5 @@ async fn wait_until_ready(
             (is_settling && waited < SYNC_TIMEOUT).then(|| "synchronous replication".to_owned())
         })
     };
-    Box::pin(host.wait(client, unmet)).await
+    Box::pin(host.wait(client, name, unmet)).await
 }

@@ -9,6 +9,7 @@ use cluster_backup::restore::{self, Plan, RestoreRequest, Target};
 use cluster_backup::storage::holds;
 use cluster_backup::unpack::tablespaces::TablespaceLayout;
 use cluster_backup::{Error, Repository};
+use cluster_host::installation;
 
 use crate::recovery::{self, AtTarget, Prepared, Recovery};
 use crate::{IdentityArgs, RepositoryArgs, TargetFlags, operator};
@@ -125,6 +126,8 @@ async fn recover(
     let mut recovery = prepared.recovery(data, &flags.repository, &flags.unlock, at_target)?;
     recovery.sockets.clone_from(&plan.into);
     recovery.parameters.clone_from(&flags.parameter);
+    let pg_ctl = pg_ctl(flags, plan.route.backup.major);
+    let pg_ctl = pg_ctl.display();
     let path = plan.into.display();
     let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) else {
         recovery.limits = plan
@@ -139,7 +142,7 @@ async fn recover(
         println!(
             "Start it as the owner of the directory, confined so that it cannot write into other servers' tablespaces:"
         );
-        println!("  clusterd-backup confined --below {path} -- pg_ctl -D {path} -w start");
+        println!("  clusterd-backup confined --below {path} -- {pg_ctl} -D {path} -w start");
         return Ok(());
     };
     println!("Restored into {path}. Replaying WAL; the log is {path}/restore.log.");
@@ -154,8 +157,20 @@ async fn recover(
     }
     println!("  psql 'host={path} dbname=postgres'");
     println!("  pg_dump 'host={path} dbname=DATABASE' --table=TABLE > table.sql");
-    println!("  pg_ctl -D {path} stop && rm -r {path}    # when you are done");
+    println!("  {pg_ctl} -D {path} stop && rm -r {path}    # when you are done");
     Ok(())
+}
+
+/// Packages do not put `pg_ctl` on the `PATH`.
+fn pg_ctl(flags: &Flags, major: u32) -> PathBuf {
+    let mut packaged = installation::packaged().into_iter();
+    let packaged = packaged.find(|bin_dir| installation::major_in(bin_dir) == Some(major));
+    flags
+        .bin_dir
+        .clone()
+        .or(packaged)
+        .unwrap_or_default()
+        .join("pg_ctl")
 }
 
 fn position(recovery: &Recovery) -> String {
