@@ -62,6 +62,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("MemberStatus", NULLABLE, "parameters_refused"),
     ("MemberStatus", NULLABLE, "why_not_confirming"),
     ("MemberStatus", SKIP, "addresses tags follows_epoch"),
+    ("MemberStatus", SKIP, "needs_no_stream"),
     ("PairedSite", SKIP, "remedy"),
     ("PauseStatus", SKIP, "at_unix_ms"),
     ("PendingRestart", OPTIONAL, "held"),

@@ -65,6 +65,11 @@ impl v1::Status {
 }
 
 impl v1::MemberStatus {
+    /// Whether this member is a standby that gets its WAL as configured.
+    pub fn is_replicating(&self) -> bool {
+        self.state == "streaming" || self.needs_no_stream
+    }
+
     /// Whether this member is the primary.
     pub fn is_primary(&self) -> bool {
         self.role() == v1::Role::Primary

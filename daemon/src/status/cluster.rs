@@ -387,8 +387,8 @@ fn member(
         .report
         .map_or(&facts.member.tags, |report| &report.tags);
     let report = facts.report;
-    let follows_epoch = match report.map(|report| &report.postgres) {
-        Some(PostgresStatus::Standby(standby)) => standby.follows.as_ref().map(|from| from.epoch.0),
+    let standby = match report.map(|report| &report.postgres) {
+        Some(PostgresStatus::Standby(standby)) => Some(standby),
         _ => None,
     };
     let incarnation = report
@@ -434,7 +434,11 @@ fn member(
             .unwrap_or_default(),
         is_raft_leader: local_status.raft.leader == Some(facts.member.node),
         is_voter: local_status.raft.voters.contains(&facts.member.node),
-        follows_epoch,
+        follows_epoch: standby.and_then(|standby| Some(standby.follows.as_ref()?.epoch.0)),
+        needs_no_stream: facts.is_fresh
+            && standby.is_some_and(|standby| {
+                !standby.is_streaming() && local_status.state.is_replicating(facts.name, standby)
+            }),
         not_promotable: report
             .map(|report| report.not_promotable.clone())
             .unwrap_or_default(),

@@ -130,14 +130,14 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
     missing
 }
 
-/// Returns whether `member` streams in the current epoch. A standby cluster has no epoch to
-/// compare.
+/// Returns whether `member` streams in the current epoch, or need not. A standby cluster has no
+/// epoch to compare.
 fn streams(member: &v1::MemberStatus, status: &v1::Status) -> bool {
     let is_current =
         status.standby_cluster.is_some() || status.epoch_of(member) == Some(status.epoch);
     // The standby leader of a warm site is not meant to stream.
     let lag = status.site.as_ref().and_then(|site| site.lag.as_ref());
     let is_warm = lag.is_some_and(|lag| lag.at_most_ms.is_some());
-    (member.state == "streaming" && is_current)
+    (member.is_replicating() && is_current)
         || (is_warm && member.is_standby_leader() && member.state == "in archive recovery")
 }

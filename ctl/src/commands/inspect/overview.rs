@@ -127,8 +127,7 @@ fn inconsistency(status: &v1::Status, member: &v1::MemberStatus) -> Option<Strin
         return None;
     }
     if status.standby_cluster.is_some() {
-        let is_streaming = member.state == "streaming";
-        return (!is_streaming).then(|| format!("PostgreSQL is {}", member.state));
+        return (!member.is_replicating()).then(|| format!("PostgreSQL is {}", member.state));
     }
     let Some(epoch) = &status.reign else {
         return Some("there has been no primary yet".to_owned());
@@ -136,7 +135,7 @@ fn inconsistency(status: &v1::Status, member: &v1::MemberStatus) -> Option<Strin
     if epoch.phase != "granted" {
         return Some(format!("epoch {} has ended: no primary", epoch.epoch));
     }
-    if member.timeline != Some(epoch.timeline) {
+    if member.timeline != Some(epoch.timeline) && !member.needs_no_stream {
         let timeline = member.timeline.map(|number| number.to_string());
         return Some(format!(
             "on timeline {}, but the cluster is on {}",
@@ -152,7 +151,7 @@ fn inconsistency(status: &v1::Status, member: &v1::MemberStatus) -> Option<Strin
     } else {
         "streaming"
     };
-    if member.state != expected_state {
+    if member.state != expected_state && !member.needs_no_stream {
         return Some(match &member.busy {
             Some(busy) => format!("operation in progress: {}", busy.with),
             None => format!("PostgreSQL is {}", member.state),

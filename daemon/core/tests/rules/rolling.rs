@@ -2,11 +2,13 @@
 
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
+use cluster_core::decide::leader::rolling_restart::restart_pending;
 use cluster_core::model::cluster::member::{
     ParameterRefusal, PendingRestart, PendingRestartReport, RefusedParameter,
 };
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::operations::request::{RequestOutcome, Step};
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::{Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange};
 
 use crate::cluster::{commit, must_apply, name};
@@ -366,4 +368,42 @@ fn standby_value_below_primary_does_not_block_rolling_restart() {
         outcome,
     };
     assert_eq!(commit_next(&mut fixture), end);
+}
+
+#[test]
+fn a_standby_that_is_not_meant_to_stream_does_not_block_the_restart() {
+    for (is_delayed, is_archive_only) in [(true, false), (false, true), (false, false)] {
+        let mut fixture = waiting();
+        for member in ["a", "b"] {
+            set_pending(&mut fixture, member, &[]);
+        }
+        let member = fixture.state.members.get_mut(&name("c")).expect("a member");
+        member.tags.nofailover = true;
+        if let PostgresStatus::Standby(standby) = &mut fixture.report("c").postgres {
+            standby.receiver = None;
+            standby.replay_is_held = is_delayed;
+            standby.is_archive_only = is_archive_only;
+        }
+        let verdict = fixture.with_view(&[], restart_pending);
+        assert_eq!(verdict != Verdict::Pass, is_delayed || is_archive_only);
+    }
+}
+
+#[test]
+fn a_standby_cluster_is_restarted_without_a_primary() {
+    let mut fixture = waiting();
+    fixture.state.latest_epoch = None;
+    fixture.state.settings.standby_cluster = Some(RemotePrimary {
+        hosts: vec!["upstream".to_owned()],
+        port: 5432,
+        slot: None,
+    });
+    let standby = fixture.report("b").clone();
+    fixture.report("a").postgres = standby.postgres;
+    fixture.report("a").health = standby.health;
+    let verdict = fixture.with_view(&[], restart_pending);
+    assert!(
+        matches!(&verdict, Verdict::Propose(command, _) if matches!(**command, Command::Step { .. })),
+        "{verdict:?}"
+    );
 }

@@ -168,7 +168,7 @@ pub(super) fn unmet(status: &v1::Status, name: &str) -> Option<String> {
     let is_ready = if member.is_witness() {
         member.state != "unknown"
     } else {
-        member.state == "streaming" || status.primary() == Some(name)
+        member.is_replicating() || status.primary() == Some(name)
     };
     let (state, verdict) = (&member.state, &member.verdict);
     (!is_ready).then(|| format!("{name} to be ready (state: {state}; {verdict})"))

@@ -247,8 +247,7 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
     let state = match &report.postgres {
         PostgresStatus::Primary(_) => return Outcome::Passed,
         PostgresStatus::Standby(standby) => {
-            let receiver = standby.receiver.as_ref();
-            if receiver.is_some_and(|receiver| receiver.is_streaming)
+            if view.state.is_replicating(&report.member, standby)
                 || standby.archive_silent_for_ms.is_some()
             {
                 return Outcome::Passed;

@@ -12,7 +12,7 @@ pub(crate) fn degraded(view: &ClusterView) -> Option<Reason> {
     let failing: Vec<_> = members
         .filter_map(|(name, member)| {
             let problem = match view.fresh(name) {
-                Some(report) => problem(member.kind, report)?,
+                Some(report) => problem(view, member.kind, report)?,
                 None => "unreachable".to_owned(),
             };
             Some((name.clone(), problem))
@@ -21,7 +21,7 @@ pub(crate) fn degraded(view: &ClusterView) -> Option<Reason> {
     (!failing.is_empty()).then_some(Reason::Degraded(failing))
 }
 
-fn problem(kind: MemberKind, report: &MemberReport) -> Option<String> {
+fn problem(view: &ClusterView, kind: MemberKind, report: &MemberReport) -> Option<String> {
     let health = &report.health;
     let mut checks = health.checks.iter().filter(|(name, _)| !is_advisory(name));
     if let Some((name, _)) = checks.find(|(_, result)| result.problem().is_some()) {
@@ -40,11 +40,8 @@ fn problem(kind: MemberKind, report: &MemberReport) -> Option<String> {
     match &report.postgres {
         _ if kind == MemberKind::Witness => None,
         PostgresStatus::Primary(_) => None,
-        PostgresStatus::Standby(standby) => {
-            let receiver = standby.receiver.as_ref();
-            let streams = receiver.is_some_and(|receiver| receiver.is_streaming);
-            (!streams && !standby.is_archive_only).then(|| "not streaming".to_owned())
-        }
+        PostgresStatus::Standby(standby) => (!view.state.is_replicating(&report.member, standby))
+            .then(|| "not streaming".to_owned()),
         other => Some(format!("PostgreSQL state is \"{}\"", other.as_str())),
     }
 }

@@ -11,6 +11,7 @@ use crate::decide::reason::Reason;
 use crate::model::backup::drill::{Drill, DrillKind, DrillRequest, DrillResult, DrillRunner};
 use crate::model::cluster::check::is_advisory;
 use crate::model::cluster::view::ClusterView;
+use crate::model::replication::delayed::apply_delay;
 use crate::model::{ClusterState, EventKind, MemberReport, PostgresStatus, RecoverySettings};
 
 use super::snapshots::UNREACHABLE_LIMIT;
@@ -93,7 +94,7 @@ pub fn failed_checks(view: &ClusterView) -> Option<String> {
     (!found.is_empty()).then(|| found.join("; "))
 }
 
-/// A suitable member, preferably neither the source of the standbys nor the Raft leader.
+/// A suitable member, preferably neither delayed, nor the source of the standbys nor the Raft leader.
 fn least_loaded<'v>(
     view: &'v ClusterView,
     is_suitable: impl Fn(&MemberReport) -> bool,
@@ -102,7 +103,11 @@ fn least_loaded<'v>(
     let source = holder.or(view.state.current_standby_leader());
     let ranked = view.state.databases().filter_map(|(name, member)| {
         let report = view.fresh(name).filter(|report| is_suitable(report))?;
-        Some(((Some(name) == source, member.node == view.me), report))
+        let is_delayed = apply_delay(&view.state.settings, name).is_some();
+        Some((
+            (is_delayed, Some(name) == source, member.node == view.me),
+            report,
+        ))
     });
     let best = ranked.min_by_key(|(rank, _)| *rank);
     best.map(|(_, report)| report)

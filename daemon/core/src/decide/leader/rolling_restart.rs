@@ -11,6 +11,7 @@ use crate::change::Command;
 use crate::model::cluster::member::{
     ParameterRefusal, PendingRestart, RefusedParameter, format_pending,
 };
+use crate::model::cluster::postgres::Standby;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
 use crate::model::settings::access;
@@ -70,7 +71,7 @@ fn advance(view: &ClusterView, request: &Request) -> Verdict {
         }
     }
     let next = match next(view, &asked) {
-        Ok(NextStep::Finished) => return done(request, summary(&asked)),
+        Ok(NextStep::Finished) => return done(request, summary(view, &asked)),
         Ok(next) => next,
         Err(NotReady::Permanent(why)) => return fail(request, why),
         Err(NotReady::Temporary(why)) => {
@@ -124,14 +125,26 @@ fn issued_requests<'a>(state: &'a ClusterState, request: &Request) -> Vec<&'a Re
     asked
 }
 
-fn summary(asked: &[&Request]) -> String {
-    let texts: Vec<&str> = asked
+fn summary(view: &ClusterView, asked: &[&Request]) -> String {
+    let mut texts: Vec<String> = asked
         .iter()
         .filter_map(|request| match &request.step {
-            Step::Ended(RequestOutcome::Done { text }) => Some(text.as_str()),
+            Step::Ended(RequestOutcome::Done { text }) => Some(text.clone()),
             _ => None,
         })
         .collect();
+    for (name, _) in view.state.databases() {
+        let left = pending(view, name).unwrap_or_default();
+        let is_late = standby(view, name).is_some_and(|standby| {
+            view.state.granted().is_none() || view.state.waits_to_replay(name, standby)
+        });
+        if is_late && !left.is_empty() {
+            texts.push(format!(
+                "restart {name} once it has replayed {}",
+                format_pending(&left)
+            ));
+        }
+    }
     if texts.is_empty() {
         "no member has a pending restart".to_owned()
     } else {
@@ -157,7 +170,27 @@ enum NotReady {
     Permanent(String),
 }
 
+/// A standby cluster has no commits to protect. Its leader is restarted last, and lowered values wait
+/// for the upstream primary.
+fn next_in_standby_cluster(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
+    let mut due = Vec::new();
+    for (name, _) in view.state.databases() {
+        let mut parameters = pending(view, name)?;
+        parameters.retain(|parameter| !parameter.is_held);
+        if !parameters.is_empty() {
+            only_once(asked, name, &parameters)?;
+            due.push(name);
+        }
+    }
+    let leader = view.state.current_standby_leader();
+    let next = due.into_iter().min_by_key(|name| Some(*name) == leader);
+    Ok(next.cloned().map_or(NextStep::Finished, NextStep::Restart))
+}
+
 fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
+    if view.state.settings.standby_cluster.is_some() {
+        return next_in_standby_cluster(view, asked);
+    }
     let epoch_state = view
         .state
         .granted()
@@ -167,7 +200,7 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
     };
     let mut pending_changes = BTreeMap::new();
     for (name, _) in view.state.databases() {
-        pending_changes.insert(name, pending(view, epoch_state, name)?);
+        pending_changes.insert(name, pending(view, name)?);
     }
     let holder = &epoch_state.holder;
     let own = pending_changes.remove(holder).unwrap_or_default();
@@ -255,7 +288,7 @@ fn since_lowered<'a, 'b>(asked: &'a [&'b Request], holder: &MemberName) -> &'a [
 
 /// Waits for standbys to replay the primary's lowered parameters, after which they need a restart.
 /// A standby configured below the primary's value is not waited for, because it keeps the primary's
-/// value.
+/// value. Nor is a delayed one.
 fn all_recorded(
     view: &ClusterView,
     epoch_state: &EpochState,
@@ -264,6 +297,9 @@ fn all_recorded(
     let known = view.fresh(&epoch_state.holder).map(|report| &report.health);
     let known = known.and_then(|health| health.pending_restart.as_ref());
     for (name, parameters) in pending_changes {
+        if standby(view, name).is_some_and(|standby| view.state.waits_to_replay(name, standby)) {
+            continue;
+        }
         for parameter in parameters.iter().filter(|parameter| parameter.is_held) {
             let has = known.and_then(|known| known.runs_with.get(&parameter.name));
             let wanted: Option<u32> = parameter.to.parse().ok();
@@ -277,31 +313,47 @@ fn all_recorded(
     Ok(())
 }
 
-/// Whether tags exclude every other member from promotion.
+fn standby<'a>(view: &'a ClusterView, name: &MemberName) -> Option<&'a Standby> {
+    match &view.fresh(name)?.postgres {
+        PostgresStatus::Standby(standby) => Some(standby),
+        _ => None,
+    }
+}
+
+/// Whether tags exclude every other member from a switchover.
 fn has_no_candidate(view: &ClusterView, holder: &MemberName) -> bool {
     let mut others = view.state.databases().filter(|(name, _)| *name != holder);
-    others.all(|(name, _)| view.state.tags_of(name).priority() == 0)
+    let is_indirect = |standby: &Standby| {
+        let follows = standby.follows.as_ref();
+        standby.is_archive_only || follows.is_some_and(|upstream| upstream.member != *holder)
+    };
+    others.all(|(name, _)| {
+        view.state.never_promoted(name).is_some() || standby(view, name).is_some_and(is_indirect)
+    })
 }
 
 /// The member's pending parameter changes; an error while it is unhealthy or has not reported them.
 fn pending<'a>(
     view: &'a ClusterView,
-    epoch_state: &EpochState,
     name: &MemberName,
 ) -> Result<Vec<&'a PendingRestart>, NotReady> {
     let not_ready = |problem: &str| NotReady::Temporary(format!("{name} {problem}"));
     let report = view
         .fresh(name)
         .ok_or_else(|| not_ready("is unreachable"))?;
+    let granted = view.state.granted();
+    let is_holder = granted.is_some_and(|epoch_state| epoch_state.holder == *name);
     let started_unix_ms = match &report.postgres {
-        PostgresStatus::Primary(primary) if *name == epoch_state.holder => primary.started_unix_ms,
-        PostgresStatus::Standby(standby) if *name != epoch_state.holder => {
-            let follows = standby.follows.as_ref();
-            let streams = standby
-                .receiver
-                .as_ref()
-                .is_some_and(|receiver| receiver.is_streaming);
-            if !streams || follows.is_none_or(|upstream| upstream.epoch != epoch_state.epoch) {
+        PostgresStatus::Primary(primary) if is_holder => primary.started_unix_ms,
+        PostgresStatus::Standby(standby) if !is_holder => {
+            let replicates = view.state.is_replicating(name, standby);
+            let follows = standby.follows.as_ref().map(|upstream| upstream.epoch);
+            let is_attached = match granted {
+                Some(epoch_state) => replicates && follows == Some(epoch_state.epoch),
+                // The leader of a warm site reads the archive.
+                None => replicates || standby.archive_silent_for_ms.is_some(),
+            };
+            if !is_attached {
                 return Err(not_ready("is not streaming from the primary"));
             }
             standby.started_unix_ms

@@ -84,7 +84,13 @@ pub(crate) fn copy_cost(view: &ClusterView, name: &MemberName) -> Option<u8> {
         PostgresStatus::Standby(standby) => {
             let follows = standby.follows.as_ref()?;
             let streams = standby.receiver.as_ref()?.is_streaming;
-            (streams && follows.epoch == epoch_state.epoch).then_some(0)
+            // A copy of a delayed standby is as old as its delay.
+            let cost = if view.state.waits_to_replay(name, standby) {
+                2
+            } else {
+                0
+            };
+            (streams && follows.epoch == epoch_state.epoch).then_some(cost)
         }
         PostgresStatus::Primary(primary) => (primary.timeline == epoch_state.timeline).then_some(1),
         PostgresStatus::Unknown { .. }

@@ -229,7 +229,8 @@ fn following(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> 
     let follows = || idle(Reason::Following(upstream.clone(), epoch_state.epoch));
     let tries_for = standby.unattached_for_ms.map(Duration::from_millis);
     if view.state.settings.standby_cluster.is_some() {
-        let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= WAL_GAP_TIMEOUT);
+        let has_timed_out =
+            tries_for >= Some(WAL_GAP_TIMEOUT) && !view.state.waits_to_replay(view.me, standby);
         return match (has_timed_out, standby.archive_silent_for_ms) {
             (false, archive) if upstream.as_str() == REMOTE => {
                 leave_outdated_source(view, epoch_state, archive.is_some()).unwrap_or_else(follows)

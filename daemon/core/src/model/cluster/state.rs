@@ -9,6 +9,7 @@ use super::history::EventKind;
 pub use super::history::HistoryEntry;
 use super::member::{Member, MemberKind, Tags};
 use super::missing_members::MissingMembers;
+use super::postgres::Standby;
 use crate::model::Cause;
 use crate::model::backup::catalog::CataloguedBackup;
 use crate::model::backup::drill::Drills;
@@ -350,6 +351,23 @@ impl ClusterState {
             0 => Some("is tagged nofailover"),
             _ => None,
         }
+    }
+
+    /// Whether this standby is behind on purpose: it is never promoted, and its replay waits by itself
+    /// with WAL to spare. The delay may come from the settings or from its config file.
+    pub fn waits_to_replay(&self, name: &MemberName, standby: &Standby) -> bool {
+        standby.replay_is_held
+            && !standby.replay_paused
+            && !standby.is_out_of_wal
+            && self.never_promoted(name).is_some()
+    }
+
+    /// Whether this standby gets its WAL as configured. After a restart or a change of upstream,
+    /// PostgreSQL streams only once it has replayed its local WAL, which takes a whole apply delay.
+    pub fn is_replicating(&self, name: &MemberName, standby: &Standby) -> bool {
+        standby.is_streaming()
+            || standby.is_archive_only
+            || standby.follows.is_some() && self.waits_to_replay(name, standby)
     }
 
     /// The effective tags based on the member's last announcement, or the defaults for an unknown

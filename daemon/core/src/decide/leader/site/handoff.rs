@@ -201,10 +201,9 @@ fn reprovisioning(view: &ClusterView) -> Progress {
         }
         let follows = report.is_some_and(|report| match &report.postgres {
             PostgresStatus::Standby(standby) => {
-                let receiver = standby.receiver.as_ref();
                 let follows = standby.follows.as_ref();
                 follows.is_some_and(|follows| follows.epoch == epoch.epoch)
-                    && (standby.is_archive_only || receiver.is_some_and(|wal| wal.is_streaming))
+                    && state.is_replicating(name, standby)
             }
             _ => false,
         });
