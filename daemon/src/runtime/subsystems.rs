@@ -31,7 +31,7 @@ use crate::reconcile::actions::{ActionExecutor, Repository};
 use crate::reconcile::backend::{Backend, Reporter};
 use crate::reconcile::background::scrubber::Scrubber;
 use crate::reconcile::background::sync_quorum::{QuorumApplier, QuorumStatus};
-use crate::reconcile::background::{BackgroundTasks, Findings, readiness};
+use crate::reconcile::background::{BackgroundTasks, Findings, links, readiness};
 use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::leader::{InitialCluster, LeaderLoop};
 use crate::reconcile::member::flush_marks::FlushMarkStore;
@@ -85,19 +85,19 @@ impl Subsystems<'_> {
         }
     }
 
-    /// Starts the checks of the state volume and of Raft.
+    /// Starts the checks of the state volume, of Raft and of the links to the other members.
     pub(super) fn start_readiness_checks(&self, reserve: Reserve) {
         self.io_runtime.spawn(readiness::watch_state_volume(
             self.config.state_dir.clone(),
             reserve,
             Arc::clone(&self.findings),
         ));
-        tokio::spawn(readiness::watch_inbound_calls(
+        tokio::spawn(readiness::watch_raft(
             self.store.clone(),
             Arc::clone(&self.findings),
         ));
-        tokio::spawn(readiness::watch_raft_timers(
-            self.store.clone(),
+        self.io_runtime.spawn(links::watch_links(
+            self.status.subscribe(),
             Arc::clone(&self.findings),
         ));
     }

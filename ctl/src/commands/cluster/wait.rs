@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_core::model::cluster::check::{STATE_VOLUME, is_advisory};
 use cluster_proto::v1;
 
 use crate::cli::Wait;
@@ -118,6 +119,19 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
         }
         if status.confirming().is_settling {
             missing.push("a stable set of synchronous standbys".to_owned());
+        }
+        // Release 0.1.0 never reports `state-volume`, which must not block its upgrade.
+        for check in &status.checks {
+            if check.result() == v1::CheckResult::Unknown
+                && check.name != STATE_VOLUME
+                && !is_advisory(&check.name)
+            {
+                missing.push(format!(
+                    "a result of {} {}",
+                    text::check_subject(check),
+                    check.name
+                ));
+            }
         }
         for check in status.failed_checks() {
             missing.push(format!(

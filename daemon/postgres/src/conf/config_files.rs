@@ -105,6 +105,24 @@ impl ConfigFiles {
         compared.await.unwrap_or(true)
     }
 
+    /// The name of a file with access rules that is not as it was generated, if there is one.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub async fn edited_access_file(&self) -> Result<Option<&'static str>, Error> {
+        let config = self.clone();
+        durable_file::blocking(move || {
+            let inputs = config.inputs();
+            for (name, text) in [(HBA, config.hba(&inputs)), (IDENT, config.ident(&inputs))] {
+                if config.state_dir.read(name)? != Some(text) {
+                    return Ok(Some(name));
+                }
+            }
+            Ok(None)
+        })
+        .await?
+    }
+
     /// The postmaster's arguments.
     pub(crate) fn server_arguments(&self, minimums: &RecoveryParameters) -> Vec<String> {
         let options = &self.options;

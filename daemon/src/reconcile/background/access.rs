@@ -7,6 +7,7 @@ use std::time::Duration;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::{CheckResult, HBA_ORDER};
 use cluster_core::model::cluster::postgres::Sender;
+use cluster_host::error_chain;
 use cluster_postgres::ShadowedLine;
 
 use crate::reconcile::other_members::member_addresses;
@@ -15,6 +16,8 @@ use crate::sys::timers::interval;
 use super::BackgroundTasks;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const ACCESS_FILES: &str = "access-files";
+const FILES_INTERVAL: Duration = Duration::from_secs(5);
 
 impl BackgroundTasks {
     /// On the primary, keeps member addresses in `pg_hba.conf` current. Otherwise a member that was
@@ -35,6 +38,35 @@ impl BackgroundTasks {
                     tracing::debug!(%error, "could not update the member addresses in pg_hba.conf")
                 }
             }
+        }
+    }
+
+    /// Maintains the check `access-files`. Logins that depend on an edit would fail after a failover.
+    pub(super) async fn check_access_files(self) {
+        const REMEDY: &str = "add the rules that you need with `clusterctl settings set`, then run `clusterctl reload` to rewrite the file";
+        self.findings.require_check(ACCESS_FILES, FILES_INTERVAL);
+        let mut tick = interval(FILES_INTERVAL);
+        let mut differed = false;
+        loop {
+            tick.tick().await;
+            // A start writes the files anew.
+            let is_running = self.postgres_status.borrow().is_running();
+            let problem = match self.postgres.config().edited_access_file().await {
+                Ok(file) => file.map(|file| {
+                    format!(
+                        "{file} was edited, so this member may admit other logins than the rest"
+                    )
+                }),
+                Err(error) => Some(error_chain(&error)),
+            };
+            let problem = problem.filter(|_| is_running);
+            // The daemon itself may be writing the files at this moment.
+            let is_confirmed = std::mem::replace(&mut differed, problem.is_some());
+            let result = match problem {
+                Some(problem) => is_confirmed.then(|| CheckResult::failed(problem, REMEDY)),
+                None => Some(CheckResult::Passed),
+            };
+            self.findings.set_check(ACCESS_FILES, result);
         }
     }
 

@@ -14,6 +14,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 impl BackgroundTasks {
     /// Runs until the runtime ends.
     pub async fn watch_archive_command(self) {
+        self.findings.require_check(CHECK, CHECK_EVERY);
         let mut tick = interval(CHECK_EVERY);
         loop {
             tick.tick().await;

@@ -24,7 +24,7 @@ const REMEDY: &str = "make sure that the upstream is reachable and that all memb
 
 const TICK: Duration = Duration::from_secs(1);
 /// How often working logins are tested while nothing changes. Each test starts a process.
-const RECHECK: Duration = Duration::from_secs(30);
+const RECHECK: Duration = Duration::from_secs(25);
 /// How often failing logins are tested.
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -40,6 +40,7 @@ struct Logins {
 impl BackgroundTasks {
     /// On a standby: maintains the checks `replication-login` and `rewind-login`.
     pub(crate) async fn check_logins(self) {
+        self.findings.require_check(REPLICATION_LOGIN, RECHECK);
         let mut tick = interval(TICK);
         let mut state: Option<Logins> = None;
         loop {
@@ -52,6 +53,13 @@ impl BackgroundTasks {
             {
                 self.findings.set_check(REPLICATION_LOGIN, None);
                 self.findings.set_check(REWIND_LOGIN, None);
+            }
+            if target.is_none() {
+                if self.needs_no_login() {
+                    self.findings.set_check(REPLICATION_LOGIN, None);
+                } else {
+                    self.findings.forget_check(REPLICATION_LOGIN);
+                }
             }
             let Some((upstream, is_streaming)) = target.filter(|_| !self.is_primary_moving())
             else {
@@ -71,15 +79,22 @@ impl BackgroundTasks {
         }
     }
 
+    /// Whether this server works without an upstream from clusterd, as opposed to having none yet.
+    fn needs_no_login(&self) -> bool {
+        match &*self.postgres_status.borrow() {
+            PostgresStatus::Standby(standby) => {
+                standby.is_streaming() || standby.archive_silent_for_ms.is_some()
+            }
+            other => matches!(other, PostgresStatus::Primary(_)),
+        }
+    }
+
     /// The upstream of this standby, and whether WAL is streaming from it.
     fn login_target(&self) -> Option<(Upstream, bool)> {
         let PostgresStatus::Standby(standby) = &*self.postgres_status.borrow() else {
             return None;
         };
-        let is_streaming = standby
-            .receiver
-            .as_ref()
-            .is_some_and(|receiver| receiver.is_streaming);
+        let is_streaming = standby.is_streaming();
         let upstream = self.postgres.config().inputs().upstream?;
         (!upstream.is_forward && !upstream.only_named).then_some((upstream, is_streaming))
     }

@@ -29,6 +29,7 @@ pub async fn watch_state_volume(state_dir: PathBuf, reserve: Reserve, findings: 
         );
         findings.set_check(STATE_VOLUME, Some(result));
     };
+    findings.require_check(STATE_VOLUME, CHECK_INTERVAL);
     let mut tick = interval(CHECK_INTERVAL);
     loop {
         tick.tick().await;
@@ -77,30 +78,38 @@ fn failure(state_dir: &Path, error: &io::Error) -> CheckResult {
     )
 }
 
-/// Maintains the check `inbound-calls`. It exists only while it fails. Such a member still sends reports,
-/// so it would otherwise look healthy.
-pub async fn watch_inbound_calls(store: ClusterStore, findings: Arc<Findings>) {
-    let mut role = store.role();
-    while role.changed().await.is_ok() {
-        let result = role.borrow_and_update().is_unreachable.then(|| CheckResult::failed(
-"it reaches the other members, but the Raft leader does not reach it, so it cannot vote or take part in a failover",
-"allow connections from the other members to its gRPC port, and check its advertised address"));
-        findings.set_check(INBOUND_CALLS, result);
-    }
-}
-
-/// Compares this daemon's Raft timers with the cluster's lease whenever the cluster state changes.
-pub async fn watch_raft_timers(store: ClusterStore, findings: Arc<Findings>) {
-    let (election, mut applied) = (store.timers().election(), store.watch());
+/// Maintains the checks `inbound-calls` and `raft-timers`. A member that the leader cannot call still
+/// sends reports, so it would otherwise look healthy.
+pub async fn watch_raft(store: ClusterStore, findings: Arc<Findings>) {
+    findings.require_check(INBOUND_CALLS, CHECK_INTERVAL);
+    let (mut role, mut applied) = (store.role(), store.watch());
+    let mut tick = interval(CHECK_INTERVAL);
     loop {
+        let is_unreachable = role.borrow_and_update().is_unreachable;
+        findings.set_check(INBOUND_CALLS, Some(inbound_calls(is_unreachable)));
         let state = Arc::clone(&applied.borrow_and_update().state);
         let formed = state.identity.as_ref();
-        let result = formed.map(|_| raft_timers(state.settings.preset, election));
+        let result = formed.map(|_| raft_timers(state.settings.preset, store.timers().election()));
         findings.set_check("raft-timers", result);
-        if applied.changed().await.is_err() {
+        let changed = tokio::select! {
+            changed = role.changed() => changed,
+            changed = applied.changed() => changed,
+            _ = tick.tick() => Ok(()),
+        };
+        if changed.is_err() {
             return;
         }
     }
+}
+
+fn inbound_calls(is_unreachable: bool) -> CheckResult {
+    if !is_unreachable {
+        return CheckResult::Passed;
+    }
+    CheckResult::failed(
+        "it reaches the other members, but the Raft leader does not reach it, so it cannot vote or take part in a failover",
+        "allow connections from the other members to its gRPC port, and check its advertised address",
+    )
 }
 
 fn raft_timers(preset: Preset, election: Duration) -> CheckResult {

@@ -23,6 +23,7 @@ const ON_STANDBY: &str = "remove the cause in PostgreSQL; if hot standby has not
 
 impl BackgroundTasks {
     pub(super) async fn probe_sql(self) {
+        self.findings.require_check(SQL_ACCESS, PROBE_INTERVAL);
         let mut tick = interval(PROBE_INTERVAL);
         let mut was_refused = false;
         loop {
@@ -40,7 +41,7 @@ impl BackgroundTasks {
                 } => continue,
                 _ => {
                     self.reset_commit_probe();
-                    self.findings.set_check(SQL_ACCESS, None);
+                    self.findings.forget_check(SQL_ACCESS);
                     was_refused = false;
                     continue;
                 }

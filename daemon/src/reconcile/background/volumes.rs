@@ -1,5 +1,6 @@
 //! Write probes and free space of the data and WAL volumes.
 
+use cluster_core::model::cluster::check::DATA_VOLUME;
 use cluster_host::disk_space::FreeSpace;
 use cluster_host::error_chain;
 use cluster_postgres::Probed;
@@ -14,6 +15,10 @@ const FULL_VOLUME_BYTES: u64 = 8 << 20;
 
 impl BackgroundTasks {
     pub(super) async fn probe_volumes(self, probed: Probed) {
+        // The core judges the probes. This only reveals a first one that never returns.
+        if matches!(probed, Probed::Data) {
+            self.findings.require_check(DATA_VOLUME, PROBE_INTERVAL);
+        }
         let mut tick = interval(PROBE_INTERVAL);
         loop {
             tick.tick().await;
@@ -40,6 +45,7 @@ impl BackgroundTasks {
                         }
                         Some(_) | None => outcome,
                     };
+                    self.findings.set_check(DATA_VOLUME, None);
                     let mut found = self.findings.lock();
                     found.free_bytes = free;
                     found.probes.data.record("data volume", outcome);

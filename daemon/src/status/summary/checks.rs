@@ -1,7 +1,8 @@
 //! Problems from the readiness checks, and faults of members that no check covers.
 
 use cluster_core::model::cluster::check::{
-    DATA_INTEGRITY, REPLAY_BACKLOG, STATE_VOLUME, TABLE_STATISTICS, is_advisory,
+    CALLBACK_FAILED, DATA_INTEGRITY, DATA_VOLUME, MEMBER_LINKS, PROMOTABLE, REPLAY_BACKLOG,
+    STATE_VOLUME, TABLE_STATISTICS, is_advisory,
 };
 use cluster_proto::v1;
 
@@ -63,11 +64,18 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         "quorum" => "There is no Raft quorum".to_owned(),
         "synchronous-standbys" => "There are too few synchronous standbys".to_owned(),
         "failover" => "Automatic failover is not possible".to_owned(),
-        _ if is_unknown => format!("The state of {member} is unknown"),
+        "daemon" if is_unknown => format!("The state of {member} is unknown"),
+        name if is_unknown && !member.is_empty() => {
+            format!("The {name} check has no recent result on {member}")
+        }
+        name if is_unknown => format!("The {name} check has no recent result"),
+        MEMBER_LINKS => format!("{member} cannot connect to every other member"),
+        PROMOTABLE => format!("{member} is not ready to be promoted"),
+        CALLBACK_FAILED => format!("A callback failed on {member}"),
         "daemon" | "postgres" if in_maintenance => format!("{member} is down for maintenance"),
         "daemon" => format!("{member} is unreachable"),
         "postgres" => format!("PostgreSQL on {member} is not ready"),
-        "data-volume" => format!("The data or WAL volume of {member} is not writable"),
+        DATA_VOLUME => format!("The data or WAL volume of {member} is not writable"),
         "replaced-data" => format!("{member} keeps a replaced data directory"),
         "last-action" => format!("An operation on {member} keeps failing"),
         STATE_VOLUME => format!("The state volume of {member} has a problem"),

@@ -3,7 +3,9 @@
 
 use crate::decide::explain::sync_status::sync_status;
 use crate::decide::leader::corruption;
-use crate::model::cluster::check::{DATA_INTEGRITY, Problem, STATE_VOLUME, is_advisory};
+use crate::model::cluster::check::{
+    DATA_INTEGRITY, DATA_VOLUME, PROMOTABLE, Problem, STATE_VOLUME, is_advisory,
+};
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
@@ -219,9 +221,12 @@ fn of_member<'a>(
     report: &'a MemberReport,
 ) -> Vec<(&'a str, Outcome)> {
     let mut found = vec![("daemon", Outcome::Passed)];
+    let mut is_up = true;
     if kind == MemberKind::Database {
-        found.push(("postgres", postgres(view, report)));
-        found.extend(data_volume(report).map(|outcome| ("data-volume", outcome)));
+        let postgres = postgres(view, report);
+        is_up = postgres == Outcome::Passed;
+        found.push(("postgres", postgres));
+        found.extend(data_volume(report).map(|outcome| (DATA_VOLUME, outcome)));
         found.extend(data_integrity(view, report).map(|outcome| (DATA_INTEGRITY, outcome)));
     }
     for (name, result) in &report.health.checks {
@@ -232,8 +237,22 @@ fn of_member<'a>(
         };
         found.push((name, outcome));
     }
+    // A failed check usually is the obstacle, and has the better remedy.
+    if !found.iter().any(|(_, it)| matches!(it, Outcome::Failed(_))) {
+        found.extend(promotable(view, report).map(|outcome| (PROMOTABLE, outcome)));
+    }
+    // Most checks cannot run without the server, which is reported already.
+    for name in report.health.unknown_checks.iter().filter(|_| is_up) {
+        if found.iter().all(|(known, _)| known != name) {
+            let unknown = problem(
+                "the check has not run yet, hangs or cannot complete",
+                "retry in a few seconds; then check the member's log and volumes, and restart clusterd",
+            );
+            found.push((name, Outcome::Unknown(unknown)));
+        }
+    }
     // Every member runs this check, so its absence means that the member reports none at all.
-    if !report.health.checks.contains_key(STATE_VOLUME) {
+    if found.iter().all(|(name, _)| *name != STATE_VOLUME) {
         let unknown = problem(
             "the member has not reported its checks",
             "retry in a few seconds; upgrade clusterd if it is an older release",
@@ -241,6 +260,32 @@ fn of_member<'a>(
         found.push((STATE_VOLUME, Outcome::Unknown(unknown)));
     }
     found
+}
+
+/// `None` unless the member is a standby whose tags allow a promotion.
+fn promotable(view: &ClusterView, report: &MemberReport) -> Option<Outcome> {
+    let PostgresStatus::Standby(standby) = &report.postgres else {
+        return None;
+    };
+    if view.state.never_promoted(&report.member).is_some() {
+        return None;
+    }
+    let obstacle = |cause: &str, action: &str| {
+        problem(cause, format!("{action}, or tag the member nofailover"))
+    };
+    Some(if let Some(cause) = report.not_promotable.first() {
+        // Other collations are normal during an upgrade of the hosts, which must be able to continue.
+        Outcome::Warning(obstacle(cause, "remove the cause"))
+    } else if standby.replay_paused {
+        Outcome::Failed(obstacle(
+            "WAL replay is paused",
+            "run `SELECT pg_wal_replay_resume()` there",
+        ))
+    } else if standby.has_frozen_receiver {
+        Outcome::Failed(obstacle("the WAL receiver is suspended", "send it SIGCONT"))
+    } else {
+        Outcome::Passed
+    })
 }
 
 fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {

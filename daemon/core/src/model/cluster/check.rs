@@ -9,6 +9,18 @@ use super::lease::Preset;
 /// Name of the check of the volume that holds `state_dir`.
 pub const STATE_VOLUME: &str = "state-volume";
 
+/// Name of the check of the write probes on the data and WAL volumes.
+pub const DATA_VOLUME: &str = "data-volume";
+
+/// Name of the check that connects to the ports of the other members.
+pub const MEMBER_LINKS: &str = "member-links";
+
+/// Name of the check that a standby can be promoted if its tags allow that.
+pub const PROMOTABLE: &str = "promotable";
+
+/// Name of the check that exists while the last run of a hook has failed.
+pub const CALLBACK_FAILED: &str = "callback-failed";
+
 /// Name of the check that fails while the other members cannot connect to this one.
 pub const INBOUND_CALLS: &str = "inbound-calls";
 

@@ -215,6 +215,9 @@ pub struct Health {
     /// The latest result of each check, by its name, such as `replication-login`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub checks: BTreeMap<String, CheckResult>,
+    /// The required checks that have no recent result.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unknown_checks: BTreeSet<String>,
     /// How much WAL this member knows each data directory to have flushed.
     #[serde(default, skip_serializing_if = "FlushMarks::is_empty")]
     pub flush_marks: FlushMarks,

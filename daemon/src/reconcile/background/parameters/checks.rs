@@ -5,33 +5,53 @@ use std::time::Duration;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_host::error_chain;
 use cluster_postgres::parameters::LastPassed;
+use tokio::time::{MissedTickBehavior, sleep};
 
 use crate::reconcile::background::BackgroundTasks;
 use crate::sys::timers::interval;
 
 use super::role;
 
+const STARTABLE_CONFIG: &str = "startable-config";
+const DATA_DIRECTORY: &str = "data-directory";
+
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A problem must still exist after this time: a file may have been read while it was being replaced.
 const CONFIRM_AFTER: Duration = Duration::from_millis(500);
 
 impl BackgroundTasks {
-    pub(super) async fn check_startable(self) {
+    pub(super) async fn check_startable(mut self) {
+        self.findings
+            .require_check(STARTABLE_CONFIG, CHECK_INTERVAL);
         let mut last = LastPassed::default();
         let mut tick = interval(CHECK_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             tick.tick().await;
+            // A server that is down reports the error of its real start.
+            if role(&self.postgres_status.borrow()).is_none() {
+                self.findings.forget_check(STARTABLE_CONFIG);
+                let started = self.postgres_status.wait_for(|seen| role(seen).is_some());
+                if started.await.is_err() {
+                    return;
+                }
+                // Do not compete with the promotion that may follow.
+                sleep(CONFIRM_AFTER).await;
+            }
             let mut result = self.startable(&mut last).await;
-            if matches!(result, Some(CheckResult::Failed(_))) {
-                tokio::time::sleep(CONFIRM_AFTER).await;
+            if result != Some(CheckResult::Passed) {
+                sleep(CONFIRM_AFTER).await;
                 result = self.startable(&mut last).await;
             }
-            self.findings.set_check("startable-config", result);
+            match result {
+                Some(_) => self.findings.set_check(STARTABLE_CONFIG, result),
+                None => self.findings.forget_check(STARTABLE_CONFIG),
+            }
         }
     }
 
+    /// `None` if the check could not be completed.
     async fn startable(&self, last: &mut LastPassed) -> Option<CheckResult> {
-        // A server that is down reports the error of its real start.
         role(&self.postgres_status.borrow())?;
         match self.postgres.restart_problem(last).await {
             Ok(None) => Some(CheckResult::Passed),
@@ -51,6 +71,7 @@ impl BackgroundTasks {
 
     /// Periodic, because a tablespace can be created on a new file system at any time.
     pub(super) async fn check_data_directory(self) {
+        self.findings.require_check(DATA_DIRECTORY, CHECK_INTERVAL);
         let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
@@ -64,7 +85,7 @@ impl BackgroundTasks {
                     "move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
                 ),
             });
-            self.findings.set_check("data-directory", result);
+            self.findings.set_check(DATA_DIRECTORY, result);
         }
     }
 }
