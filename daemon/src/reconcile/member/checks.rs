@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_core::decide::Reason;
 use cluster_core::decide::member::rejoin::REJOIN_CHECK;
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::{CheckResult, LAST_ACTION};
+use cluster_core::model::cluster::check::{CALLBACK_FAILED, CheckResult, LAST_ACTION};
 use cluster_postgres::Postgres;
 
 use crate::fencing::lease::now;
@@ -48,6 +48,8 @@ impl MemberLoop {
         let rejoin = remedy.map(|remedy| CheckResult::failed(reason.to_string(), remedy));
         let rejoin = memory.source_check.clone().or(rejoin);
         self.findings.set_check(REJOIN_CHECK, rejoin);
+        self.findings
+            .set_check(CALLBACK_FAILED, self.callbacks.check());
         self.findings
             .set_check(LAST_ACTION, Some(memory.retries.check()));
         let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)

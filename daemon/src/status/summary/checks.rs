@@ -39,17 +39,6 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
     for member in &status.members {
         unchecked_faults(member, findings);
     }
-    let verdicts = status.verdicts.iter();
-    for line in verdicts.filter(|line| line.code == "callback-failed") {
-        let member = &status.answered_by;
-        findings.problems.push(problem(
-            &line.code,
-            member,
-            format!("The {} callback failed on {member}", line.rule),
-            &line.text,
-            "fix the command, and run it manually if its effect is still needed",
-        ));
-    }
 }
 
 fn title(status: &v1::Status, check: &v1::Check) -> String {

@@ -23,6 +23,9 @@ const PROMPT_NOTIFICATIONS: u32 = 64;
 /// How long other candidates are preferred after a failed promotion or fast-forward.
 const FAILURE_PENALTY: Duration = Duration::from_secs(10);
 
+/// The longest backoff after an attempt that did not reach its source, and so cost it nothing.
+const UNREACHABLE_SOURCE_DELAY: Duration = Duration::from_secs(10);
+
 /// Actions whose failures are counted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Operation {
@@ -76,6 +79,7 @@ impl Operation {
 struct Failures {
     count: u32,
     last: BootTime,
+    delay: Duration,
     error: String,
 }
 
@@ -93,11 +97,20 @@ impl Retries {
     /// Records a failed action.
     pub fn failed(&mut self, action: &Action, now: BootTime, error: String) {
         let failures = self.failures.entry(Operation::of(action)).or_default();
+        let count = failures.count.saturating_add(1);
         *failures = Failures {
-            count: failures.count.saturating_add(1),
+            count,
             last: now,
+            delay: Operation::of(action).delay(count),
             error,
         };
+    }
+
+    /// Shortens the backoff of an action that has just failed because its source was unreachable.
+    pub fn source_was_unreachable(&mut self, action: &Action) {
+        if let Some(failures) = self.failures.get_mut(&Operation::of(action)) {
+            failures.delay = failures.delay.min(UNREACHABLE_SOURCE_DELAY);
+        }
     }
 
     /// Records a completed action. A start succeeds only when recovery does.
@@ -131,7 +144,7 @@ impl Retries {
 
     /// The verdict to carry out in place of `verdict`: the same, a wait, or the next method.
     pub fn review(&mut self, view: &MemberView, verdict: MemberVerdict) -> MemberVerdict {
-        self.forget_obsolete(view.postgres, &verdict);
+        self.forget_obsolete(view, &verdict);
         let operation = Operation::of(&verdict.action);
         let Some(failures) = self.failures.get(&operation) else {
             return verdict;
@@ -148,8 +161,7 @@ impl Retries {
             };
             return act(Action::Submit(Box::new(end)), Reason::RequestFailed(why));
         }
-        let delay = operation.delay(failures.count);
-        match delay.saturating_sub(view.now.since(failures.last)) {
+        match failures.delay.saturating_sub(view.now.since(failures.last)) {
             Duration::ZERO if failures.count.is_multiple_of(2) => {
                 cloning::from_standby(view, verdict)
             }
@@ -158,11 +170,17 @@ impl Retries {
         }
     }
 
-    fn forget_obsolete(&mut self, postgres: &PostgresStatus, verdict: &MemberVerdict) {
+    fn forget_obsolete(&mut self, view: &MemberView, verdict: &MemberVerdict) {
         // A standby with a WAL gap also follows between two clones, but does not stream.
-        let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
-            if !standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming));
-        if !is_disconnected && matches!(verdict.reason, Reason::Following(..) | Reason::Serving(_))
+        let is_disconnected = matches!(view.postgres, PostgresStatus::Standby(standby)
+            if !view.state.is_replicating(view.me, standby));
+        let is_attaching = matches!(verdict.action, Action::Attach { .. });
+        if !is_disconnected
+            && !is_attaching
+            && matches!(
+                verdict.reason,
+                Reason::Following(..) | Reason::ArchiveOnly | Reason::Serving(_)
+            )
         {
             self.failures.clear();
         }
@@ -210,14 +228,10 @@ impl Retries {
 
     /// The result of the `last-action` check. A single failure is usually a race and is not shown.
     pub fn check(&self) -> CheckResult {
-        let repeated = self
-            .failures
-            .iter()
-            .find(|(_, failures)| failures.count > 1);
-        let Some((operation, failures)) = repeated else {
+        let Some(failures) = self.failures.values().find(|failures| failures.count > 1) else {
             return CheckResult::Passed;
         };
-        let seconds = operation.delay(failures.count).as_secs().max(1);
+        let seconds = failures.delay.as_secs().max(1);
         CheckResult::failed(
             format!("failed {} times: {}", failures.count, failures.error),
             format!("fix the cause; clusterd retries within {seconds} s"),

@@ -3,6 +3,7 @@
 //!
 //! The queue holds one call. A newer call replaces a waiting one, whose state is out of date.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,6 +27,9 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// or killing the command.
 const MARGIN: Duration = Duration::from_secs(1);
 
+/// How often the program of a failed callback is examined for a change.
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
 /// A call waiting to run.
 #[derive(Debug)]
 struct Queued {
@@ -40,6 +44,8 @@ pub(super) struct CallbackQueue {
     queued: Mutex<Option<Queued>>,
     wakeup: Notify,
     stats: Mutex<CallbackStats>,
+    /// The error of the last completed run, until there is a sign of a repair.
+    pub(super) failure: Mutex<Option<String>>,
     time_limit: Duration,
     has_ended: watch::Sender<bool>,
 }
@@ -65,6 +71,7 @@ impl CallbackQueue {
         CallbackQueue {
             queued: Mutex::default(),
             wakeup: Notify::new(),
+            failure: Mutex::default(),
             stats: Mutex::new(CallbackStats {
                 kind,
                 succeeded: 0,
@@ -140,6 +147,7 @@ impl Worker {
                 biased;
                 _ = shutdown.wait_for(|stop| *stop) => break,
                 () = self.queue.wakeup.notified() => {}
+                () = self.forget_failure_after_repair() => {}
             }
             let next = lock(&self.queue.queued).take();
             if let Some(next) = next {
@@ -147,6 +155,23 @@ impl Worker {
             }
         }
         self.queue.has_ended.send_replace(true);
+    }
+
+    /// A callback is never repeated, because that may not be safe. A change to its program counts as
+    /// the repair.
+    async fn forget_failure_after_repair(&self) {
+        let changed_at = || {
+            let file = std::fs::metadata(self.program.command.first()?).ok()?;
+            Some((file.ctime(), file.ctime_nsec()))
+        };
+        if lock(&self.queue.failure).is_none() {
+            return std::future::pending().await;
+        }
+        let before = changed_at();
+        while changed_at() == before {
+            tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+        }
+        *lock(&self.queue.failure) = None;
     }
 
     async fn run_one(&self, mut next: Queued, shutdown: &mut watch::Receiver<bool>) {
@@ -202,6 +227,9 @@ impl Worker {
             tracing::info!(callback, output, "{text}");
         } else {
             tracing::warn!(callback, output, "{text}");
+        }
+        if !matches!(outcome, RunOutcome::Abandoned) {
+            *lock(&self.queue.failure) = (!succeeded).then(|| format!("{callback} {text}"));
         }
         let mut stats = lock(&self.queue.stats);
         match outcome {
