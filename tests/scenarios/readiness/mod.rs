@@ -5,6 +5,7 @@ mod new_primary;
 mod preset;
 mod state_volume;
 mod status;
+mod verdict;
 
 use std::process::Command;
 

@@ -32,6 +32,7 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
             remedy: "upgrade it, or name an upgraded member with --endpoints".to_owned(),
         });
     }
+    add_other_problems(&mut status);
     let mut report = render(&status, context.paint);
     // A TSV row could not be told from a check.
     if context.global.output != Format::Tsv {
@@ -47,6 +48,26 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
             format!("{count} of {} checks did not pass", all.len()),
         )),
     }
+}
+
+/// Lists each problem of the verdict that no check reports, such as a failed backup, as a failed check.
+fn add_other_problems(status: &mut v1::Status) {
+    let is_listed = |problem: &v1::Problem| {
+        let mut checks = status.checks.iter().filter(|check| !is_ready(check));
+        checks.any(|check| check.name == problem.code && check.member == problem.member)
+    };
+    let problems = status.summary.iter().flat_map(|summary| &summary.problems);
+    let others: Vec<v1::Check> = problems
+        .filter(|problem| !is_listed(problem))
+        .map(|problem| v1::Check {
+            name: problem.code.clone(),
+            member: problem.member.clone(),
+            result: v1::CheckResult::Failed.into(),
+            message: format!("{}: {}", problem.summary, problem.cause),
+            remedy: problem.remedy.clone(),
+        })
+        .collect();
+    status.checks.extend(others);
 }
 
 /// The security advice of the members. Each judges its own configuration file.
@@ -177,6 +198,28 @@ mod tests {
         };
         assert!(is_ready(&warning("hba-order")));
         assert!(!is_ready(&warning("quorum")));
+    }
+
+    #[test]
+    fn every_problem_of_the_verdict_is_listed_once() {
+        let problem = |code: &str| v1::Problem {
+            code: code.to_owned(),
+            ..v1::Problem::default()
+        };
+        let mut status = v1::Status {
+            checks: vec![v1::Check {
+                name: "quorum".to_owned(),
+                ..v1::Check::default()
+            }],
+            summary: Some(v1::Summary {
+                problems: vec![problem("quorum"), problem("wal-gap")],
+                ..v1::Summary::default()
+            }),
+            ..v1::Status::default()
+        };
+        add_other_problems(&mut status);
+        assert_eq!(status.checks.len(), 2);
+        assert!(!status.checks.iter().any(is_ready));
     }
 
     #[test]

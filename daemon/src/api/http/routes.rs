@@ -204,6 +204,7 @@ fn prometheus_metrics(call: &Call) -> HttpReply {
     let text = metrics::render(
         &call.status,
         call.http.lease.as_ref(),
+        call.http.forecast.as_ref(),
         &call.http.tls,
         wall_clock(),
     );

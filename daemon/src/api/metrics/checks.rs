@@ -1,24 +1,39 @@
-//! Failover readiness checks.
+//! The verdict and the failover readiness checks.
 
-use cluster_core::decide::explain::{self, Outcome};
-use cluster_core::model::MemberName;
-use cluster_core::model::cluster::lease::BootTime;
+use cluster_proto::v1;
 
 use crate::status::model::LocalStatus;
 
 use super::scrape::{Scrape, seconds};
 
-pub(super) fn checks(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTime) {
-    let all = local_status.with_view(now, explain::checks);
+pub(super) fn verdict(scrape: &mut Scrape, summary: &v1::Summary) {
+    scrape.flag(
+        "clusterd_healthy",
+        "1 if the verdict of `clusterctl status` is HEALTHY.",
+        summary.verdict == "healthy",
+    );
+    let problems = summary.problems.iter();
+    let rows: Vec<_> = problems
+        .map(|problem| (vec![problem.code.as_str(), problem.member.as_str()], 1.0))
+        .collect();
+    scrape.gauges(
+        "clusterd_problem",
+        "1 for each problem that `clusterctl status` lists.",
+        &["code", "member"],
+        &rows,
+    );
+}
+
+pub(super) fn checks(scrape: &mut Scrape, local_status: &LocalStatus, all: &[v1::Check]) {
     let (mut failed, mut warnings) = (Vec::new(), Vec::new());
-    for check in &all {
-        let (has_failed, warns) = match check.outcome {
-            Outcome::Failed(_) => (1.0, 0.0),
-            Outcome::Warning(_) => (0.0, 1.0),
-            Outcome::Passed => (0.0, 0.0),
-            Outcome::Unknown(_) => continue,
+    for check in all {
+        let (has_failed, warns) = match check.result() {
+            v1::CheckResult::Failed => (1.0, 0.0),
+            v1::CheckResult::Warning => (0.0, 1.0),
+            v1::CheckResult::Passed => (0.0, 0.0),
+            v1::CheckResult::Unknown => continue,
         };
-        let member = check.member.as_ref().map_or("", MemberName::as_str);
+        let member = check.member.as_str();
         failed.push((vec![check.name.as_str(), member], has_failed));
         warnings.push((vec![check.name.as_str(), member], warns));
     }
