@@ -102,7 +102,7 @@ fn active_slot_is_dropped_if_its_consumer_would_miss_changes() {
         server
             .postgres
             .slots()
-            .stage_copies(&BTreeMap::new(), &noted)?;
+            .stage_copies(&BTreeMap::new(), &[], &noted)?;
         server.postgres.slots().drop_unfinished().await?;
         let left = "SELECT count(*) FROM pg_replication_slots";
         assert_eq!(server.number(left).await?, 0);
@@ -173,12 +173,41 @@ fn only_complete_slot_copies_are_installed() {
             ("cdc.unfinished.new", &[]),
         ];
         let copies = copies.map(|(name, bytes)| (name.to_owned(), BASE64_STANDARD.encode(bytes)));
-        server.postgres.slots().stage_copies(&copies.into(), &[])?;
+        server
+            .postgres
+            .slots()
+            .stage_copies(&copies.into(), &[], &[])?;
         server.start().await?;
 
         let names = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots";
         assert_eq!(server.text(names).await?, "cdc");
         assert_eq!(std::fs::read_dir(slots)?.count(), 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_start_clears_the_feedback_of_a_member_slot_and_keeps_its_wal() {
+    on_every_major(|bin| async move {
+        let feedback = |options: &mut cluster_postgres::PostgresOptions| {
+            options
+                .parameters
+                .insert("hot_standby_feedback".into(), "on".into());
+        };
+        let a = Server::new(&bin, "a").await?;
+        let b = Server::with(&bin, "b", feedback).await?;
+        a.bootstrap().await?;
+        b.follow_by_clone(&a, 1).await?;
+        let holding_rows = "SELECT count(xmin) FROM pg_replication_slots";
+        while a.number(holding_rows).await? == 0 {}
+        b.stop().await?;
+        a.run("CHECKPOINT").await?;
+        let retained = "SELECT restart_lsn::text FROM pg_replication_slots";
+        let before = a.text(retained).await?;
+        a.stop().await?;
+        a.start().await?;
+        assert_eq!(a.number(holding_rows).await?, 0);
+        assert_eq!(a.text(retained).await?, before);
         Ok(())
     });
 }

@@ -103,16 +103,33 @@ fn consumers_go_on(major: u32) -> Result<()> {
             .map_err(|error| format!("{error:#}"))
     })?;
     if major < 17 {
-        wait_until(
-            "standbys wait for a start",
-            WAIT_TIMEOUT,
-            || match begin_with_slots(&cluster) {
-                Ok(true) => Ok(()),
-                other => Err(format!("{other:?}")),
-            },
-        )?;
+        let output = cluster.ctl(&["restart", "--pending", "--yes"])?;
+        ensure!(!output.contains("no member has"), "{output}");
     }
     wait_ready(&cluster, old, &mut consumer)?;
+
+    // The former primary keeps its copy, although the consumer does not advance.
+    if major >= 17 {
+        let marker = cluster.members[old]
+            .state_dir()
+            .join("postgres/logical-slots/cdc.convert");
+        wait_until("the primary knows of the copies", WAIT_TIMEOUT, || {
+            marker.metadata().map_err(|error| error.to_string())
+        })?;
+        for to in [(old + 1) % 3, old] {
+            cluster.ctl(&[
+                "switchover",
+                "--candidate",
+                &cluster.members[to].name,
+                "--yes",
+            ])?;
+            cluster.ctl(&["wait", "--healthy"])?;
+            let kept =
+                "SELECT synced AND NOT temporary FROM pg_replication_slots WHERE slot_name = 'cdc'";
+            ensure!(cluster.sql(old, kept)? == ["t"]);
+        }
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
+    }
 
     insert(&cluster, old, 50)?;
     consumer.take(&cluster, old, Some(20))?;
@@ -226,5 +243,52 @@ fn a_logical_slot_is_refused_where_a_failover_would_lose_it() -> Result<()> {
         output.contains("every server starts as a standby"),
         "{output}"
     );
+    cluster.finish()
+}
+
+/// Waits until `status` has the verdict and the text.
+fn wait_status(cluster: &Cluster, verdict: &str, text: &str) -> Result<()> {
+    wait_until(text, WAIT_TIMEOUT, || {
+        let status = cluster.status().unwrap_or_default();
+        let line = status.split_whitespace().collect::<Vec<_>>().join(" ");
+        (line.contains(verdict) && line.contains(text))
+            .then_some(())
+            .ok_or(status)
+    })
+}
+
+#[test]
+fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported() -> Result<()> {
+    let cluster = ClusterBuilder::new("logical-checks")
+        .mode("sync")
+        .setting("parameters = { wal_level = \"logical\", max_logical_replication_workers = 0 }")
+        .start()?;
+    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.sql(
+        old,
+        "CREATE SUBSCRIPTION feed CONNECTION 'dbname=none' PUBLICATION p WITH (connect = false)",
+    )?;
+    cluster.sql(old, "ALTER SUBSCRIPTION feed ENABLE")?;
+    let remedy = "ALTER SUBSCRIPTION feed SET (synchronous_commit = on)";
+    wait_status(&cluster, "DEGRADED", remedy)?;
+    cluster.sql(old, remedy)?;
+    cluster.sql(
+        old,
+        "SELECT pg_create_logical_replication_slot('own', 'pgoutput')",
+    )?;
+    wait_status(&cluster, "HEALTHY", "slot own does not follow")?;
+
+    let slots: Vec<String> = (0..14).map(|i| format!("slots.s{i}=physical")).collect();
+    let mut set = vec!["settings", "set"];
+    set.extend(slots.iter().map(String::as_str));
+    cluster.ctl(&set)?;
+    wait_status(&cluster, "DEGRADED", "max_replication_slots is 16")?;
+    let has_room = "SELECT count(*) <= 14 FROM pg_replication_slots";
+    ensure!(cluster.sql(old, has_room)? == ["t"]);
+    cluster.ctl(&["restart", "--pending", "--yes"])?;
+    wait_status(&cluster, "HEALTHY", "slot own is inactive on this standby")?;
+    let new = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let declared = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^s'";
+    ensure!(cluster.sql(new, declared)? == ["14"]);
     cluster.finish()
 }

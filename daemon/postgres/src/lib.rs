@@ -79,7 +79,7 @@ pub use server::priority::Examined;
 pub use server::probe::Probed;
 pub use server::promote::Promotion;
 pub use session::Sessions;
-pub use slots::{Slots, WantedSlot};
+pub use slots::{Slots, UnsafeSubscription, WantedSlot};
 pub use state_dir::StateDir;
 pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 pub use tool::Tools;

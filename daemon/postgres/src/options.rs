@@ -332,6 +332,9 @@ pub struct ConfigInputs {
     /// The networks and host names of the paired site's servers, for `pg_hba.conf`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paired_networks: Vec<String>,
+    /// The names of the permanent slots, for which `max_replication_slots` must have room.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub permanent_slots: Vec<String>,
     /// `restore_command`; cleared by `detach`.
     pub restore_command: Option<String>,
     /// `archive_command`, when archiving is on.
@@ -361,6 +364,7 @@ impl Default for ConfigInputs {
             access: AccessLines::default(),
             members: Vec::new(),
             paired_networks: Vec::new(),
+            permanent_slots: Vec::new(),
             restore_command: None,
             archive_command: None,
             keeps_sessions: false,

@@ -111,6 +111,24 @@ SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text A
     true)).size IS NOT NULL AS has_snapshot, pg_is_in_recovery() AS in_recovery \
 FROM pg_replication_slots s CROSS JOIN LATERAL (SELECT to_jsonb(s)) AS more(of)";
 
+/// The fields of `ReplicationCapacity`.
+pub(crate) const REPLICATION_CAPACITY: &str = "\
+WITH slot AS (SELECT active_pid, starts_with(slot_name, 'clusterd_') AS of_member, \
+  temporary AND starts_with(slot_name, 'pg_basebackup_') AS of_backup FROM pg_get_replication_slots()) \
+SELECT current_setting('max_replication_slots')::int4 AS max_replication_slots, \
+  current_setting('max_wal_senders')::int4 AS max_wal_senders, \
+  (SELECT count(*) FROM slot WHERE NOT of_backup)::int4 AS slots, \
+  (SELECT count(*) FROM pg_stat_get_wal_senders() WHERE state <> 'backup' AND NOT EXISTS \
+    (SELECT FROM slot WHERE active_pid = pid AND (of_member OR of_backup)))::int4 AS client_senders";
+
+/// The enabled subscriptions whose commits do not wait for a standby's flush. The catalog is shared
+/// by all databases, and keeps the value as it was spelled.
+pub(crate) const UNSAFE_SUBSCRIPTIONS: &str = "\
+SELECT quote_ident(subname) AS name, datname::text AS database, subsynccommit AS level \
+FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
+WHERE subenabled AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') \
+ORDER BY datname, subname";
+
 /// Creates a physical slot that reserves WAL immediately.
 pub(crate) const CREATE_PHYSICAL_SLOT: &str =
     "SELECT pg_create_physical_replication_slot($1::text::name, true)";

@@ -31,6 +31,7 @@ mod settings_page;
 mod site_members;
 mod site_role;
 mod sites;
+mod slot_checks;
 mod slots;
 mod snapshots;
 mod standby_cluster;

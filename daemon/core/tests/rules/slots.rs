@@ -19,7 +19,7 @@ use crate::cluster::{name, serving};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn set(state: &mut ClusterState, key: &str, value: &str) {
+pub fn set(state: &mut ClusterState, key: &str, value: &str) {
     let one = Assignment {
         key: key.to_owned(),
         value: value.to_owned(),
@@ -41,7 +41,7 @@ fn set(state: &mut ClusterState, key: &str, value: &str) {
     assert_eq!(apply(state, index, &stamp), Ok(Applied::Changed));
 }
 
-fn found(name: &str, restart: u64) -> ObservedSlot {
+pub fn found(name: &str, restart: u64) -> ObservedSlot {
     ObservedSlot {
         name: name.to_owned(),
         restart: Some(Lsn(restart)),
@@ -50,7 +50,7 @@ fn found(name: &str, restart: u64) -> ObservedSlot {
     }
 }
 
-fn cdc(is_copy: bool) -> ObservedSlot {
+pub fn cdc(is_copy: bool) -> ObservedSlot {
     ObservedSlot {
         logical: Some(("app".to_owned(), "pgoutput".to_owned())),
         has_failover: true,
@@ -95,7 +95,7 @@ fn problem(plan: &SlotPlan) -> &str {
     plan.reports[0].trouble.as_deref().unwrap_or_default()
 }
 
-fn with(key: &str, value: &str) -> ClusterState {
+pub fn with(key: &str, value: &str) -> ClusterState {
     let mut state = serving();
     set(&mut state, key, value);
     state
@@ -402,7 +402,11 @@ fn slot_copy_is_ready_once_it_retains_what_consumer_needs() {
 #[test]
 fn slot_copy_that_stays_ahead_of_primary_is_dropped() {
     let mut copying = Copying::new();
-    let ahead = copy(30, 700, true);
+    for _ in 0..6 {
+        let plan = copying.plan_slots(&copy(30, 700, true));
+        assert_eq!(plan.steps, [], "it was confirmed to an earlier primary");
+    }
+    let ahead = copy(130, 700, true);
     for _ in 0..4 {
         assert_eq!(
             copying.plan_slots(&ahead).steps,
@@ -415,7 +419,7 @@ fn slot_copy_that_stays_ahead_of_primary_is_dropped() {
     assert_eq!(plan.unfinished, ["cdc"]);
     let mut copying = Copying::new();
     copying.plan_slots(&ahead);
-    copying.primary[0].confirmed = Some(Lsn(40));
+    copying.primary[0].confirmed = Some(Lsn(140));
     let plan = copying.plan_slots(&ahead);
-    assert!(matches!(&plan.steps[..], [SlotStep::Decode(.., to)] if *to == Lsn(40)));
+    assert!(matches!(&plan.steps[..], [SlotStep::Decode(.., to)] if *to == Lsn(140)));
 }

@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use cluster_core::model::MemberName;
+use cluster_core::model::replication::slots::{SPARE_SLOTS, limit_for};
 use cluster_core::model::replication::sync_standbys::members_named;
 use cluster_core::model::settings::parameters;
 use cluster_host::files::if_exists;
@@ -49,8 +50,8 @@ const STANDBY_DEFAULTS: &[(&str, &str)] = &[
     ("wal_retrieve_retry_interval", "200ms"),
 ];
 
-/// The minimum values that a cluster needs.
-const MINIMUMS: &[(&str, u32)] = &[("max_wal_senders", 8), ("max_replication_slots", 8)];
+/// The minimum of `max_wal_senders` and `max_replication_slots`.
+const MIN_REPLICATION_LIMIT: usize = 8;
 
 impl ConfigFiles {
     /// Writes all configuration files from `inputs` and remembers the inputs. Does not reload.
@@ -233,13 +234,19 @@ impl ConfigFiles {
             all.entry("hot_standby_feedback".to_owned())
                 .or_insert_with(|| "on".to_owned());
         }
-        for (name, floor) in MINIMUMS {
-            if let Some(value) = all.get_mut(*name)
+        // `max_wal_senders` does not follow the demand: a primary that restarted with a higher value
+        // would stop replay on its standbys.
+        let slots = inputs.members.len() + inputs.permanent_slots.len() + SPARE_SLOTS;
+        for (name, floor) in [
+            ("max_wal_senders", MIN_REPLICATION_LIMIT),
+            ("max_replication_slots", slots.max(MIN_REPLICATION_LIMIT)),
+        ] {
+            if let Some(value) = all.get_mut(name)
                 && value
-                    .parse::<u32>()
-                    .is_ok_and(|configured| configured < *floor)
+                    .parse::<usize>()
+                    .is_ok_and(|configured| configured < floor)
             {
-                *value = floor.to_string();
+                *value = limit_for(floor).to_string();
             }
         }
         all

@@ -81,6 +81,9 @@ impl Postgres {
             // Starting without the slots is better than not starting.
             tracing::warn!(%error, "could not copy the primary's logical slots; starting PostgreSQL without them");
         }
+        if let Err(error) = self.slots().prepare_for_standby(&inputs.permanent_slots) {
+            tracing::warn!(%error, "could not prepare the replication slots; starting PostgreSQL with them unchanged");
+        }
         let minimums = self.config().minimum_recovery_parameters(&control);
         self.config().write_manual_start_conf(&minimums)?;
 

@@ -1,5 +1,5 @@
-//! Copies logical slots to standbys before PostgreSQL 17, by installing the primary's slot files
-//! when the standby starts.
+//! Changes slot files before a start: installs the primary's logical slots before PostgreSQL 17, and
+//! adapts a former primary's slots to a standby.
 //!
 //! The core decides which copies are needed and which are usable. This module stages them in the
 //! state directory, where they survive a daemon restart.
@@ -11,19 +11,20 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use cluster_core::model::cluster::member::PendingRestart;
-use cluster_core::model::replication::slots::name_problem;
+use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, name_problem, pending_name};
 use cluster_host::files;
 use tokio::time::{Instant, sleep};
 
-use super::logical_slot_problem_with;
+use super::state_file::StateFile;
+use super::{MAX_SLOTS, configured_limit, logical_slot_problem_with};
 use crate::{Error, Slots, durable_file, limits, sql};
 
 /// The subdirectory of the state directory with one file per staged slot.
 const STAGING_DIR: &str = "logical-slots";
 /// The suffix of an empty marker file: the slot exists here, but its consumer would miss changes.
 const UNFINISHED: &str = ".unfinished";
-/// The first field of a slot's state file.
-const SLOT_MAGIC: u32 = 0x0105_1CA1;
+/// The suffix of an empty marker file: the slot becomes a synchronized copy at the next start.
+const CONVERT: &str = ".convert";
 /// How long to wait for a terminated session to release a slot. Short, because it delays a
 /// promotion.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -42,16 +43,18 @@ impl Slots {
         self.data.join("pg_replslot").join(name)
     }
 
-    /// Replaces the staged slots: `to_install` at the next start, and `unfinished` to drop before a
-    /// promotion.
+    /// Replaces the staged slots: `to_install` and `to_convert` at the next start, and `unfinished` to
+    /// drop before a promotion. Returns whether the pending restarts have changed.
     ///
     /// # Errors
     /// A file could not be written.
     pub fn stage_copies(
         &self,
         to_install: &BTreeMap<String, String>,
+        to_convert: &[String],
         unfinished: &[String],
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
+        let has_changed = !self.staged_slots().iter().eq(to_install.keys());
         let directory = self.state_dir.join(STAGING_DIR);
         let unfinished = unfinished
             .iter()
@@ -59,13 +62,17 @@ impl Slots {
         let to_install = to_install
             .iter()
             .map(|(name, state)| (name.clone(), state.as_str()));
-        let wanted: BTreeMap<String, &str> = to_install.chain(unfinished).collect();
+        let to_convert = to_convert
+            .iter()
+            .map(|name| (format!("{name}{CONVERT}"), ""));
+        let wanted: BTreeMap<String, &str> =
+            to_install.chain(to_convert).chain(unfinished).collect();
         let existing = self.staged_slot_files();
         for name in existing.iter().filter(|name| !wanted.contains_key(*name)) {
             durable_file::remove(&directory.join(name))?;
         }
         if wanted.is_empty() {
-            return Ok(());
+            return Ok(has_changed);
         }
         durable_file::make_directory(&directory, self.owner)?;
         for (name, text) in wanted {
@@ -74,7 +81,7 @@ impl Slots {
                 durable_file::write(&path, text.as_bytes(), self.owner)?;
             }
         }
-        Ok(())
+        Ok(has_changed)
     }
 
     fn staged_slot_files(&self) -> Vec<String> {
@@ -93,7 +100,7 @@ impl Slots {
     /// The staged slots, as changes that wait for a restart.
     pub(crate) fn pending_restart(&self) -> Vec<PendingRestart> {
         let waiting = self.staged_slots().into_iter().map(|name| PendingRestart {
-            name: format!("slots.{name}"),
+            name: pending_name(&name),
             from: "missing".to_owned(),
             to: "copied from the primary".to_owned(),
             is_held: false,
@@ -111,13 +118,15 @@ impl Slots {
             if directory.exists() {
                 continue;
             }
-            // With a lower `wal_level`, the slot would prevent the server from starting.
-            if logical_slot_problem_with(parameters).is_some() {
+            // With a lower `wal_level` or without room, the slot would prevent the server from starting.
+            if logical_slot_problem_with(parameters).is_some()
+                || self.slots_on_disk()?.len() >= configured_limit(parameters, MAX_SLOTS)
+            {
                 return Ok(());
             }
             let staged_file = self.state_dir.join(STAGING_DIR).join(&name);
             let text = durable_file::read_lossy(&staged_file)?.unwrap_or_default();
-            let Some(state) = decode_state(&text) else {
+            let Some(state) = BASE64_STANDARD.decode(text).ok().and_then(StateFile::parse) else {
                 tracing::warn!(slot = name, "discarding a damaged copy of a logical slot");
                 durable_file::remove(&staged_file)?;
                 continue;
@@ -131,7 +140,7 @@ impl Slots {
             // whose name ends in `.tmp`.
             let temporary = self.slot_directory(&format!("{name}.tmp"));
             durable_file::make_directory(&temporary, self.owner)?;
-            durable_file::write(&temporary.join("state"), &state, self.owner)?;
+            durable_file::write(&temporary.join("state"), &state.into_bytes(), self.owner)?;
             let renamed = std::fs::rename(&temporary, &directory)
                 .and_then(|()| files::sync(&self.data.join("pg_replslot")));
             renamed.map_err(Error::file("install", &directory))?;
@@ -140,6 +149,37 @@ impl Slots {
                 slot = name,
                 "installed a copy of the primary's logical slot"
             );
+        }
+        Ok(())
+    }
+
+    fn slots_on_disk(&self) -> Result<Vec<String>, Error> {
+        let directory = self.data.join("pg_replslot");
+        files::names(&directory).map_err(Error::file("list", &directory))
+    }
+
+    /// Converts the staged failover slots, and clears the feedback in the physical slots that we
+    /// manage. Their consumers move to the new primary, where it would hold back vacuum forever.
+    /// SQL could only recreate such a slot, which releases its WAL.
+    pub(crate) fn prepare_for_standby(&self, permanent: &[String]) -> Result<(), Error> {
+        let staged = self.staged_slot_files();
+        for name in self.slots_on_disk()? {
+            let path = self.slot_directory(&name).join("state");
+            let before =
+                files::if_exists(std::fs::read(&path)).map_err(Error::file("read", &path))?;
+            let Some(mut state) = before.clone().and_then(StateFile::parse) else {
+                continue;
+            };
+            if name.starts_with(MEMBER_SLOT_PREFIX) || permanent.contains(&name) {
+                state.clear_feedback();
+            }
+            if staged.contains(&format!("{name}{CONVERT}")) {
+                state.mark_synchronized();
+            }
+            let after = state.into_bytes();
+            if before.as_ref() != Some(&after) {
+                durable_file::write(&path, &after, self.owner)?;
+            }
         }
         Ok(())
     }
@@ -184,13 +224,4 @@ impl Slots {
             }
         }
     }
-}
-
-/// Decodes a slot's state file and verifies its header (`ReplicationSlotOnDisk`): the magic number,
-/// then the CRC-32C of the rest. PostgreSQL does not start if either is wrong.
-fn decode_state(text: &str) -> Option<Vec<u8>> {
-    let state = BASE64_STANDARD.decode(text).ok()?;
-    let after_magic = state.strip_prefix(&SLOT_MAGIC.to_ne_bytes())?;
-    let (checksum, rest) = after_magic.split_first_chunk()?;
-    (!rest.is_empty() && u32::from_ne_bytes(*checksum) == crc32c::crc32c(rest)).then_some(state)
 }

@@ -5,6 +5,7 @@
 //! the primary sees, so that no standby lacks WAL after a failover.
 
 mod copies;
+mod state_file;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,10 @@ use std::time::Duration;
 
 use cluster_core::decide::member::slots::SlotStep;
 use cluster_core::model::Lsn;
-use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot};
+use cluster_core::model::replication::slots::{
+    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, ReplicationCapacity,
+};
+use tokio_postgres::error::SqlState;
 
 use crate::options::ConfigInputs;
 use crate::parameters::host::is_true;
@@ -22,6 +26,19 @@ use crate::{ConfigFiles, DataDir, Error, Major, Owner, Sessions, StateDir, limit
 /// Creating a logical slot waits for all running transactions. Longer ones are rare, and creation
 /// is retried.
 const LOGICAL_LIMIT: Duration = Duration::from_secs(60);
+
+const MAX_SLOTS: &str = "max_replication_slots";
+
+/// An enabled subscription that confirms rows to its publisher before a standby has flushed them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnsafeSubscription {
+    /// Its name, as an SQL identifier.
+    pub name: String,
+    /// The name of its database.
+    pub database: String,
+    /// Its `synchronous_commit`.
+    pub level: String,
+}
 
 /// A slot that should exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,7 +112,7 @@ impl Slots {
             let slot = wanted.iter().find(|slot| slot.name == name);
             let needed = slot.and_then(|slot| slot.needs_wal_from(redo));
             // Two kinds of slots are recreated. A lost slot can never be used again. An idle slot
-            // on a standby that still has an xmin from its time as primary would hold back vacuum
+            // on a standby that still has an xmin from a former cascading standby would hold back vacuum
             // on the primary forever. It stays while its member needs WAL that a new slot would release.
             let loses_nothing =
                 slot.is_some_and(|slot| slot.is_for_primary) || restart.max(needed) >= Some(redo);
@@ -115,9 +132,14 @@ impl Slots {
             }
         }
         for name in missing {
-            session
+            // A lack of room is reported by a check, and must not hold up a promotion.
+            if let Err(error) = session
                 .query(limit, sql::CREATE_PHYSICAL_SLOT, &[name])
-                .await?;
+                .await
+                && error.sql_state() != Some(&SqlState::CONFIGURATION_LIMIT_EXCEEDED)
+            {
+                return Err(error);
+            }
         }
         for (name, to) in &behind {
             session.query(limit, sql::ADVANCE_SLOT, &[name, to]).await?;
@@ -167,6 +189,43 @@ impl Slots {
                 slot.logical.is_none() || slot.confirmed.is_some() || slot.is_lost || slot.is_copy
             })
             .collect())
+    }
+
+    /// The limits for slots and WAL senders, and their use.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn capacity(&self, config: &ConfigFiles) -> Result<ReplicationCapacity, Error> {
+        let row = self
+            .sessions
+            .query_one(limits::STATEMENT, sql::REPLICATION_CAPACITY, &[])
+            .await?;
+        let parameters = config.current_parameters();
+        let count = |column: &str| row.get::<_, i32>(column).unsigned_abs() as usize;
+        let limit = |name: &str| count(name).min(configured_limit(&parameters, name));
+        Ok(ReplicationCapacity {
+            max_slots: limit(MAX_SLOTS),
+            slots: count("slots"),
+            max_senders: limit("max_wal_senders"),
+            client_senders: count("client_senders"),
+        })
+    }
+
+    /// The unsafe subscriptions of all databases.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn unsafe_subscriptions(&self) -> Result<Vec<UnsafeSubscription>, Error> {
+        let rows = self
+            .sessions
+            .query(limits::STATEMENT, sql::UNSAFE_SUBSCRIPTIONS, &[])
+            .await?;
+        let found = rows.iter().map(|row| UnsafeSubscription {
+            name: row.get::<_, Text>("name").0,
+            database: row.get::<_, Text>("database").0,
+            level: row.get("level"),
+        });
+        Ok(found.collect())
     }
 
     /// Executes one step.
@@ -234,4 +293,10 @@ pub(crate) fn logical_slot_problem_with(parameters: &BTreeMap<String, String>) -
     }
     let has_feedback = value_of("hot_standby_feedback").is_some_and(is_true);
     (!has_feedback).then(|| "requires hot_standby_feedback = on".to_owned())
+}
+
+/// The configured value of a limit, or no limit if it is not a decimal number.
+fn configured_limit(parameters: &BTreeMap<String, String>, name: &str) -> usize {
+    let value = parameters.get(name).and_then(|value| value.parse().ok());
+    value.unwrap_or(usize::MAX)
 }

@@ -8,27 +8,35 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::decide::member::slot_checks;
 use cluster_core::decide::member::slots::WalVolumeSpace;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
+};
+use cluster_core::model::cluster::check::{
+    REPLICATION_CAPACITY, SLOT_UNUSABLE, SUBSCRIPTION_DURABILITY, UNMANAGED_SLOTS,
 };
 use cluster_core::model::replication::slots::{
     ObservedSlot, PermanentSlot, SlotRecord, SlotRecords, SlotReport,
 };
 use cluster_core::model::settings::Role;
-use cluster_core::model::{ClusterState, Lsn, MemberName, PostgresStatus};
+use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, PostgresStatus};
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::disk_space::FreeSpace;
 use cluster_postgres::ConfigInputs;
 use tokio::time::{Instant, timeout};
 
-use crate::sys::timers::interval;
+use crate::sys::timers::{interval, sleep};
 
 use super::BackgroundTasks;
 use super::parameters;
 use crate::reconcile::other_members::wanted_slots;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// After a change of the settings or the primary, slots settle in several rounds of reports between
+/// the members. These many checks follow each other at the shorter interval.
+const QUICK_CHECKS: u32 = 10;
+const QUICK_INTERVAL: Duration = Duration::from_millis(400);
 /// A member whose report is older than this counts as unreachable; several times the report
 /// interval.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(5);
@@ -40,6 +48,18 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
 const WAL_IS_GONE: &str = "has already been removed";
 /// File in the state directory that stores the state of the permanent slots.
 const FILE: &str = "permanent-slots.json";
+
+/// A slot's `restart_lsn` and `catalog_xmin`.
+type SlotPosition = (Option<Lsn>, Option<u32>);
+
+/// Changes whenever the slots may have to.
+fn generation(state: &ClusterState) -> (u64, Epoch, bool) {
+    (
+        state.settings_revision(),
+        state.epoch(),
+        state.moving_request().is_some(),
+    )
+}
 
 /// Since when each unreachable member has been unreachable.
 #[derive(Default)]
@@ -128,7 +148,7 @@ impl BackgroundTasks {
     }
 
     /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
-    pub(crate) async fn maintain_permanent_slots(self) {
+    pub(crate) async fn maintain_permanent_slots(mut self) {
         let file = self.records_file();
         let mut stored = read(&file)
             .inspect_err(|error| {
@@ -141,9 +161,27 @@ impl BackgroundTasks {
             })
             .ok();
         let mut tick = interval(CHECK_INTERVAL);
+        let (mut seen, mut quick_checks, mut awaited) = (None, 0, Vec::new());
         loop {
-            tick.tick().await;
+            let is_news = |state: &ClusterState| {
+                !state.settings.slots.is_empty() && seen != Some(generation(state))
+            };
+            tokio::select! {
+                _ = tick.tick() => {}
+                () = sleep(QUICK_INTERVAL), if quick_checks > 0 => quick_checks -= 1,
+                Ok(applied) = self.state.wait_for(|applied| is_news(&applied.state)) => {
+                    (seen, quick_checks) = (Some(generation(&applied.state)), QUICK_CHECKS);
+                }
+            }
             let Some((role, state)) = self.role_and_state() else {
+                for check in [
+                    REPLICATION_CAPACITY,
+                    SLOT_UNUSABLE,
+                    SUBSCRIPTION_DURABILITY,
+                    UNMANAGED_SLOTS,
+                ] {
+                    self.findings.set_check(check, None);
+                }
                 continue;
             };
             // Slot maintenance must not delay a switchover.
@@ -151,8 +189,11 @@ impl BackgroundTasks {
                 continue;
             }
             let known = stored.clone().unwrap_or_else(|| assume_created(&state));
-            match self.reconcile_permanent_slots(role, &state, &known).await {
-                Ok(plan) if stored.as_ref() != Some(&plan.known) => {
+            match self
+                .reconcile_permanent_slots(role, &state, &known, &mut awaited)
+                .await
+            {
+                Ok(Some(plan)) if stored.as_ref() != Some(&plan.known) => {
                     if let Err(error) = write(&file, &plan.known).await {
                         tracing::warn!(%error, "could not store the state of the permanent slots");
                     }
@@ -166,18 +207,34 @@ impl BackgroundTasks {
         }
     }
 
+    /// Returns `None` if the previous plan stays in force.
     async fn reconcile_permanent_slots(
         &self,
         role: Role,
         state: &ClusterState,
         known: &SlotRecords,
-    ) -> Result<SlotPlan, cluster_postgres::Error> {
+        awaited: &mut Vec<SlotPosition>,
+    ) -> Result<Option<SlotPlan>, cluster_postgres::Error> {
         let found = self.postgres.slots().list().await?;
         self.free_wal_space(state, &found).await;
         let primary = self.slots_of_primary(state);
+        // Copies are judged against the primary's slots. A failover needs the last such judgment.
+        let has_logical = found.iter().any(|slot| slot.logical.is_some());
+        if role == Role::Standby
+            && has_logical
+            && primary.is_empty()
+            && state.settings.standby_cluster.is_none()
+        {
+            return Ok(None);
+        }
+        let capacity = self
+            .postgres
+            .slots()
+            .capacity(self.postgres.config())
+            .await?;
         let mut wanted = ConfigInputs::default();
         parameters::for_member(&self.me, &state.settings, role).apply_to(&mut wanted);
-        let mut plan = permanent_slots(&SlotsView {
+        let view = SlotsView {
             me: &self.me,
             has_native_sync: self.postgres.major().has_failover_slots(),
             state,
@@ -187,11 +244,57 @@ impl BackgroundTasks {
             members: &self.slots_of_members(),
             known,
             cannot_decode: self.postgres.config().logical_slot_problem(&wanted),
-        });
-        let (begins_with, unfinished) = (&plan.install_at_start, &plan.unfinished);
-        self.postgres
-            .slots()
-            .stage_copies(begins_with, unfinished)?;
+        };
+        self.check_subscriptions(&view).await;
+        let mut plan = permanent_slots(&view);
+        let room = slot_checks::reserve_capacity(&view, capacity, &mut plan);
+        self.findings.set_check(REPLICATION_CAPACITY, Some(room));
+        let slots = self.postgres.slots();
+        if slots.stage_copies(
+            &plan.install_at_start,
+            &plan.convert_at_start,
+            &plan.unfinished,
+        )? {
+            self.findings.invalidate_pending();
+        }
+        self.execute_slot_steps(&mut plan).await;
+        self.findings.set_slots(plan.reports.clone());
+        self.findings
+            .set_check(SLOT_UNUSABLE, slot_checks::unusable(&view, &plan));
+        self.findings
+            .set_check(UNMANAGED_SLOTS, Some(slot_checks::unmanaged(&view, &plan)));
+        self.wake_slot_synchronization(&primary, &plan, awaited)
+            .await;
+        Ok(Some(plan))
+    }
+
+    /// PostgreSQL's worker sleeps for up to 30 s, and a minute after an error. A reload wakes it,
+    /// which helps when a slot that is unusable here has appeared or moved on the primary.
+    async fn wake_slot_synchronization(
+        &self,
+        primary: &[SlotReport],
+        plan: &SlotPlan,
+        awaited: &mut Vec<SlotPosition>,
+    ) {
+        let is_awaited = |slot: &&SlotReport| {
+            let mut own = plan.reports.iter();
+            slot.has_failover && own.any(|own| own.name == slot.name && own.trouble.is_some())
+        };
+        let positions: Vec<_> = primary
+            .iter()
+            .filter(is_awaited)
+            .map(|slot| (slot.restart, slot.catalog_xmin))
+            .collect();
+        if positions.iter().any(|position| !awaited.contains(position))
+            && let Err(error) = self.postgres.edit_config(|_| {}).await
+        {
+            tracing::debug!(%error, "could not wake the slot synchronization worker");
+        }
+        *awaited = positions;
+    }
+
+    /// A step that fails becomes the problem of its slot.
+    async fn execute_slot_steps(&self, plan: &mut SlotPlan) {
         for step in &plan.steps {
             match step {
                 SlotStep::Create(name, kind) => {
@@ -232,8 +335,6 @@ impl BackgroundTasks {
                 report.trouble = Some(error);
             }
         }
-        self.findings.set_slots(plan.reports.clone());
-        Ok(plan)
     }
 
     /// Records the slot before creating it, so that after a crash this member never reports that a

@@ -1,7 +1,8 @@
 //! Problems from the readiness checks, and faults of members that no check covers.
 
 use cluster_core::model::cluster::check::{
-    DATA_INTEGRITY, REPLAY_BACKLOG, STATE_VOLUME, TABLE_STATISTICS, is_advisory,
+    DATA_INTEGRITY, REPLAY_BACKLOG, REPLICATION_CAPACITY, SLOT_UNUSABLE, STATE_VOLUME,
+    SUBSCRIPTION_DURABILITY, TABLE_STATISTICS, UNMANAGED_SLOTS, is_advisory,
 };
 use cluster_proto::v1;
 
@@ -74,6 +75,10 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         DATA_INTEGRITY => format!("{member} shows signs of data corruption"),
         REPLAY_BACKLOG => format!("A failover to {member} would be delayed by WAL replay"),
         TABLE_STATISTICS => format!("Autovacuum on {member} lacks statistics for some tables"),
+        SLOT_UNUSABLE => format!("A replication slot is not usable on {member}"),
+        UNMANAGED_SLOTS => format!("{member} has replication slots that do not follow the primary"),
+        REPLICATION_CAPACITY => format!("{member} has too few replication slots or WAL senders"),
+        SUBSCRIPTION_DURABILITY => "A failover could lose rows of a subscription".to_owned(),
         name if is_advisory(name) => format!("The {name} check has a warning on {member}"),
         name if member.is_empty() => format!("The {name} check failed"),
         name => format!("The {name} check failed on {member}"),
@@ -114,10 +119,15 @@ fn unchecked_faults(member: &v1::MemberStatus, findings: &mut Findings) {
             "reset synchronous_commit for these roles and databases, unless this is intended",
         ));
     }
-    let slots = member.slots.iter();
+    // The check does not cover older releases, passive sites and members that are never promoted.
+    let is_checked = findings
+        .problems
+        .iter()
+        .any(|found| found.code == SLOT_UNUSABLE);
+    let slots = member.slots.iter().filter(|_| !is_checked);
     for slot in slots.filter(|slot| slot.is_permanent && !slot.trouble.is_empty()) {
         findings.warnings.push(problem(
-            "slot-unusable",
+            SLOT_UNUSABLE,
             name,
             format!("Replication slot {} is not usable on {name}", slot.name),
             &slot.trouble,

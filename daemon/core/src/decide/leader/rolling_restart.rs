@@ -13,12 +13,13 @@ use crate::model::cluster::member::{
 };
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
+use crate::model::replication::slots::{PermanentSlot, pending_name};
 use crate::model::settings::access;
 use crate::model::settings::access::AccessChange;
 use crate::model::settings::change::ParameterChange;
 use crate::model::{
-    ClusterState, EpochState, MemberName, PostgresStatus, Request, RequestId, Settings,
-    SettingsChange,
+    ClusterState, EpochState, MemberName, MemberReport, PostgresStatus, Request, RequestId,
+    Settings, SettingsChange,
 };
 
 use super::requests::{done, fail, switchover_target};
@@ -308,11 +309,40 @@ fn pending<'a>(
         }
         other => return Err(not_ready(&format!("is {}", other.as_str()))),
     };
+    if let Some(slot) = unprepared_slot(view, epoch_state, report) {
+        return Err(not_ready(&format!("is still preparing slot {slot}")));
+    }
     let known = report.health.pending_restart.as_ref();
     match known.filter(|known| known.of_unix_ms == started_unix_ms) {
         Some(known) => Ok(known.what.iter().collect()),
         None => Err(not_ready("has not reported its pending restart status yet")),
     }
+}
+
+/// A new logical slot that may yet give the member a pending restart. The primary creates it first.
+fn unprepared_slot<'a>(
+    view: &'a ClusterView,
+    epoch_state: &EpochState,
+    report: &MemberReport,
+) -> Option<&'a String> {
+    let primary = &view.fresh(&epoch_state.holder)?.health.slots;
+    let slots = view.state.settings.slots.iter();
+    let logical = slots.filter(|(_, slot)| **slot != PermanentSlot::Physical);
+    logical.map(|(name, _)| name).find(|name| {
+        let is_broken = primary
+            .iter()
+            .any(|slot| slot.name == **name && slot.trouble.is_some());
+        let is_listed = report
+            .pending_restart()
+            .iter()
+            .any(|change| change.name == pending_name(name));
+        let own = report
+            .health
+            .slots
+            .iter()
+            .find(|slot| slot.is_permanent && slot.name == **name);
+        !is_broken && !is_listed && own.is_none_or(|slot| slot.needs_restart)
+    })
 }
 
 /// Checks that commits continue without this standby, where that is possible at all: the sync

@@ -23,7 +23,7 @@ pub(crate) fn on_standby(
     known: &mut SlotRecord,
     plan: &mut SlotPlan,
 ) -> Option<String> {
-    let primary = view.primary.iter().find(|slot| slot.name == *name);
+    let primary = view.on_primary(name);
     let Some(found) = found else {
         if let Some(state) = primary.and_then(|slot| slot.state.as_ref()) {
             plan.install_at_start.insert(name.clone(), state.clone());
@@ -37,7 +37,9 @@ pub(crate) fn on_standby(
     }
     let primary = primary?;
     track_catalog_xmin(view, primary, known);
-    let is_ahead = found.confirmed > primary.confirmed;
+    // A new primary's slot lags behind what the consumer had confirmed to its predecessor.
+    let inherited = view.state.granted().map(|epoch_state| epoch_state.start);
+    let is_ahead = found.confirmed > primary.confirmed.max(inherited);
     known.is_ahead_for = if is_ahead { known.is_ahead_for + 1 } else { 0 };
     let is_useless = found.is_lost || known.is_ahead_for >= STALE_AFTER_CHECKS;
     if is_useless && !found.is_active {

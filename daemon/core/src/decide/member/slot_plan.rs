@@ -29,6 +29,24 @@ pub struct SlotsView<'a> {
     pub has_native_sync: bool,
 }
 
+impl SlotsView<'_> {
+    /// The slot of this name on this server.
+    pub(super) fn here(&self, name: &str) -> Option<&ObservedSlot> {
+        self.found.iter().find(|slot| slot.name == name)
+    }
+
+    /// The primary's report of the slot.
+    pub(super) fn on_primary(&self, name: &str) -> Option<&SlotReport> {
+        self.primary.iter().find(|slot| slot.name == name)
+    }
+
+    /// The other members that may be promoted.
+    pub fn successors(&self) -> impl Iterator<Item = &MemberName> {
+        let names = self.state.databases().map(|(name, _)| name);
+        names.filter(|name| *name != self.me && self.state.never_promoted(name).is_none())
+    }
+}
+
 /// A change to one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotStep {
@@ -57,4 +75,6 @@ pub struct SlotPlan {
     pub install_at_start: BTreeMap<String, String>,
     /// Slots whose consumers would miss changes. They are dropped before a promotion.
     pub unfinished: Vec<String>,
+    /// The primary's failover slots that become synchronized copies at this server's next start.
+    pub convert_at_start: Vec<String>,
 }

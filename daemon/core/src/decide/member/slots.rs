@@ -12,9 +12,9 @@ use crate::model::replication::slots::{
 use crate::model::settings::Role;
 use crate::model::{ClusterState, Lsn, MemberName};
 
-use super::slot_copies;
 use super::slot_origin::possible_creators;
 pub use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
+use super::{slot_copies, slot_sync};
 
 /// The remedy for a logical slot whose consumer has missed changes.
 const RESYNCHRONIZE: &str =
@@ -50,30 +50,35 @@ fn is_in_live_quorum(state: &ClusterState, name: &MemberName) -> bool {
 
 /// Plans the changes to this server's permanent slots.
 pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
-    let mut plan = SlotPlan::default();
+    let mut plan = SlotPlan {
+        convert_at_start: slot_sync::convertible(view),
+        ..SlotPlan::default()
+    };
     for (name, wanted) in &view.state.settings.slots {
-        let found = view.found.iter().find(|existing| existing.name == *name);
+        let found = view.here(name);
         let mut known = update_known(
             view,
             name,
             found.is_some_and(|existing| existing.matches_definition(wanted)),
         );
         let is_logical = *wanted != PermanentSlot::Physical;
-        let is_ours = !view.has_native_sync && is_logical;
-        let (step, trouble) = match (view.role, &view.cannot_decode) {
-            (Role::Primary, _) => on_primary(view, (name, wanted), found, known),
-            (Role::Standby, None) if is_ours => {
+        let is_ours = !view.has_native_sync && is_logical && view.cannot_decode.is_none();
+        let (step, trouble) = match view.role {
+            Role::Primary => on_primary(view, (name, wanted), found, known),
+            Role::Standby if is_ours => {
                 let slot = (name, wanted);
                 let trouble = slot_copies::on_standby(view, slot, found, &mut known, &mut plan);
                 (None, trouble)
             }
-            (Role::Standby, _) => on_standby(view, (name, wanted), found),
+            Role::Standby if is_logical => slot_sync::on_standby(view, name),
+            Role::Standby => physical_on_standby(view, name),
         };
         plan.steps.extend(step);
         plan.known.insert(name.clone(), known);
         let is_unknown = is_logical && !known.was_made && found.is_none();
         plan.reports.push(SlotReport {
             is_permanent: true,
+            needs_restart: is_ours && view.role == Role::Standby && found.is_none(),
             not_created_before: (is_unknown && view.role == Role::Standby)
                 .then(|| view.state.epoch()),
             trouble,
@@ -97,10 +102,26 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
                 report.trouble = Some(text.to_owned());
             }
             plan.known.insert(found.name.clone(), *known);
-        } else if is_left_over(view, found) {
-            plan.steps.push(SlotStep::Drop(found.name.clone()));
+        } else if slot_sync::is_left_over(view, found)
+            || view.role == Role::Standby && found.is_copy
+            || view
+                .on_primary(&found.name)
+                .is_some_and(|slot| slot.has_failover)
+        {
+            let (step, trouble) = slot_sync::on_standby(view, &found.name);
+            plan.steps.extend(step);
+            report.trouble = trouble;
         }
         plan.reports.push(report);
+    }
+    for slot in view.primary {
+        if slot.has_failover && !is_wanted(&slot.name) && view.here(&slot.name).is_none() {
+            plan.reports.push(SlotReport {
+                has_failover: true,
+                trouble: slot_sync::on_standby(view, &slot.name).1,
+                ..slot_report(&slot.name, None)
+            });
+        }
     }
     for (name, known) in view.known {
         if !is_removed(view, known) {
@@ -140,8 +161,7 @@ fn is_on_primary(view: &SlotsView, name: &str) -> bool {
 
 /// The `restart_lsn` of the primary's slot.
 fn position(view: &SlotsView, name: &str) -> Option<Lsn> {
-    let report = view.primary.iter().find(|slot| slot.name == name)?;
-    report.restart
+    view.on_primary(name)?.restart
 }
 
 type SlotDecision = (Option<SlotStep>, Option<String>);
@@ -171,52 +191,27 @@ fn on_primary(
         }
         Some(found) if found.is_lost => return recreate(found),
         Some(found) if is_logical && view.has_native_sync && !found.has_failover => {
-            "was created without the `failover` option and would be lost in a failover (run \
-             ALTER SUBSCRIPTION … SET (failover = true), or drop the slot so that clusterd \
-             recreates it)"
-                .to_owned()
+            "was created without the `failover` option and would be lost in a failover".to_owned()
         }
         Some(_) => return (None, None),
     };
     (None, Some(trouble))
 }
 
-fn on_standby(
-    view: &SlotsView,
-    (name, wanted): (&String, &PermanentSlot),
-    found: Option<&ObservedSlot>,
-) -> SlotDecision {
-    if matches!(wanted, PermanentSlot::Physical) {
-        return match found {
-            None => {
-                let create = SlotStep::Create(name.clone(), wanted.clone());
-                (Some(create), None)
-            }
-            Some(found) if !found.matches_definition(wanted) => {
-                (None, Some(describe_mismatch(found)))
-            }
-            Some(found) if found.is_lost => recreate(found),
-            Some(found) => {
-                let ahead =
-                    position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
-                let idle = ahead.filter(|_| !found.is_active);
-                (idle.map(|to| SlotStep::Advance(name.clone(), to)), None)
-            }
-        };
-    }
-    let not_yet = || {
-        let cause = match &view.cannot_decode {
-            Some(cause) => cause.clone(),
-            None => "is not synchronized to this standby yet; a promotion now would lose the \
-             consumer's position"
-                .to_owned(),
-        };
-        Some(cause)
-    };
-    match found {
-        Some(found) if found.is_copy && !found.is_unfinished && !found.is_lost => (None, None),
-        Some(found) if is_left_over(view, found) => (Some(SlotStep::Drop(name.clone())), not_yet()),
-        Some(_) | None => (None, not_yet()),
+fn physical_on_standby(view: &SlotsView, name: &str) -> SlotDecision {
+    match view.here(name) {
+        None => {
+            let create = SlotStep::Create(name.to_owned(), PermanentSlot::Physical);
+            (Some(create), None)
+        }
+        Some(found) if found.logical.is_some() => (None, Some(describe_mismatch(found))),
+        Some(found) if found.is_lost => recreate(found),
+        Some(found) => {
+            let ahead =
+                position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
+            let idle = ahead.filter(|_| !found.is_active);
+            (idle.map(|to| SlotStep::Advance(name.to_owned(), to)), None)
+        }
     }
 }
 
@@ -239,16 +234,6 @@ fn recreate(found: &ObservedSlot) -> SlotDecision {
     )
 }
 
-/// Whether the slot dates from when this standby was the primary. PostgreSQL does not synchronize
-/// over it.
-fn is_left_over(view: &SlotsView, found: &ObservedSlot) -> bool {
-    view.role == Role::Standby
-        && found.has_failover
-        && !found.is_copy
-        && !found.is_active
-        && is_on_primary(view, &found.name)
-}
-
 fn slot_report(name: &str, found: Option<&ObservedSlot>) -> SlotReport {
     SlotReport {
         name: name.to_owned(),
@@ -258,6 +243,7 @@ fn slot_report(name: &str, found: Option<&ObservedSlot>) -> SlotReport {
         confirmed: found.and_then(|slot| slot.confirmed),
         catalog_xmin: found.and_then(|slot| slot.catalog_xmin),
         state: found.and_then(|slot| slot.state.clone()),
+        has_failover: found.is_some_and(|slot| slot.has_failover),
         ..SlotReport::default()
     }
 }

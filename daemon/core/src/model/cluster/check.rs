@@ -37,6 +37,18 @@ pub const DATA_LAYOUT: &str = "data-layout";
 /// Name of the check that finds `pg_hba.conf` lines that can never match.
 pub const HBA_ORDER: &str = "hba-order";
 
+/// Name of the check that fails while a slot that must survive a failover is lost, or would be.
+pub const SLOT_UNUSABLE: &str = "slot-unusable";
+
+/// Name of the check that finds slots that a change of primary leaves, or has left, behind.
+pub const UNMANAGED_SLOTS: &str = "unmanaged-slots";
+
+/// Name of the check that fails while too few slots or WAL senders are free for the members.
+pub const REPLICATION_CAPACITY: &str = "replication-capacity";
+
+/// Name of the check that fails while a failover could lose rows that a subscription has confirmed.
+pub const SUBSCRIPTION_DURABILITY: &str = "subscription-durability";
+
 /// Name of the check that resolves the host names of the paired site.
 pub const PAIRED_ADDRESSES: &str = "paired-addresses";
 
@@ -61,6 +73,7 @@ pub fn is_advisory(name: &str) -> bool {
         PREWARM,
         REPLAY_BACKLOG,
         TABLE_STATISTICS,
+        UNMANAGED_SLOTS,
     ]
     .contains(&name)
 }

@@ -22,6 +22,33 @@ const PLUGINS: [&str; 4] = ["decoderbufs", "pgoutput", "test_decoding", "wal2jso
 /// Maximum number of permanent slots. Each retains WAL, and PostgreSQL allows ten slots by default.
 pub const MAX_SLOTS: usize = 64;
 
+/// Slots that permanent slots leave free: `pg_basebackup` needs one for a clone and one for a backup.
+pub const SPARE_SLOTS: usize = 2;
+
+/// A value of `max_replication_slots` or `max_wal_senders` that covers `needed`. It is rounded up,
+/// so that not every addition takes a restart.
+pub fn limit_for(needed: usize) -> usize {
+    needed.next_multiple_of(8)
+}
+
+/// The name under which a slot that is copied at the next start is listed as a pending restart.
+pub fn pending_name(slot: &str) -> String {
+    format!("slots.{slot}")
+}
+
+/// A server's limits for replication, and their use apart from running clones and backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicationCapacity {
+    /// `max_replication_slots`, now or after a restart, whichever is lower.
+    pub max_slots: usize,
+    /// The slots that exist, including temporary ones.
+    pub slots: usize,
+    /// `max_wal_senders`, now or after a restart, whichever is lower.
+    pub max_senders: usize,
+    /// The WAL senders of clients that are not members.
+    pub client_senders: usize,
+}
+
 /// The definition of a permanent slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
@@ -187,6 +214,19 @@ pub struct SlotReport {
     /// did not create the slot in any earlier epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_created_before: Option<Epoch>,
+    /// Whether the slot has the `failover` option, so that PostgreSQL synchronizes it to standbys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failover: bool,
+    /// Whether this standby lacks the slot and can only get it through a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_restart: bool,
+}
+
+impl SlotReport {
+    /// Whether its owner has asked for the slot to survive a failover, in the settings or in SQL.
+    pub fn must_survive(&self) -> bool {
+        self.is_permanent || self.has_failover
+    }
 }
 
 /// A member's own records about permanent slots, which survive daemon restarts.

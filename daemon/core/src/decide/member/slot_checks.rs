@@ -1,0 +1,238 @@
+//! The readiness checks of a server's replication slots, and the room that is kept for members.
+
+use crate::model::cluster::check::CheckResult;
+use crate::model::replication::slots::{
+    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, ReplicationCapacity, SPARE_SLOTS, SlotReport,
+    limit_for,
+};
+use crate::model::settings::Role;
+
+use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
+
+/// `pg_basebackup` uses one WAL sender for the files and one for the WAL.
+const CLONE_SENDERS: usize = 2;
+/// How many findings a check describes. The others follow once these are resolved.
+const MAX_FINDINGS: usize = 3;
+
+/// One result for any number of pairs of message and remedy.
+pub fn combine(mut findings: impl Iterator<Item = (String, String)>) -> CheckResult {
+    let (mut messages, mut remedies): (Vec<_>, Vec<_>) =
+        findings.by_ref().take(MAX_FINDINGS).unzip();
+    if messages.is_empty() {
+        return CheckResult::Passed;
+    }
+    let more = findings.count();
+    if more > 0 {
+        messages.push(format!("and {more} more"));
+    }
+    remedies.dedup();
+    CheckResult::failed(messages.join("; "), remedies.join("; "))
+}
+
+/// Postpones the creation of permanent slots that would leave no room for the members, and checks
+/// that every member could stream from this server and be cloned from it.
+pub fn reserve_capacity(
+    view: &SlotsView,
+    capacity: ReplicationCapacity,
+    plan: &mut SlotPlan,
+) -> CheckResult {
+    let others = view.state.databases().filter(|(name, _)| *name != view.me);
+    let members: Vec<String> = others.map(|(name, _)| name.slot_name()).collect();
+    let is_missing = |name: &&String| view.here(name).is_none();
+    let taken = capacity.slots + members.iter().filter(is_missing).count();
+    let mut free = capacity.max_slots.saturating_sub(taken + SPARE_SLOTS);
+    let of_site = view
+        .state
+        .site
+        .pairing
+        .as_ref()
+        .map(|pairing| &pairing.slot);
+    let mut postponed = Vec::new();
+    plan.steps.retain(|step| {
+        let SlotStep::Create(name, _) = step else {
+            return true;
+        };
+        let fits = free > 0 || Some(name) == of_site;
+        free = free.saturating_sub(1);
+        if !fits {
+            postponed.push(name.clone());
+        }
+        fits
+    });
+    for report in plan
+        .reports
+        .iter_mut()
+        .filter(|slot| postponed.contains(&slot.name))
+    {
+        report.trouble = Some("is not created until max_replication_slots is raised".to_owned());
+    }
+
+    let slots = taken
+        + plan
+            .reports
+            .iter()
+            .map(|slot| &slot.name)
+            .filter(is_missing)
+            .count();
+    let senders = capacity.client_senders + members.len() + CLONE_SENDERS;
+    let lacks_slots = slots >= capacity.max_slots || !postponed.is_empty();
+    let shortages = [
+        lacks_slots.then(|| {
+            shortage(
+                "max_replication_slots",
+                capacity.max_slots,
+                slots + SPARE_SLOTS,
+            )
+        }),
+        (senders > capacity.max_senders)
+            .then(|| shortage("max_wal_senders", capacity.max_senders, senders)),
+    ];
+    combine(shortages.into_iter().flatten())
+}
+
+fn shortage(parameter: &str, limit: usize, needed: usize) -> (String, String) {
+    let raised = limit_for(needed);
+    (
+        format!("{parameter} is {limit}, but members, consumers, clones and backups need {needed}"),
+        format!(
+            "run `clusterctl settings set parameters.{parameter}={raised}`, then `clusterctl restart --pending`"
+        ),
+    )
+}
+
+/// Checks the slots that must survive a failover. `None` if there are none, or if no failover makes
+/// this server a primary.
+pub fn unusable(view: &SlotsView, plan: &SlotPlan) -> Option<CheckResult> {
+    let is_candidate = view.state.settings.standby_cluster.is_none()
+        && view.state.never_promoted(view.me).is_none();
+    let matters = |slot: &&SlotReport| match view.role {
+        Role::Primary => slot.is_permanent,
+        // The primary reports a slot that is broken there.
+        Role::Standby => view
+            .on_primary(&slot.name)
+            .map_or(slot.is_permanent, |original| {
+                original.must_survive() && original.trouble.is_none()
+            }),
+    };
+    let mut slots = plan.reports.iter().filter(matters).peekable();
+    if slots.peek().is_none() || view.role == Role::Standby && !is_candidate {
+        return None;
+    }
+    Some(combine(slots.filter_map(|slot| {
+        let message = format!("slot {}: {}", slot.name, slot.trouble.as_ref()?);
+        Some((message, remedy(view, plan, slot)))
+    })))
+}
+
+fn remedy(view: &SlotsView, plan: &SlotPlan, slot: &SlotReport) -> String {
+    let name = &slot.name;
+    let (wanted, found) = (view.state.settings.slots.get(name), view.here(name));
+    let is_primary = view.role == Role::Primary;
+    let is_lost = match found {
+        Some(found) => found.is_lost,
+        None => plan.known.get(name).is_some_and(|known| known.was_made),
+    };
+    let can_decode = wanted != Some(&PermanentSlot::Physical) && view.cannot_decode.is_none();
+    match (wanted, found) {
+        (Some(wanted), Some(found)) if !found.matches_definition(wanted) => {
+            format!(
+                "correct the setting slots.{name}, or {}",
+                drop_slot(view, name)
+            )
+        }
+        (Some(wanted), _) if can_decode && is_primary && is_lost => format!(
+            "run `clusterctl settings set slots.{name}=`, then {}, and resynchronize the consumer",
+            declare(name, wanted)
+        ),
+        (_, Some(_)) if can_decode && is_primary => enable_failover(name),
+        (_, Some(found)) if can_decode && view.has_native_sync && !found.is_copy => {
+            drop_slot(view, name)
+        }
+        _ if slot.needs_restart => "run `clusterctl restart --pending`".to_owned(),
+        _ if can_decode && !is_primary => {
+            "keep the slot's consumer running: a copy is usable once the consumer has advanced"
+                .to_owned()
+        }
+        _ => "remove the cause, or the slot from the settings".to_owned(),
+    }
+}
+
+/// Finds the slots that users created and that do not follow the primary. They are never dropped,
+/// because each is the only record of its consumer's position.
+pub fn unmanaged(view: &SlotsView, plan: &SlotPlan) -> CheckResult {
+    let slots = view.found.iter().filter(|slot| {
+        // A subscriber creates and drops `pg_OID_sync_…` while it copies a table.
+        let is_table_sync =
+            slot.is_active && slot.name.starts_with("pg_") && slot.name.contains("_sync_");
+        !(slot.name.starts_with(MEMBER_SLOT_PREFIX)
+            || plan.known.contains_key(&slot.name)
+            || slot.is_lost
+            || is_table_sync)
+    });
+    combine(slots.filter_map(|slot| match view.role {
+        Role::Primary => only_on_primary(view, slot),
+        Role::Standby => left_behind(view, slot),
+    }))
+}
+
+fn only_on_primary(view: &SlotsView, slot: &ObservedSlot) -> Option<(String, String)> {
+    if slot.has_failover || view.successors().next().is_none() {
+        return None;
+    }
+    let name = &slot.name;
+    let definition = match slot.logical.clone() {
+        Some((database, plugin)) => PermanentSlot::Logical { database, plugin },
+        None => PermanentSlot::Physical,
+    };
+    let keep = if slot.logical.is_some() && view.has_native_sync {
+        enable_failover(name)
+    } else if definition.to_string().parse::<PermanentSlot>().is_ok() {
+        format!("run {}", declare(name, &definition))
+    } else {
+        "resynchronize its consumer after each change of primary".to_owned()
+    };
+    Some((
+        format!(
+            "slot {name} does not follow a switchover or failover, so its consumer would lose its position"
+        ),
+        format!("{keep}; if it is unused, {}", drop_slot(view, name)),
+    ))
+}
+
+fn left_behind(view: &SlotsView, slot: &ObservedSlot) -> Option<(String, String)> {
+    let name = &slot.name;
+    let is_followed = slot.has_failover && view.on_primary(name).is_some();
+    if slot.is_active || slot.is_copy || is_followed || slot.restart.is_none() {
+        return None;
+    }
+    Some((
+        format!(
+            "slot {name} is inactive on this standby; it retains WAL and can hold back vacuum on the primary"
+        ),
+        format!(
+            "unless its consumer returns to {}, {}",
+            view.me,
+            drop_slot(view, name)
+        ),
+    ))
+}
+
+fn declare(name: &str, definition: &PermanentSlot) -> String {
+    let definition = definition.to_string().replace('\'', r"'\''");
+    format!("`clusterctl settings set 'slots.{name}={definition}'`")
+}
+
+/// Slot names consist of lower-case letters, digits and underscores, and need no escaping.
+fn drop_slot(view: &SlotsView, name: &str) -> String {
+    let member = view.me;
+    format!(
+        "run `clusterctl query --member {member} -c \"SELECT pg_drop_replication_slot('{name}')\"`"
+    )
+}
+
+fn enable_failover(name: &str) -> String {
+    format!(
+        "set `failover = true` in its subscription, or stop its consumer and run \
+         `psql \"$(clusterctl dsn) dbname=postgres replication=database\" -c 'ALTER_REPLICATION_SLOT \"{name}\" (FAILOVER)'`"
+    )
+}

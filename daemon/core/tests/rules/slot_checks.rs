@@ -1,0 +1,163 @@
+//! The checks of replication slots, their capacity, and failover slots on a former primary.
+
+use std::collections::BTreeMap;
+
+use cluster_core::decide::member::slot_checks::{reserve_capacity, unmanaged, unusable};
+use cluster_core::decide::member::slots::{SlotStep, SlotsView, permanent_slots};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::replication::slots::{
+    ObservedSlot, ReplicationCapacity, SlotRecords, SlotReport,
+};
+use cluster_core::model::settings::Role;
+use cluster_core::model::{ClusterState, Lsn, MemberName};
+
+use crate::cluster::{name, serving};
+use crate::slots::{cdc, found, set, with};
+
+/// Member b, on PostgreSQL 17.
+struct Server {
+    me: MemberName,
+    state: ClusterState,
+    found: Vec<ObservedSlot>,
+    primary: Vec<SlotReport>,
+    members: BTreeMap<MemberName, Vec<SlotReport>>,
+    known: SlotRecords,
+}
+
+impl Server {
+    fn new(state: ClusterState, found: Vec<ObservedSlot>) -> Server {
+        Server {
+            me: name("b"),
+            state,
+            found,
+            primary: Vec::new(),
+            members: BTreeMap::new(),
+            known: SlotRecords::new(),
+        }
+    }
+
+    fn view(&self, role: Role) -> SlotsView<'_> {
+        SlotsView {
+            me: &self.me,
+            state: &self.state,
+            role,
+            found: &self.found,
+            primary: &self.primary,
+            members: &self.members,
+            known: &self.known,
+            cannot_decode: None,
+            has_native_sync: true,
+        }
+    }
+
+    fn fails_as_standby(&self) -> bool {
+        let view = self.view(Role::Standby);
+        unusable(&view, &permanent_slots(&view)).is_some_and(|result| result.problem().is_some())
+    }
+}
+
+fn reported(confirmed: u64) -> Vec<SlotReport> {
+    vec![SlotReport {
+        name: "cdc".to_owned(),
+        has_failover: true,
+        restart: Some(Lsn(10)),
+        confirmed: Some(Lsn(confirmed)),
+        ..SlotReport::default()
+    }]
+}
+
+fn remedy(result: &CheckResult) -> &str {
+    result.problem().map_or("", |problem| &problem.remedy)
+}
+
+#[test]
+fn a_missing_copy_fails_only_on_a_standby_that_may_be_promoted() {
+    for state in [serving(), with("slots.cdc", "logical app pgoutput")] {
+        let mut server = Server::new(state, vec![cdc(true)]);
+        server.primary = reported(20);
+        assert!(!server.fails_as_standby());
+        server.found[0].is_unfinished = true;
+        assert!(server.fails_as_standby());
+        server.found.clear();
+        assert!(server.fails_as_standby());
+        server
+            .state
+            .members
+            .get_mut(&name("b"))
+            .unwrap()
+            .tags
+            .nofailover = true;
+        assert!(!server.fails_as_standby());
+    }
+}
+
+#[test]
+fn undeclared_slots_are_reported_and_never_dropped() {
+    let plain = ObservedSlot {
+        has_failover: false,
+        ..cdc(false)
+    };
+    for (slot, role, expected) in [
+        (found("feed", 1), Role::Primary, "slots.feed=physical"),
+        (found("feed", 1), Role::Standby, "slot('feed')"),
+        (plain.clone(), Role::Primary, "(FAILOVER)"),
+        (plain, Role::Standby, "slot('cdc')"),
+        (cdc(false), Role::Standby, "slot('cdc')"),
+        (cdc(false), Role::Primary, ""),
+        (cdc(true), Role::Standby, ""),
+        (found("clusterd_a", 1), Role::Standby, ""),
+    ] {
+        let server = Server::new(serving(), vec![slot]);
+        let plan = permanent_slots(&server.view(role));
+        let result = unmanaged(&server.view(role), &plan);
+        assert_eq!(plan.steps, []);
+        assert_eq!(result.problem().is_none(), expected.is_empty());
+        assert!(remedy(&result).contains(expected), "{result:?}");
+    }
+}
+
+#[test]
+fn permanent_slots_leave_room_for_members_and_clones() {
+    let mut server = Server::new(with("slots.one", "physical"), Vec::new());
+    set(&mut server.state, "slots.two", "physical");
+    for (slots, client_senders, created, expected) in [
+        (10, 12, 2, ""),
+        (11, 0, 1, "max_replication_slots=24"),
+        (16, 0, 0, "max_replication_slots=24"),
+        (0, 13, 2, "max_wal_senders=24"),
+    ] {
+        let capacity = ReplicationCapacity {
+            max_slots: 16,
+            slots,
+            max_senders: 16,
+            client_senders,
+        };
+        let view = server.view(Role::Primary);
+        let mut plan = permanent_slots(&view);
+        let result = reserve_capacity(&view, capacity, &mut plan);
+        assert_eq!(plan.steps.len(), created);
+        assert_eq!(result.problem().is_none(), expected.is_empty());
+        assert!(remedy(&result).contains(expected), "{result:?}");
+    }
+}
+
+#[test]
+fn an_original_slot_is_converted_only_if_every_successor_has_it() {
+    let mut server = Server::new(serving(), vec![cdc(false)]);
+    for (member, converted) in [("a", 0), ("c", 1)] {
+        server.members.insert(name(member), reported(20));
+        let plan = permanent_slots(&server.view(Role::Primary));
+        assert_eq!(plan.convert_at_start.len(), converted);
+    }
+}
+
+#[test]
+fn an_unconverted_slot_is_usable_until_the_consumer_advances() {
+    let mut server = Server::new(serving(), vec![cdc(false)]);
+    server.found[0].confirmed = Some(Lsn(20));
+    server.primary = reported(20);
+    assert!(!server.fails_as_standby());
+    server.primary = reported(21);
+    let plan = permanent_slots(&server.view(Role::Standby));
+    assert_eq!(plan.steps, [SlotStep::Drop("cdc".to_owned())]);
+}

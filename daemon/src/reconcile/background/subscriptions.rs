@@ -1,0 +1,55 @@
+//! Reports subscriptions whose rows a failover could lose. A publisher never resends what a
+//! subscriber has confirmed, and subscriptions default to `synchronous_commit = off`.
+//!
+//! They are not altered: the option is part of the user's schema, and limits their throughput.
+
+use cluster_core::decide::member::slot_checks::combine;
+use cluster_core::decide::member::slots::SlotsView;
+use cluster_core::model::cluster::check::{CheckResult, SUBSCRIPTION_DURABILITY};
+use cluster_core::model::settings::{Mode, Role};
+use cluster_host::shell::quote;
+use cluster_postgres::UnsafeSubscription;
+
+use super::BackgroundTasks;
+
+impl BackgroundTasks {
+    /// Applies only where a failover is possible and promises to lose nothing.
+    pub(super) async fn check_subscriptions(&self, view: &SlotsView<'_>) {
+        let applies = view.role == Role::Primary
+            && view.state.settings.mode != Mode::Async
+            && view.successors().next().is_some();
+        if !applies {
+            self.findings.set_check(SUBSCRIPTION_DURABILITY, None);
+            return;
+        }
+        let result = match self.postgres.slots().unsafe_subscriptions().await {
+            Ok(found) => combine(found.iter().map(describe)),
+            Err(error) => CheckResult::failed(
+                format!("could not read pg_subscription: {}", error.short_message()),
+                "check the server log",
+            ),
+        };
+        self.findings
+            .set_check(SUBSCRIPTION_DURABILITY, Some(result));
+    }
+}
+
+fn describe(subscription: &UnsafeSubscription) -> (String, String) {
+    let UnsafeSubscription {
+        name,
+        database,
+        level,
+    } = subscription;
+    let alter = format!("ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)");
+    (
+        format!(
+            "subscription {name} in database {database} has synchronous_commit = {level}, so a \
+             failover can lose rows that its publisher will not resend"
+        ),
+        format!(
+            "run `clusterctl query --dbname={} -c {}`",
+            quote(database),
+            quote(&alter)
+        ),
+    )
+}
