@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
 };
+use object_store::{ClientConfigKey, ClientOptions};
 use reqwest::header::{HeaderValue, IF_NONE_MATCH};
 use reqwest::{Method, StatusCode};
 
@@ -35,7 +35,16 @@ pub(crate) struct Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let inner = ReqwestConnector::default().connect(options)?;
+        let connect = |options| ReqwestConnector::default().connect(options);
+        // A host without CA certificates can still use plain HTTP. No server is trusted then.
+        let without_roots = options.clone().with_no_system_certificates(true);
+        let allows_http = options
+            .get_config_value(&ClientConfigKey::AllowHttp)
+            .is_some_and(|it| it != "false");
+        let inner = match connect(options) {
+            Err(_) if allows_http => connect(&without_roots)?,
+            connected => connected?,
+        };
         Ok(HttpClient::new(Service {
             inner,
             is_s3: self.is_s3,
