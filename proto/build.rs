@@ -15,7 +15,7 @@ const PLAIN: &str = "\
     Advisory Archive ArchiveAudit Backup Blocked Blocked.Missing Busy Candidate Confirming \
     Credential Drill Dsn Event Explanation.Line Forgotten HandoffLoss HandoffMember HandoffStatus \
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
-    Operation Operations PrimaryChange \
+    Job Operation Operations PrimaryChange \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
     ScheduledBackups SiteChange SiteDivergedCopy SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus \
@@ -49,6 +49,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("HistoryEntry", LSN, "lsn"),
     ("HistoryEntry", NULLABLE, "member"),
     ("HistoryEntry", OPTIONAL, "drill change"),
+    ("Job", NULLABLE, "target"),
     ("Maintenance", SKIP, "since_unix_ms"),
     (
         "MemberScrub",

@@ -632,6 +632,19 @@ groups:
             {{ $value | humanizeDuration }} ago.
           runbook_url: archive-hole.md
 
+      # Longer than the retries of a scheduled job, and than the delays of the more specific alerts.
+      - alert: MatriarchJobNotSucceeding
+        expr: count by (scope, kind, target) (clusterd_job_last_success_time{state=~"failing|overdue"}) > 0
+        for: 20m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The job {{ $labels.kind }} {{ $labels.target }} of {{ $labels.scope }} is failing or overdue'
+          description: >-
+            A configured job of {{ $labels.scope }} has been failing or overdue for 20 minutes.
+            `clusterctl status` shows the cause and the remedy.
+          runbook_url: schedule-failed.md
+
       # A mirror is updated every minute, so this is many failed attempts in a row.
       - alert: MatriarchCopyFailing
         expr: max by (scope, repository) (clusterd_repository_copy_failing) > 0

@@ -893,6 +893,24 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1933m
         exp_samples: []
+  - name: a job that is not due yet, and one that keeps failing
+    interval: 1m
+    input_series:
+      - series: 'up{job="clusterd",instance="m1:8008"}'
+        values: '1x30'
+      - series: 'clusterd_job_last_success_time{scope="main",name="m1",kind="drill",target="restore",state="pending"}'
+        values: '0x30'
+      - series: 'clusterd_job_last_success_time{scope="main",name="m1",kind="webhook",target="pager",state="failing"}'
+        values: '0x30'
+    promql_expr_test:
+      - expr: count by (alertname, kind) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - expr: count by (alertname, kind) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="MatriarchJobNotSucceeding",kind="webhook"}'
+            value: 1
   - name: a repository mirror that fails once, and one that keeps failing
     interval: 1m
     input_series:

@@ -367,6 +367,7 @@ async fn cluster_document_reports_synchronous_standbys() {
     sync.own.health.cancelled_waits = 3;
     sync.own.health.strangers_ended = 4;
     sync.own.health.archive = Some(ArchiveReport {
+        stream_failure: None,
         newest: None,
         recoverable_unix_ms: Some(1_790_000_000_500),
         waiting: 3,

@@ -17,6 +17,7 @@ use cluster_core::model::Cause;
 use clusterd::config::{WebhookConfig, WebhookFormat};
 use clusterd::notify::webhooks;
 use clusterd::notify::webhooks::payload::Severity;
+use clusterd::status::job_store::JobStore;
 use clusterd::status::model::{Propose, WebhookStats};
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -93,7 +94,14 @@ fn start_in(
     let (stats, receiver) = watch::channel(Vec::new());
     let proposer = Arc::clone(world) as Arc<dyn Propose>;
     let status = world.board.subscribe();
-    webhooks::start(hooks, state_dir, &status, proposer, &stats).expect("a client");
+    webhooks::start(
+        hooks,
+        state_dir,
+        &status,
+        proposer,
+        &stats,
+        &JobStore::default(),
+    );
     receiver
 }
 

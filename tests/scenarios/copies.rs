@@ -1,12 +1,17 @@
 //! A second repository that mirrors the first.
 
 use std::collections::BTreeSet;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::member::chown_to_postgres;
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Host, WAIT_TIMEOUT, orphans, wait_until};
+use serde_json::Value;
+
+use crate::hosts::eventually;
 
 /// The relative paths of all objects below a directory.
 fn objects(folder: &Path) -> BTreeSet<String> {
@@ -109,5 +114,86 @@ fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
         ensure!(output.status.success(), "{output:?}");
     }
     std::fs::rename(&moved, &near)?;
+    cluster.finish()
+}
+
+/// Waits until all members agree on a job, and returns its last success.
+fn wait_job(cluster: &Cluster, kind: &str, state: &str) -> Result<Option<u64>> {
+    eventually(&format!("the {kind} job is {state}"), || {
+        let mut successes = BTreeSet::new();
+        for member in 0..cluster.members.len() {
+            let page: Value = serde_json::from_str(&cluster.get(member, "/ui/state")?.body)?;
+            let jobs = page["jobs"].as_array().context("no jobs")?;
+            let job = jobs
+                .iter()
+                .find(|job| job["kind"] == kind)
+                .context("no such job")?;
+            ensure!(job["state"] == state, "{job}");
+            successes.insert(job["last_success_unix_ms"].as_u64());
+        }
+        ensure!(successes.len() == 1, "{successes:?}");
+        Ok(successes.pop_first().flatten())
+    })
+}
+
+#[test]
+fn jobs_of_an_encrypted_repository_are_reported_across_restarts() -> Result<()> {
+    let (far, keys) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    chown_to_postgres(far.path())?;
+    chown_to_postgres(keys.path())?;
+    let config = format!(
+        "[[backup.copies]]\nrepository = \"{}\"\ninterval = \"3s\"\n",
+        far.path().display()
+    );
+    let mut cluster = ClusterBuilder::new("jobs")
+        .members(2, 1)
+        .repository_with(&config)
+        .make()?;
+    let mut generate = cluster
+        .clients
+        .command_as_postgres(&cluster.backup_program());
+    generate
+        .args(["key", "generate"])
+        .arg(keys.path().join("key"));
+    let table = format!(
+        "[backup]\nrecipients = [\"{}\"]",
+        Host::run(generate)?.trim()
+    );
+    for member in 0..2 {
+        cluster.edit_config(member, "[backup]", &table)?;
+    }
+    cluster.start_all()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    ensure!(
+        cluster
+            .ctl(&["status"])?
+            .contains("Nothing can be restored")
+    );
+    cluster.ctl(&["backup", "create"])?;
+    cluster.wait_archived()?;
+    eventually("the backup is copied without a private key", || {
+        ensure!(
+            objects(far.path())
+                .iter()
+                .any(|name| name.ends_with("manifest.json"))
+        );
+        Ok(())
+    })?;
+    for kind in ["archive", "backup", "copy"] {
+        wait_job(&cluster, kind, "ok")?;
+    }
+
+    std::fs::set_permissions(far.path(), Permissions::from_mode(0o000))?;
+    let copied = wait_job(&cluster, "copy", "failing")?.context("a last success")?;
+    ensure!(cluster.ctl(&["doctor"]).is_err());
+    for member in &mut cluster.members {
+        member.kill_daemon()?;
+    }
+    cluster.start_all()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    ensure!(wait_job(&cluster, "copy", "failing")? == Some(copied));
+    std::fs::set_permissions(far.path(), Permissions::from_mode(0o700))?;
+    ensure!(wait_job(&cluster, "copy", "ok")? > Some(copied));
+    eventually("doctor passes", || cluster.ctl(&["doctor"]))?;
     cluster.finish()
 }

@@ -1,6 +1,7 @@
 //! Writes data to stdout in the requested format.
 
 pub mod confirm;
+pub mod jobs;
 pub mod settings;
 pub mod text;
 

@@ -89,6 +89,7 @@ pub use unmanaged::server::UnmanagedServer;
 pub use unmanaged::standby::UnmanagedStandby;
 pub use version::Major;
 pub use wal::WalDir;
+pub use wal::archiver::ArchiverStatus;
 pub use wal::flush_position::{FlushPosition, FlushWatch};
 pub use wal::lineage::{Lineage, LineageRelation};
 pub use wal::remote::{RemoteSession, RemoteStatus};

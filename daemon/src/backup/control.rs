@@ -57,7 +57,7 @@ impl RunningJob {
     /// Ends the job, and reports its result in place of the previous one.
     pub fn keep_result(self, failure: Option<&str>) {
         self.all.send_modify(|all| {
-            all.retain(|job| job.ended_unix_ms.is_none());
+            all.retain(|job| job.ended_unix_ms.is_none() || job.what != self.job.what);
             all.push(ManualJob {
                 ended_unix_ms: Some(now_unix_ms()),
                 failure: failure.map(shortened),

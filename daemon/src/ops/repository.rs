@@ -51,6 +51,7 @@ impl RepositoryOperations {
         // A scheduled verification may run at the same time, and clears its own directory.
         cli.scratch.set_file_name("manual");
         let by = format!("--by={}", request.by);
+        let is_named = request.backup.is_some();
         let backup = request.backup.map(|id| format!("--backup={id}"));
         let mut arguments = vec![by.as_str()];
         arguments.extend(backup.as_deref());
@@ -75,7 +76,19 @@ impl RepositoryOperations {
             verdict.as_str(),
             reply.problems.join("; ")
         );
-        job.keep_result((verdict != Verdict::Successful).then_some(&result));
+        // Passing a weaker check, or that of an older backup, says too little about the latest one.
+        let latest = status
+            .state
+            .catalogue
+            .iter()
+            .max_by_key(|it| it.ended_unix_ms);
+        let is_latest = !is_named || latest.is_some_and(|latest| latest.id == backup);
+        if verdict != Verdict::Successful {
+            job.keep_result(Some(&result));
+        } else if is_latest && settings.verify_level >= status.state.settings.recovery.verify_level
+        {
+            job.keep_result(None);
+        }
         reply.verdict = Some(verdict.as_str().to_owned());
         Ok(reply)
     }
@@ -115,12 +128,13 @@ impl RepositoryOperations {
             (reply.text, reply.would_delete) = (plan.text, plan.expired);
             return Ok(reply);
         }
-        let _job = RunningJob::begin(self.backups()?, RunKind::Prune, &request.by);
+        let job = RunningJob::begin(self.backups()?, RunKind::Prune, &request.by);
         let pruning = cli.prune(database, &status.state, &settings, &request.by);
         (reply.text, reply.has_failed) = match pruning.await {
             BackupOutcome::Pruned { what } => (what, false),
             other => (other.failure().unwrap_or_default(), true),
         };
+        job.keep_result(reply.has_failed.then_some(&reply.text));
         Ok(reply)
     }
 

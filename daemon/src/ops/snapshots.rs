@@ -9,6 +9,7 @@ use cluster_backup::Recipient;
 use cluster_core::change::Command;
 use cluster_core::change::command::SnapshotSpec;
 use cluster_core::decide::leader::snapshots::choose_member;
+use cluster_core::model::cluster::history::stored_text::CANCELLED_BY;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{MemberName, Snapshot, SnapshotId};
 use futures_util::Stream;
@@ -96,7 +97,7 @@ pub(crate) async fn cancel(
     id: SnapshotId,
     by: &str,
 ) -> Result<(), OpError> {
-    let why = format!("cancelled by {by}");
+    let why = format!("{CANCELLED_BY}{by}");
     cluster
         .change(Command::FailSnapshot { id, why }, false)
         .await

@@ -137,7 +137,6 @@ pub(super) fn start_loops(
         quorum_status: watch::Sender::new(QuorumStatus::default()),
         audited,
         restoring,
-        copied: watch::Sender::new(Vec::new()),
         webhook_stats: watch::Sender::new(Vec::new()),
     };
     // These subscribe before any task runs, so that they see its first update.
@@ -145,6 +144,7 @@ pub(super) fn start_loops(
     let publisher = subsystems.publisher(prepared.not_granted, components.telemetry);
     let snapshots = subsystems.snapshot_context(components.backup_lock);
 
+    subsystems.start_job_store();
     subsystems.start_archive_check();
     subsystems.start_readiness_checks(components.reserve);
     subsystems.start_notifications();

@@ -19,9 +19,7 @@ use crate::reconcile::backend::Backend;
 use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::member::LoopStatus;
 use crate::runtime::startup::Prepared;
-use crate::status::model::{
-    Joiner, LocalStatus, RaftSummary, RepositoryCopy, VerdictLine, WebhookStats,
-};
+use crate::status::model::{Joiner, LocalStatus, RaftSummary, VerdictLine, WebhookStats};
 use crate::sys::telemetry::Telemetry;
 use crate::sys::timers;
 
@@ -51,7 +49,6 @@ pub(super) fn initial_status(
         not_granted: prepared.not_granted.clone(),
         failovers: BTreeMap::new(),
         callbacks: Vec::new(),
-        copies: Vec::new(),
         webhooks: Vec::new(),
         joiners: Vec::new(),
         leader_index: None,
@@ -101,7 +98,6 @@ pub(super) struct StatusPublisher {
     pub(super) view: watch::Receiver<Option<Arc<MergedView>>>,
     pub(super) not_granted: Vec<String>,
     pub(super) callbacks: Callbacks,
-    pub(super) copies: watch::Receiver<Vec<RepositoryCopy>>,
     pub(super) webhooks: watch::Receiver<Vec<WebhookStats>>,
     pub(super) status: watch::Sender<Arc<LocalStatus>>,
     pub(super) telemetry: Telemetry,
@@ -170,8 +166,6 @@ impl StatusPublisher {
             .collect();
         let callback_results = self.callbacks.stats();
         verdicts.extend(callback_results.iter().filter_map(callback_line));
-        let copies = self.copies.borrow().clone();
-        verdicts.extend(copies.iter().filter_map(copy_line));
         verdicts.extend(line);
         // A host with an empty store sends no reports, so one that has reported since it asked has joined.
         let is_waiting = |joiner: &membership::Joiner| {
@@ -225,7 +219,6 @@ impl StatusPublisher {
             callbacks: callback_results,
             leader_index: view.as_ref().map(|view| view.applied_index),
             other_site: Arc::clone(&self.backend.other_site.borrow()),
-            copies,
             webhooks: self.webhooks.borrow().clone(),
             joiners: self
                 .store
@@ -248,17 +241,6 @@ fn joiner(request: membership::Joiner) -> Joiner {
         peer: request.address,
         kind,
     }
-}
-
-/// A verdict for a repository mirror whose last update failed.
-fn copy_line(copy: &RepositoryCopy) -> Option<VerdictLine> {
-    let error = copy.failure.as_ref()?;
-    Some(VerdictLine {
-        rule: "backup-copy".to_owned(),
-        code: "copy-failed".to_owned(),
-        text: format!("repository copy {} is incomplete: {error}", copy.repository),
-        since: copy.since,
-    })
 }
 
 /// A verdict for the latest run of a callback, as shown by `status` and `explain`.

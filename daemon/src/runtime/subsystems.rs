@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::view::ReceivedReport;
+use cluster_core::model::operations::job::JobKind;
 use cluster_core::model::{
     ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
 };
@@ -36,7 +37,7 @@ use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::leader::{InitialCluster, LeaderLoop};
 use crate::reconcile::member::flush_marks::FlushMarkStore;
 use crate::reconcile::member::{LoopOutputs, LoopStatus, MemberIdentity, MemberLoop};
-use crate::status::model::{LocalStatus, Propose, RepositoryCopy, WebhookStats};
+use crate::status::model::{LocalStatus, Propose, WebhookStats};
 use crate::sys::reexec::Reexec;
 use crate::sys::telemetry::Telemetry;
 use crate::takeover::RuntimeHold;
@@ -68,11 +69,17 @@ pub(super) struct Subsystems<'a> {
     pub(super) quorum_status: watch::Sender<QuorumStatus>,
     pub(super) audited: watch::Sender<Option<ArchiveAudit>>,
     pub(super) restoring: watch::Sender<Option<String>>,
-    pub(super) copied: watch::Sender<Vec<RepositoryCopy>>,
     pub(super) webhook_stats: watch::Sender<Vec<WebhookStats>>,
 }
 
 impl Subsystems<'_> {
+    /// Loads the records of jobs, and starts merging and storing them.
+    pub(super) fn start_job_store(&self) {
+        let (jobs, status) = (&self.findings.job_store, self.status.subscribe());
+        self.io_runtime
+            .spawn(jobs.open(&self.config.state_dir, status));
+    }
+
     /// Starts the epoch check for an external `archive_command`, if there is one.
     pub(super) fn start_archive_check(&self) {
         if self.config.has_external_archiver {
@@ -105,22 +112,21 @@ impl Subsystems<'_> {
     /// Starts PgBouncer control and webhook delivery.
     pub(super) fn start_notifications(&self) {
         self.poolers.start(self.status.subscribe(), now);
-        let webhooks_started = webhooks::start(
+        webhooks::start(
             &self.config.webhooks,
             &self.config.state_dir,
             &self.status.subscribe(),
             self.proposer(),
             &self.webhook_stats,
+            &self.findings.job_store,
         );
-        if let Err(error) = webhooks_started {
-            tracing::error!(%error, "could not start webhook delivery");
-        }
     }
 
     /// Starts the tasks that monitor and configure the local PostgreSQL server.
     pub(super) fn start_postgres_tasks(&self, hold: &RuntimeHold) {
         if let Some((postgres, _, _)) = &self.server {
-            let has_archive_command = self.config.has_external_archiver;
+            let declare = || self.findings.job_store.declare(JobKind::ArchiveCommand, "");
+            let archive_command = self.config.has_external_archiver.then(declare);
             let tasks = BackgroundTasks {
                 durable: self.durable.clone(),
                 me: self.config.name.clone(),
@@ -154,9 +160,7 @@ impl Subsystems<'_> {
                 if let Some(delay) = analyze_delay {
                     tokio::spawn(tasks.clone().analyze_after_promotion(delay));
                 }
-                if has_archive_command {
-                    tokio::spawn(tasks.watch_archive_command());
-                }
+                tokio::spawn(tasks.watch_archiver(archive_command));
                 applier.run(shutdown).await;
             });
             self.io_runtime.spawn(start);
@@ -192,7 +196,7 @@ impl Subsystems<'_> {
                 copies: config.copies.clone(),
                 status: self.status.subscribe(),
                 clock: now,
-                results: self.copied.clone(),
+                jobs: self.findings.job_store.clone(),
             };
             backups.runtime.spawn(mirror.run(self.shutdown.clone()));
         }
@@ -396,7 +400,6 @@ impl Subsystems<'_> {
             view: self.view.subscribe(),
             not_granted,
             callbacks: self.callbacks.clone(),
-            copies: self.copied.subscribe(),
             webhooks: self.webhook_stats.subscribe(),
             status: self.status.clone(),
             telemetry,

@@ -3,7 +3,6 @@
 use cluster_core::decide::explain::{self, Check, Outcome};
 use cluster_core::decide::{self, Reason, StandbySyncStatus, SyncStatus};
 use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::open::Operation;
 use cluster_core::model::text::shortened;
 use cluster_core::model::{
@@ -13,7 +12,7 @@ use cluster_host::clock::{millis, wall_clock};
 use cluster_proto::v1;
 
 use super::topology::{self, MemberFacts, Role};
-use super::{objectives, site, summary};
+use super::{jobs, objectives, site, summary};
 use crate::peer::messages::AgedVerdict;
 use crate::peer::wire;
 use crate::status::model::{FailoverForecast, Joiner, LeaseView, LocalStatus};
@@ -103,6 +102,11 @@ pub fn build(
         verifications: wire::scheduled_runs(state, RunKind::Verify),
         prunings: wire::scheduled_runs(state, RunKind::Prune),
         objectives: objectives::encode(evaluated),
+        jobs: local_status
+            .jobs(now, wall_clock())
+            .iter()
+            .map(jobs::encode)
+            .collect(),
         audit: local_status.audit().map(wire::audit),
         standby_cluster: state
             .settings
@@ -123,33 +127,9 @@ pub fn build(
         security_advice: None,
         summary: None,
     };
-    let mut summary = summary::summarize(&status);
-    summary
-        .warnings
-        .extend(local_status.with_view(now, |view| failed_verification(view, &status)));
-    status.summary = Some(summary);
+    jobs::add_copy_verdicts(&mut status);
+    status.summary = Some(summary::summarize(&status));
     status
-}
-
-/// Warns if the last verification was a manual one and failed.
-fn failed_verification(view: &ClusterView, status: &v1::Status) -> Option<v1::Problem> {
-    let reports = view.reports.iter();
-    let jobs =
-        reports.flat_map(|(name, seen)| seen.report.health.jobs.iter().map(move |job| (name, job)));
-    let (member, job) = jobs.max_by_key(|(_, job)| job.ended_unix_ms)?;
-    let cause = job.failure.clone()?;
-    let scheduled = status
-        .verifications
-        .as_ref()
-        .and_then(|runs| runs.newest.as_ref()?.ended_unix_ms);
-    (job.ended_unix_ms > scheduled).then(|| v1::Problem {
-        code: "verification-failed".to_owned(),
-        member: member.to_string(),
-        summary: format!("The last verification failed on {member}"),
-        cause,
-        remedy: "fix the cause or take a new backup, then run `clusterctl backup verify`"
-            .to_owned(),
-    })
 }
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::change::Command;
+use cluster_core::decide::explain::jobs::{Job, jobs};
 use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::operations::callback::CallbackStats;
@@ -18,6 +19,7 @@ use cluster_core::model::{
     ArchiveAudit, ClusterState, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
     Settings,
 };
+use cluster_host::clock::millis;
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::other_site::OtherSite;
@@ -75,8 +77,6 @@ pub struct LocalStatus {
     pub failovers: BTreeMap<String, u64>,
     /// Results of this member's callbacks.
     pub callbacks: Vec<CallbackStats>,
-    /// Repository mirrors maintained by this member.
-    pub copies: Vec<RepositoryCopy>,
     /// This member's deliveries to each configured webhook.
     pub webhooks: Vec<WebhookStats>,
     /// Hosts with an empty Raft store that have asked to join.
@@ -102,19 +102,6 @@ pub struct WebhookStats {
     pub pending: Option<u64>,
     /// The time of the oldest waiting event, in Unix milliseconds.
     pub oldest_unix_ms: Option<u64>,
-}
-
-/// State of one mirror of the backup repository.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RepositoryCopy {
-    /// The destination repository.
-    pub repository: String,
-    /// When the mirror was last complete, as Unix time in milliseconds; `None` if it never was.
-    pub copied_unix_ms: Option<u64>,
-    /// The error of the latest attempt, if it failed.
-    pub failure: Option<String>,
-    /// Time of the latest attempt.
-    pub since: BootTime,
 }
 
 /// A host that belongs to no cluster yet and is configured to join this one.
@@ -166,6 +153,11 @@ impl LocalStatus {
             without_primary_for: open_epoch.map(|_| Duration::ZERO),
         };
         query(&view)
+    }
+
+    /// The state of every configured job. `wall` is this host's time since the Unix epoch.
+    pub fn jobs(&self, now: BootTime, wall: Duration) -> Vec<Job> {
+        self.with_view(now, |view| jobs(view, millis(wall)))
     }
 
     /// Whether the paired site is reachable and reports a change of its role.

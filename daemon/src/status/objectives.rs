@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use cluster_core::decide::explain::jobs::reported;
 use cluster_core::model::backup::objectives;
 use cluster_core::model::backup::objectives::{Objective, ObjectiveStatus};
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::operations::job::JobKind;
 use cluster_host::clock::millis;
 use cluster_proto::v1;
 
@@ -20,7 +22,13 @@ pub fn evaluate(local_status: &LocalStatus, now: BootTime, wall: Duration) -> Ve
     let primary = topology::writable_primary(local_status, &members);
     let archive = primary.and_then(|facts| facts.report?.health.archive.as_ref());
     let recoverable = archive.and_then(|archive| archive.recoverable_unix_ms);
-    objectives::objectives(&local_status.state, recoverable, millis(wall))
+    let verified = local_status.with_view(now, |view| reported(view, JobKind::Verification, ""));
+    objectives::objectives(
+        &local_status.state,
+        recoverable,
+        verified.success,
+        millis(wall),
+    )
 }
 
 /// A passive site has no primary, so it neither archives nor runs scheduled jobs. What it would
@@ -29,7 +37,7 @@ fn of_passive_site(local_status: &LocalStatus, now: BootTime, now_unix_ms: u64) 
     let lag = site::build(local_status, now).lag;
     let lag_ms = lag.and_then(|lag| lag.ms.or(lag.at_most_ms));
     let received = lag_ms.map(|ms| now_unix_ms.saturating_sub(ms));
-    let mut all = objectives::objectives(&local_status.state, received, now_unix_ms);
+    let mut all = objectives::objectives(&local_status.state, received, None, now_unix_ms);
     for objective in &mut all {
         let description = match objective.name {
             "rpo-archive" if lag_ms.is_some() => "lag behind the active site",

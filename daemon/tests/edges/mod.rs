@@ -370,7 +370,6 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> LocalStatus {
         not_granted: vec!["real-time priority".to_owned()],
         failovers: BTreeMap::from([("primary-silent".to_owned(), 1)]),
         callbacks: Vec::new(),
-        copies: Vec::new(),
         webhooks: Vec::new(),
         joiners: Vec::new(),
         leader_index: Some(applied_index),

@@ -181,7 +181,6 @@ fn a_failing_archive_command_is_reported_until_it_succeeds() -> Result<()> {
         "fails for 0000",
     )?;
     std::fs::remove_file(&broken)?;
-    cluster.sql(primary, switch)?;
     wait_check(&cluster, name, "archive-command", "passed", "")?;
     cluster.finish()
 }

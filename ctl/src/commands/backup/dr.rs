@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use cluster_core::model::backup::drill::DrillKind;
+use cluster_core::model::operations::job::JobKind;
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::json::non_empty;
 use cluster_proto::v1;
@@ -12,8 +13,11 @@ use serde_json::json;
 use super::dr_records::{self, Records};
 use crate::commands::Context;
 use crate::exit::CliError;
-use crate::output::{Align, Paint, Report, table, text};
+use crate::output::{Align, Paint, Report, jobs, table, text};
 use crate::units::{format_bytes, format_duration, format_timestamp};
+
+/// Five times the default `archive_timeout`.
+const RECENT_ARCHIVING_MS: u64 = 300_000;
 
 const COLUMNS: [(&str, Align); 6] = [
     ("Objective", Align::Left),
@@ -33,6 +37,7 @@ pub async fn status(context: &Context) -> Result<Report, CliError> {
     let (now, paint) = (now_unix_ms(), context.paint);
     let mut report = report(&records.status, now, paint);
     add_rehearsals(&mut report, &records, now, paint);
+    report.human += &jobs::render(&records.status.jobs, true, now, paint);
     Ok(report)
 }
 
@@ -116,8 +121,11 @@ pub fn report(status: &v1::Status, now: u64, paint: Paint) -> Report {
     });
     human.push('\n');
     if let Some(audit) = &status.audit {
-        let (is_good, text) = describe_recovery_window(audit, now);
+        let (is_good, text) = describe_recovery_window(status, audit, now);
         let line = if is_good { text } else { paint.bad(&text) };
+        let _ = writeln!(human, "{:<13}{line}", "Restorable");
+    } else if archive_job(status).is_some() {
+        let line = "unknown: no member that can read the repository has audited it";
         let _ = writeln!(human, "{:<13}{line}", "Restorable");
     }
     for (name, job) in schedules(status) {
@@ -133,6 +141,7 @@ pub fn report(status: &v1::Status, now: u64, paint: Paint) -> Report {
         "backups": status.backups,
         "verifications": status.verifications,
         "prunings": status.prunings,
+        "jobs": status.jobs,
     });
     if let Some(lag) = status.site.as_ref().and_then(|site| site.lag.as_ref()) {
         let line = if lag.is_unknown() {
@@ -146,16 +155,47 @@ pub fn report(status: &v1::Status, now: u64, paint: Paint) -> Report {
     Report { human, data, rows }
 }
 
+fn archive_job(status: &v1::Status) -> Option<&v1::Job> {
+    status
+        .jobs
+        .iter()
+        .find(|job| job.kind == JobKind::Archive.as_str())
+}
+
+/// The range is open-ended only with recent evidence that the primary archives its WAL.
+fn describe_range(status: &v1::Status, start: &str, now: u64) -> String {
+    let primary = status
+        .members
+        .iter()
+        .find(|member| member.name == status.primary);
+    let archive = primary.and_then(|member| member.archive.as_ref());
+    let is_working = archive.is_some_and(|archive| archive.failure.is_empty())
+        && archive_job(status).is_none_or(|job| job.problem.is_none());
+    match archive.and_then(|archive| archive.recoverable_unix_ms) {
+        Some(end) if is_working && now.saturating_sub(end) < RECENT_ARCHIVING_MS => {
+            format!("any point since {start}")
+        }
+        Some(end) => format!("from {start} only until {}", format_timestamp(end)),
+        None => format!("from {start} to an unknown end: no current WAL is known to be archived"),
+    }
+}
+
 /// Returns whether the WAL archive audit is clean, and a description of the recovery window.
-pub fn describe_recovery_window(audit: &v1::ArchiveAudit, now: u64) -> (bool, String) {
+pub fn describe_recovery_window(
+    status: &v1::Status,
+    audit: &v1::ArchiveAudit,
+    now: u64,
+) -> (bool, String) {
     let age = |at: u64| format_duration(now.saturating_sub(at));
     let mut parts = Vec::new();
     if let Some(audited_at) = audit.found_unix_ms {
         parts.push(
             match (non_empty(&audit.first_backup), audit.first_unix_ms) {
-                (Some(backup), Some(at)) => {
-                    format!("any point since {} (backup {backup})", format_timestamp(at))
-                }
+                (Some(backup), Some(at)) => describe_range(
+                    status,
+                    &format!("{} (backup {backup})", format_timestamp(at)),
+                    now,
+                ),
                 _ if audit.backups == 0 => "nothing: no backup exists".to_owned(),
                 _ => "nothing after the WAL gap: take a new backup".to_owned(),
             },

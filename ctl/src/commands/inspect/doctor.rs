@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::is_advisory;
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::json::{extend, non_empty};
 use cluster_proto::v1;
 
@@ -12,7 +13,7 @@ use crate::cli::Format;
 use crate::client::Client;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Paint, Report, text};
+use crate::output::{Paint, Report, jobs, text};
 
 /// Advice must not hold up `doctor` for long while a member is down.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -155,11 +156,13 @@ pub fn render(status: &v1::Status, paint: Paint) -> Report {
             check.remedy.clone(),
         ]);
     }
+    human += &jobs::render(&status.jobs, false, now_unix_ms(), paint);
     let data = serde_json::json!({
         "answered_by": status.answered_by,
         "is_stale": status.is_stale(),
         "is_ready": status.checks.iter().all(is_ready),
         "checks": status.checks,
+        "jobs": status.jobs,
     });
     Report { human, data, rows }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
+use cluster_core::decide::explain::jobs::{Job, JobState, jobs};
 use cluster_core::decide::leader::backups::{RETRY_AFTER, scheduled};
 use cluster_core::decide::leader::snapshots::UNREACHABLE_LIMIT;
 use cluster_core::decide::{Reason, Verdict};
@@ -15,6 +16,7 @@ use cluster_core::model::backup::run::{MAX_RUN_ATTEMPTS, RUNS_KEPT};
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::state::HistoryEntry;
 use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::operations::job::{JobFailure, JobKind, JobRecord};
 use cluster_core::model::{
     Assignment, BackupOutcome, ClusterState, Epoch, Lsn, MemberName, NodeId, PostgresStatus,
     RunKind, SettingsChange, TimelineId, Verification,
@@ -108,6 +110,24 @@ impl BackupFixture {
         })
     }
 
+    fn job(&self, kind: JobKind) -> Job {
+        let ages = BTreeMap::new();
+        let view =
+            ClusterView::settled(self.leader, self.state(), &self.fixture.reports, &[], &ages);
+        let found = jobs(&view, self.now)
+            .into_iter()
+            .find(|job| job.kind == kind);
+        found.expect("a configured job")
+    }
+
+    fn record(&mut self, member: &str, kind: JobKind, record: JobRecord) {
+        self.fixture
+            .report(member)
+            .health
+            .job_records
+            .insert(kind.id(""), record);
+    }
+
     fn is_idle(&self) -> bool {
         self.decide(UNREACHABLE_LIMIT) == Verdict::Pass
     }
@@ -148,7 +168,7 @@ impl BackupFixture {
     }
 
     fn objective(&self, name: &str, recoverable: Option<u64>) -> Objective {
-        let all = objectives(self.state(), recoverable, self.now);
+        let all = objectives(self.state(), recoverable, None, self.now);
         let found = all.into_iter().find(|objective| objective.name == name);
         found.expect("known objective")
     }
@@ -628,4 +648,52 @@ fn catalog_tracks_added_and_removed_backups() {
     // The newest are kept.
     let (_, known) = record((10..).take(BACKUPS_KEPT).collect(), &[]);
     assert_eq!((known.len(), known[0]), (BACKUPS_KEPT, 10));
+}
+
+#[test]
+fn a_job_is_pending_until_it_is_late_and_a_manual_run_counts() {
+    let mut cluster = BackupFixture::new("off");
+    assert_eq!(cluster.job(JobKind::Backup).state, JobState::NoBackup);
+    cluster.change("verify_schedule", "daily 07:00");
+    cluster.change("restore_drill_schedule", "daily 07:00");
+    for (now, state) in [
+        (NOW + HOUR, JobState::Pending),
+        (NOW + 3 * HOUR, JobState::Overdue(NOW + HOUR)),
+    ] {
+        cluster.now = now;
+        assert_eq!(cluster.job(JobKind::Verification).state, state);
+        assert_eq!(cluster.job(JobKind::Drill).state, state);
+    }
+    cluster.record("b", JobKind::Verification, JobRecord::of(cluster.now, None));
+    assert_eq!(cluster.job(JobKind::Verification).state, JobState::Ok);
+    for member in ["a", "b", "c"] {
+        cluster.fixture.report(member).health.reads_repository = false;
+    }
+    assert!(cluster.job(JobKind::Verification).is_failing());
+}
+
+#[test]
+fn the_later_outcome_of_a_job_wins_even_with_a_slow_clock() {
+    let mut cluster = BackupFixture::new("off");
+    let mut record = JobRecord::of(NOW, None);
+    cluster.record("c", JobKind::Copy, record.clone());
+    record.supersede(NOW - HOUR, Some(JobFailure::on(&name("b"), "no space")));
+    cluster.record("b", JobKind::Copy, record);
+    let job = cluster.job(JobKind::Copy);
+    assert!(
+        job.is_failing() && job.last_success_unix_ms == Some(NOW),
+        "{job:?}"
+    );
+}
+
+#[test]
+fn a_job_fails_if_the_member_that_must_run_it_lacks_it() {
+    let mut cluster = BackupFixture::new("off");
+    cluster.record("c", JobKind::ArchiveCommand, JobRecord::default());
+    for (version, is_known) in [(6, false), (8, true)] {
+        cluster.fixture.report("a").health.feature_version = Some(version);
+        assert_eq!(cluster.job(JobKind::ArchiveCommand).is_failing(), is_known);
+    }
+    cluster.fixture.report("a").health.has_repository = false;
+    assert!(cluster.job(JobKind::Archive).is_failing());
 }

@@ -154,7 +154,7 @@ fn a_change_of_the_sites_role_is_one_completed_change() {
 fn an_outage_in_progress_breaches_the_objective_once_it_is_too_long() {
     let mut state = state("released a postgres-crashed");
     state.settings.recovery.rto_ms = Some(5000);
-    let verdict = |now| objectives(&state, None, now)[0].verdict;
+    let verdict = |now| objectives(&state, None, None, now)[0].verdict;
     assert_eq!(verdict(5000), ObjectiveStatus::NotMeasured);
     assert_eq!(verdict(5001), ObjectiveStatus::Breached);
 }

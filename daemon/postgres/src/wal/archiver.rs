@@ -1,18 +1,52 @@
 //! The state of PostgreSQL's WAL archiver.
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use crate::{Error, Sessions, limits};
 
-const FAILING_FILE: &str = "\
-SELECT last_failed_wal FROM pg_stat_archiver \
-WHERE last_failed_time > greatest(last_archived_time, pg_postmaster_start_time())";
+const STATUS: &str = "\
+SELECT (extract(epoch FROM last_archived_time) * 1000)::int8, \
+(last_failed_time > greatest(last_archived_time, pg_postmaster_start_time())) IS TRUE, \
+(SELECT left(min(name), -6) FROM pg_ls_dir('pg_wal/archive_status') name WHERE name LIKE '%.ready'), \
+(SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'archiver') \
+FROM pg_stat_archiver";
+
+/// What PostgreSQL knows about its calls of `archive_command`.
+#[derive(Clone, Debug)]
+pub struct ArchiverStatus {
+    /// When a call last succeeded.
+    pub archived_unix_ms: Option<u64>,
+    /// Whether the last call failed.
+    pub has_failed: bool,
+    /// The oldest file that is ready for archiving.
+    pub waiting: Option<String>,
+    /// The archiver process, if it is running.
+    pub pid: Option<i32>,
+}
+
+impl ArchiverStatus {
+    /// Makes the archiver retry now. After three failures it would sleep for a minute.
+    pub fn wake(&self) {
+        if let Some(pid) = self.pid {
+            // This only sets the latch of the process, which may have exited.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGUSR1);
+        }
+    }
+}
 
 impl Sessions {
-    /// The WAL file for which `archive_command` failed, unless a later call succeeded.
+    /// The state of the archiver.
     ///
     /// # Errors
     /// The server does not respond.
-    pub async fn failing_archive_file(&self) -> Result<Option<String>, Error> {
-        let rows = self.query(limits::STATEMENT, FAILING_FILE, &[]).await?;
-        Ok(rows.first().and_then(|row| row.get(0)))
+    pub async fn archiver(&self) -> Result<ArchiverStatus, Error> {
+        let row = self.query_one(limits::STATEMENT, STATUS, &[]).await?;
+        Ok(ArchiverStatus {
+            archived_unix_ms: row.get::<_, Option<i64>>(0).map(i64::unsigned_abs),
+            has_failed: row.get(1),
+            waiting: row.get(2),
+            pid: row.get(3),
+        })
     }
 }

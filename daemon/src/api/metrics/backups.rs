@@ -2,14 +2,29 @@
 
 use std::time::Duration;
 
+use cluster_core::decide::explain::jobs::Job;
 use cluster_core::model::backup::objectives::{Objective, ObjectiveStatus};
+use cluster_core::model::operations::job::JobKind;
 use cluster_core::model::{ClusterState, MemberReport, RunKind};
 
-use crate::status::model::{LocalStatus, RepositoryCopy};
+use crate::status::model::LocalStatus;
 
 use super::scrape::{Scrape, number, seconds};
 
-pub(super) fn archive(scrape: &mut Scrape, own: &MemberReport, wall: Duration) {
+pub(super) fn jobs(scrape: &mut Scrape, jobs: &[Job]) {
+    let rows = jobs.iter().map(|job| {
+        let labels = vec![job.kind.as_str(), job.target.as_str(), (&job.state).into()];
+        (labels, job.last_success_unix_ms.map_or(0.0, seconds))
+    });
+    scrape.gauges(
+        "clusterd_job_last_success_time",
+        "Last success of a configured job, Unix seconds; 0 if it never succeeded.",
+        &["kind", "target", "state"],
+        &rows.collect::<Vec<_>>(),
+    );
+}
+
+pub(super) fn archive(scrape: &mut Scrape, own: &MemberReport, jobs: &[Job], wall: Duration) {
     let Some(archive) = &own.health.archive else {
         return;
     };
@@ -21,7 +36,7 @@ pub(super) fn archive(scrape: &mut Scrape, own: &MemberReport, wall: Duration) {
     scrape.flag(
         "clusterd_archive_failing",
         "1 while WAL archiving is failing.",
-        archive.failure.is_some(),
+        archive.failure.is_some() || has_failed(jobs, JobKind::Archive),
     );
     if let Some(until) = archive.recoverable_unix_ms {
         scrape.gauge(
@@ -74,15 +89,12 @@ pub(super) fn audit(scrape: &mut Scrape, local_status: &LocalStatus) {
     }
 }
 
-/// Reports the repository mirrors that this member maintains.
-pub(super) fn copies(scrape: &mut Scrape, all: &[RepositoryCopy]) {
-    if all.is_empty() {
-        return;
-    }
-    let times = all.iter().filter_map(|mirror| {
+pub(super) fn copies(scrape: &mut Scrape, jobs: &[Job]) {
+    let all = || jobs.iter().filter(|job| job.kind == JobKind::Copy);
+    let times = all().filter_map(|mirror| {
         Some((
-            vec![mirror.repository.as_str()],
-            seconds(mirror.copied_unix_ms?),
+            vec![mirror.target.as_str()],
+            seconds(mirror.last_success_unix_ms?),
         ))
     });
     scrape.gauges(
@@ -91,10 +103,8 @@ pub(super) fn copies(scrape: &mut Scrape, all: &[RepositoryCopy]) {
         &["repository"],
         &times.collect::<Vec<_>>(),
     );
-    let failing = |mirror: &RepositoryCopy| f64::from(u8::from(mirror.failure.is_some()));
-    let failures = all
-        .iter()
-        .map(|mirror| (vec![mirror.repository.as_str()], failing(mirror)));
+    let failing = |mirror: &Job| f64::from(u8::from(mirror.is_failing()));
+    let failures = all().map(|mirror| (vec![mirror.target.as_str()], failing(mirror)));
     scrape.gauges(
         "clusterd_repository_copy_failing",
         "1 if the latest attempt to update this repository mirror failed.",
@@ -103,7 +113,7 @@ pub(super) fn copies(scrape: &mut Scrape, all: &[RepositoryCopy]) {
     );
 }
 
-pub(super) fn scheduled_backups(scrape: &mut Scrape, state: &ClusterState) {
+pub(super) fn scheduled_backups(scrape: &mut Scrape, state: &ClusterState, jobs: &[Job]) {
     let Some(latest) = state.runs(RunKind::Backup).next_back() else {
         return;
     };
@@ -115,7 +125,7 @@ pub(super) fn scheduled_backups(scrape: &mut Scrape, state: &ClusterState) {
     scrape.flag(
         "clusterd_scheduled_backup_failed",
         "1 if the latest finished scheduled backup failed.",
-        has_failed(state, RunKind::Backup),
+        has_failed(jobs, JobKind::Backup),
     );
     if let Some((at, _)) = state.stored_backup().and_then(|run| run.ended()) {
         scrape.gauge(
@@ -133,12 +143,12 @@ pub(super) fn scheduled_backups(scrape: &mut Scrape, state: &ClusterState) {
     }
 }
 
-pub(super) fn verifications(scrape: &mut Scrape, state: &ClusterState) {
+pub(super) fn verifications(scrape: &mut Scrape, state: &ClusterState, jobs: &[Job]) {
     if state.runs(RunKind::Prune).next().is_some() {
         scrape.flag(
             "clusterd_pruning_failed",
-            "1 if the latest finished scheduled pruning failed.",
-            has_failed(state, RunKind::Prune),
+            "1 if the latest finished pruning failed.",
+            has_failed(jobs, JobKind::Pruning),
         );
     }
     let Some(latest) = state.runs(RunKind::Verify).next_back() else {
@@ -151,16 +161,14 @@ pub(super) fn verifications(scrape: &mut Scrape, state: &ClusterState) {
     );
     scrape.flag(
         "clusterd_verification_failed",
-        "1 if the latest finished scheduled verification was not SUCCESSFUL.",
-        has_failed(state, RunKind::Verify),
+        "1 if the latest finished verification was not SUCCESSFUL.",
+        has_failed(jobs, JobKind::Verification),
     );
-    if let Some((at, _)) = state
-        .newest_success(RunKind::Verify)
-        .and_then(|run| run.ended())
-    {
+    let verification = jobs.iter().find(|job| job.kind == JobKind::Verification);
+    if let Some(at) = verification.and_then(|job| job.last_success_unix_ms) {
         scrape.gauge(
             "clusterd_verification_last_success_time",
-            "Time of the latest successful scheduled verification, Unix seconds.",
+            "Time of the latest successful verification, Unix seconds.",
             seconds(at),
         );
     }
@@ -216,8 +224,6 @@ fn next_run_time(state: &ClusterState, kind: RunKind) -> Option<u64> {
     kind.schedule(&state.settings).next(latest.due_unix_ms)
 }
 
-/// Whether the latest finished run of this kind failed.
-pub(super) fn has_failed(state: &ClusterState, kind: RunKind) -> bool {
-    let mut finished = state.runs(kind).rev().filter(|run| !run.is_open());
-    finished.next().is_some_and(|run| !run.is_success())
+fn has_failed(jobs: &[Job], kind: JobKind) -> bool {
+    jobs.iter().any(|job| job.kind == kind && job.is_failing())
 }

@@ -9,6 +9,7 @@ mod failovers;
 
 use std::time::Duration;
 
+use cluster_core::model::operations::job::JobKind;
 use cluster_host::clock::millis;
 use cluster_proto::json::non_empty;
 use cluster_proto::v1;
@@ -125,6 +126,7 @@ pub fn state(
             "at_risk": blocked.at_risk,
         })),
         "archive": archive(&cluster_status),
+        "jobs": cluster_status.jobs.iter().map(job).collect::<Vec<_>>(),
         "archive_audit": archive_audit(local_status),
         "members": members.collect::<Vec<_>>(),
         "successor": successor.map(|candidate| &candidate.member),
@@ -208,6 +210,16 @@ fn archive(cluster_status: &v1::Status) -> Option<Value> {
         "waiting": archive.waiting,
         "failing_since_unix_ms": archive.failing_since_unix_ms,
     }))
+}
+
+/// Omits the error and the location of a copy.
+fn job(job: &v1::Job) -> Value {
+    json!({
+        "kind": job.kind,
+        "target": non_empty(&job.target).filter(|_| job.kind != JobKind::Copy.as_str()),
+        "state": job.state,
+        "last_success_unix_ms": job.last_success_unix_ms,
+    })
 }
 
 /// Returns the findings of the last completed archive audit, which determine the start of the

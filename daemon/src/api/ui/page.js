@@ -259,6 +259,13 @@ function renderRecovery({ archive, archive_audit: audit }) {
   ], definitions);
 }
 
+function renderJobs({ jobs = [] }) {
+  const tones = { ok: 'good', failing: 'bad', overdue: 'bad' };
+  byId('jobs').parentElement.hidden = !jobs.length;
+  render('jobs', jobs, () => table(['Job', 'State', 'Last success'], jobs.map(({ kind, target, state, last_success_unix_ms: at }) =>
+    ({ cells: [target ? `${kind} ${target}` : kind, [state, tones[state]], at === null ? 'never' : utc(at)] }))));
+}
+
 // ---- Failover history and event log
 
 function estimate({ precision, ms }) {
@@ -328,6 +335,7 @@ function show(state) {
   sampleLag(state);
   render('lag', lagSamples.at(-1).at, () => lagChart(state));
   renderRecovery(state);
+  renderJobs(state);
   renderHistory(state);
   addEvents(state.events);
   renderProtocol(state);

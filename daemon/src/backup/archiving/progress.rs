@@ -38,6 +38,7 @@ pub struct ProgressState {
     coverage: Coverage,
     newest: Option<String>,
     failure: Option<ArchiveFailure>,
+    stream_failure: Option<String>,
 }
 
 impl ArchiveProgress {
@@ -103,6 +104,11 @@ impl ArchiveProgress {
         });
     }
 
+    /// Records the error of the last upload of a partial segment.
+    pub fn set_stream_failure(&self, why: Option<String>) {
+        self.state().stream_failure = why;
+    }
+
     /// Runs until it is dropped.
     pub async fn run(&self) {
         // Times of PostgreSQL's last two answers, newest first.
@@ -153,6 +159,7 @@ impl ArchiveProgress {
             recoverable_unix_ms: state.coverage.recoverable(),
             waiting: waiting as u64,
             failure: state.failure.clone(),
+            stream_failure: state.stream_failure.clone(),
         }
     }
 }

@@ -73,7 +73,9 @@ impl Streamer {
             let done = match flushed.poll().await {
                 Ok(Some(position)) => {
                     let result = self.send(&mut sent, &mut chunks, position, at).await;
-                    result.map_err(|error| error_chain(&error))
+                    let result = result.map_err(|error| error_chain(&error));
+                    self.progress.set_stream_failure(result.clone().err());
+                    result
                 }
                 Ok(None) => Ok(()),
                 Err(error) => Err(error_chain(&error)),

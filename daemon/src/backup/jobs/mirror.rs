@@ -1,22 +1,31 @@
 //! Mirrors the cluster's repository to other repositories.
 //!
-//! The member that audits the archive does this. The result is not replicated, and nothing waits
-//! for it.
+//! One member does this, and nothing waits for it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_core::decide::leader::backups;
 use cluster_core::model::MemberName;
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::operations::job::JobKind;
 use cluster_host::clock::now_unix_ms;
 use futures_util::future::join_all;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::status::model::{LocalStatus, RepositoryCopy};
+use crate::status::job_store::{JobRecorder, JobStore};
+use crate::status::model::LocalStatus;
 
 use crate::backup::cli::BackupCli;
-use crate::backup::require_own_repository;
 use crate::config::MirrorTarget;
+
+/// Interval for checking whether a copy is due, and the least delay before a retry.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the primary may take to initialize a new repository.
+const STARTUP_GRACE: Duration = Duration::from_secs(20);
+/// A copy that takes longer than this and its interval is reported while it continues.
+const LATE_AFTER: Duration = Duration::from_secs(3600);
 
 /// The task that maintains the mirrors.
 pub struct MirrorTask {
@@ -30,8 +39,8 @@ pub struct MirrorTask {
     pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This host's boot clock.
     pub clock: fn() -> BootTime,
-    /// Publishes the state of the mirrors that this member maintains.
-    pub results: watch::Sender<Vec<RepositoryCopy>>,
+    /// Receives the outcomes.
+    pub jobs: JobStore,
 }
 
 impl MirrorTask {
@@ -45,63 +54,64 @@ impl MirrorTask {
     }
 
     async fn mirror_loop(&self, to: &MirrorTarget) {
+        let job = self.jobs.declare(JobKind::Copy, &to.repository);
+        let mut status = self.status.clone();
+        let _ = timeout(
+            STARTUP_GRACE,
+            status.wait_for(|it| it.own.health.repository.is_some()),
+        )
+        .await;
+        let mut wait = POLL_INTERVAL;
         loop {
-            tokio::time::sleep(to.interval).await;
-            let status = Arc::clone(&self.status.borrow());
-            match self.due(&status) {
-                Some(database) => {
-                    let copied = self.cli.copy(database, to).await;
-                    self.publish(to, copied.err().map(|error| error.to_string()));
-                }
-                None => self
-                    .results
-                    .send_modify(|all| all.retain(|mirror| mirror.repository != to.repository)),
+            sleep(wait.min(to.interval)).await;
+            let began = Instant::now();
+            if let Some(database) = self.due(&job, to)
+                && !self.copy(&job, database, to).await
+            {
+                // Retries take at most half of the time.
+                wait = began.elapsed().max(POLL_INTERVAL);
+            } else {
+                wait = POLL_INTERVAL;
             }
         }
     }
 
-    /// The system identifier to mirror, if this member is responsible.
-    fn due(&self, status: &LocalStatus) -> Option<u64> {
-        let is_own = require_own_repository(&status.state, &self.cli.repository).is_ok();
-        let is_mine = || {
-            status
-                .with_view((self.clock)(), backups::archive_checker)
-                .as_ref()
-                == Some(&self.me)
-        };
-        status
-            .state
-            .system_identifier
-            .filter(|_| is_own && is_mine())
+    /// The system identifier to mirror, if that is due and this member is responsible.
+    fn due(&self, job: &JobRecorder, to: &MirrorTarget) -> Option<u64> {
+        let record = job.record();
+        let age = Duration::from_millis(now_unix_ms().abs_diff(record.at));
+        if record.failure.is_none() && age < to.interval {
+            return None;
+        }
+        let (status, id) = (
+            Arc::clone(&self.status.borrow()),
+            JobKind::Copy.id(&to.repository),
+        );
+        let copier = status.with_view((self.clock)(), |view| backups::copier(view, &id))?;
+        self.cli
+            .database(&status.state)
+            .ok()
+            .filter(|_| copier == self.me)
     }
 
-    fn publish(&self, to: &MirrorTarget, failure: Option<String>) {
-        let now = now_unix_ms();
-        self.results.send_modify(|all| {
-            let before = all
-                .iter()
-                .position(|mirror| mirror.repository == to.repository);
-            let before = before.map(|index| all.remove(index));
-            let previous_failure = before.as_ref().and_then(|mirror| mirror.failure.as_ref());
-            if let Some(error) = &failure
-                && previous_failure != Some(error)
-            {
-                tracing::warn!(
-                    repository = to.repository,
-                    error,
-                    "could not update the repository copy"
-                );
+    /// Updates the mirror and records the outcome. Returns whether it succeeded.
+    async fn copy(&self, job: &JobRecorder, database: u64, to: &MirrorTarget) -> bool {
+        let mut copying = Box::pin(self.cli.copy(database, to));
+        let result = if let Ok(result) = timeout(LATE_AFTER.max(to.interval), &mut copying).await {
+            result
+        } else {
+            job.failed(&self.me, "copying has been running for over an hour");
+            copying.await
+        };
+        match &result {
+            Ok(_) => job.succeeded(now_unix_ms()),
+            Err(error) => {
+                if job.record().failure.is_none() {
+                    tracing::warn!(repository = to.repository, %error, "could not update the repository copy");
+                }
+                job.failed(&self.me, &error.to_string());
             }
-            let copied = match failure {
-                None => Some(now),
-                Some(_) => before.as_ref().and_then(|mirror| mirror.copied_unix_ms),
-            };
-            all.push(RepositoryCopy {
-                repository: to.repository.clone(),
-                copied_unix_ms: copied,
-                failure,
-                since: (self.clock)(),
-            });
-        });
+        }
+        result.is_ok()
     }
 }

@@ -1,5 +1,6 @@
 //! One attempt to deliver an event, and what the endpoint's response means.
 
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 use cluster_proto::v1;
@@ -22,7 +23,11 @@ const ERROR_BODY_BYTES: usize = 4096;
 pub(super) enum Outcome {
     Delivered,
     /// The endpoint will never accept this event, but may accept others.
-    Rejected(String),
+    Rejected {
+        error: String,
+        /// False if the event closes an alert that was never opened.
+        is_fault: bool,
+    },
     /// The event must be sent again.
     Failed(Failure),
 }
@@ -36,7 +41,7 @@ pub(super) struct Failure {
     pub retry_after: Duration,
 }
 
-pub(super) fn client() -> Result<Client, reqwest::Error> {
+fn build_client(url: &str) -> Result<Client, reqwest::Error> {
     // The client needs a crypto provider. In clusterd one is already installed, so the error is
     // ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -46,22 +51,30 @@ pub(super) fn client() -> Result<Client, reqwest::Error> {
             .timeout(REQUEST_TIMEOUT)
             .redirect(redirect::Policy::none())
     };
-    builder().build().or_else(|error| {
-        tracing::warn!(
-            error = cluster_host::error_chain(&error),
-            "https webhooks will fail; install ca-certificates and restart clusterd"
-        );
-        // No server is trusted. Plain HTTP works, and the metrics count the other attempts.
-        builder().tls_certs_only([]).build()
-    })
+    match builder().build() {
+        // Plain HTTP needs no CA certificates.
+        Err(_) if Url::parse(url).is_ok_and(|url| url.scheme() == "http") => {
+            builder().tls_certs_only([]).build()
+        }
+        built => built,
+    }
 }
 
 pub(super) struct Endpoint {
     pub hook: WebhookConfig,
-    pub client: Client,
+    pub client: OnceLock<Client>,
 }
 
 impl Endpoint {
+    /// Builds the client on first use, which is retried until the host has CA certificates.
+    pub fn client(&self) -> Result<&Client, reqwest::Error> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let client = build_client(&self.hook.url)?;
+        Ok(self.client.get_or_init(|| client))
+    }
+
     /// Posts the event, following redirects within the endpoint's origin.
     pub async fn deliver(&self, source: Source<'_>, event: &v1::Event) -> Outcome {
         let (path, body) = body(self.hook.format, self.key(), source, event);
@@ -101,7 +114,7 @@ impl Endpoint {
     async fn post(&self, url: &str, body: &str) -> Result<Response, reqwest::Error> {
         let key = self.key();
         let request = self
-            .client
+            .client()?
             .post(url)
             .header("content-type", "application/json")
             .body(body.to_owned());
@@ -127,10 +140,14 @@ impl Endpoint {
         let is_wrong_key = self.hook.format == WebhookFormat::Pagerduty
             && status == StatusCode::BAD_REQUEST
             && mentions_routing_key(response).await;
+        let rejected = |is_fault| Outcome::Rejected {
+            error: status.to_string(),
+            is_fault,
+        };
         let error = match status.as_u16() {
             400 if is_wrong_key => format!("{status}: invalid routing key"),
-            400 | 409 | 413 | 422 => return Outcome::Rejected(status.to_string()),
-            404 if closes_alert => return Outcome::Rejected(status.to_string()),
+            400 | 409 | 413 | 422 => return rejected(true),
+            404 if closes_alert => return rejected(false),
             300..=399 => format!("{status}: redirect not followed; set url to the final address"),
             _ => status.to_string(),
         };

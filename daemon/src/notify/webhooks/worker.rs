@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::state::Identity;
-use cluster_core::model::{ClusterState, Estimate};
+use cluster_core::model::{ClusterState, Estimate, RequestKind};
+use cluster_host::clock::now_unix_ms;
+use cluster_host::error_chain;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -14,11 +16,12 @@ use super::payload::{Source, resolves_outage};
 use super::positions::Positions;
 use super::queue::{Notification, Queue};
 use crate::status::events::{account_of, change_of};
+use crate::status::job_store::JobRecorder;
 use crate::status::model::{LocalStatus, WebhookStats};
 
 /// The initial delay between attempts; it doubles up to `MAX_RETRY_DELAY`.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// How long an activation waits for its outage, which the leader records just after it.
 const OUTAGE_WAIT: Duration = Duration::from_secs(1);
 
@@ -40,11 +43,16 @@ pub(super) struct Worker {
     pub endpoint: Arc<Endpoint>,
     pub status: watch::Receiver<Arc<LocalStatus>>,
     pub positions: watch::Sender<Positions>,
+    pub job: JobRecorder,
     pub stats: watch::Sender<Vec<WebhookStats>>,
 }
 
 impl Worker {
     pub async fn run(mut self) {
+        tokio::spawn(report_obstacle(
+            Arc::clone(&self.endpoint),
+            self.job.clone(),
+        ));
         loop {
             let latest = Arc::clone(&self.status.borrow_and_update());
             if latest.raft.is_ready_leader
@@ -77,6 +85,9 @@ impl Worker {
                 let next = queue.front().cloned();
                 attempt = next.map(|next| self.attempt(identity, next, backoff.wait));
             }
+            if attempt.is_none() {
+                self.dismiss_after_reload(&latest.state);
+            }
             let finished = tokio::select! {
                 changed = self.status.changed() => match changed {
                     Ok(()) => None,
@@ -91,6 +102,18 @@ impl Worker {
                     backoff = Backoff::default();
                 }
             }
+        }
+    }
+
+    /// A rejected event is not sent again, so no retry can end its failure.
+    fn dismiss_after_reload(&self, state: &ClusterState) {
+        let failed_at = self.job.record().at;
+        let mut later = state
+            .requests
+            .values()
+            .filter(|request| request.at_unix_ms > failed_at);
+        if later.any(|request| matches!(request.kind, RequestKind::Reload { .. })) {
+            self.job.dismiss();
         }
     }
 
@@ -151,16 +174,23 @@ impl Worker {
 
     /// Counts and logs an outcome. Returns whether the event needs no further attempt.
     fn settle(&self, index: u64, outcome: Outcome, backoff: &mut Backoff) -> bool {
-        let webhook = self.name();
+        let (webhook, me) = (self.name(), self.status.borrow().me.clone());
         match outcome {
             Outcome::Delivered => {
                 if !backoff.error.is_empty() {
                     tracing::info!(webhook, index, "webhook delivery resumed");
                 }
                 self.update_stats(|stats| stats.delivered += 1);
+                self.job.succeeded(now_unix_ms());
                 true
             }
-            Outcome::Rejected(error) => {
+            Outcome::Rejected { error, is_fault } => {
+                if is_fault {
+                    self.job
+                        .failed(&me, &format!("an event was rejected: {error}"));
+                } else {
+                    self.job.dismiss();
+                }
                 tracing::error!(webhook, index, error, "webhook endpoint rejected an event");
                 self.update_stats(|stats| {
                     stats.failed += 1;
@@ -173,6 +203,7 @@ impl Worker {
                     log_failure(webhook, index, &failure);
                 }
                 self.update_stats(|stats| stats.failed += 1);
+                self.job.failed(&me, &failure.error);
                 backoff.delay = (backoff.delay * 2).clamp(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
                 backoff.wait = backoff.delay.max(failure.retry_after);
                 backoff.error = failure.error;
@@ -192,6 +223,18 @@ impl Worker {
             }
         });
     }
+}
+
+/// Reports a webhook that this member could not call, before there is an event for it.
+async fn report_obstacle(endpoint: Arc<Endpoint>, job: JobRecorder) {
+    while let Err(error) = endpoint.client() {
+        job.set_obstacle(Some(format!(
+            "{}; install ca-certificates",
+            error_chain(&error)
+        )));
+        sleep(MAX_RETRY_DELAY).await;
+    }
+    job.set_obstacle(None);
 }
 
 /// Waits for the attempt, or forever if there is none.

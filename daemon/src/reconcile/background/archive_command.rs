@@ -1,33 +1,83 @@
-//! Reports a failing `archive_command` from the member's config file.
+//! Records the outcomes of `archive_command` as PostgreSQL sees them, which includes calls that hang
+//! or never reach the daemon.
 
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::operations::job::JobKind;
+use cluster_host::clock::now_unix_ms;
+use cluster_postgres::ArchiverStatus;
+use tokio::time::Instant;
 
+use crate::status::job_store::JobRecorder;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
 
 const CHECK: &str = "archive-command";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// A segment of 16 MB takes this long at 2 Mbit/s.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 impl BackgroundTasks {
-    /// Runs until the runtime ends.
-    pub async fn watch_archive_command(self) {
+    /// Runs until the runtime ends. `external` is the job of the operator's own command, which runs
+    /// once the repository has the file.
+    pub async fn watch_archiver(self, external: Option<JobRecorder>) {
+        let own = self.findings.job_store.declare(JobKind::Archive, "");
         let mut tick = interval(CHECK_EVERY);
+        // Earlier successes may be those of another command.
+        let mut counted_until = now_unix_ms();
+        let mut waiting_since = None;
         loop {
             tick.tick().await;
-            if self.serving_epoch().is_none() {
+            let archive = self.findings.health().archive;
+            if self.serving_epoch().is_none() || archive.is_none() && external.is_none() {
                 self.findings.set_check(CHECK, None);
-            } else if let Ok(file) = self.postgres.sessions().failing_archive_file().await {
-                let result = file.map_or(CheckResult::Passed, |file| {
-                    CheckResult::failed(
-                        format!("archive_command fails for {file}"),
-                        "see its output in the server log; pg_wal grows until it succeeds",
-                    )
-                });
+                waiting_since = None;
+                continue;
+            }
+            let Ok(archiver) = self.postgres.sessions().archiver().await else {
+                continue;
+            };
+            let has_stored = archive
+                .as_ref()
+                .is_none_or(|archive| archive.newest.is_some());
+            let jobs = archive.as_ref().map(|_| &own).into_iter().chain(&external);
+            if let Some(at) = archiver
+                .archived_unix_ms
+                .filter(|at| has_stored && *at > counted_until)
+            {
+                jobs.for_each(|job| job.succeeded(at));
+                (counted_until, waiting_since) = (at, None);
+            } else if archiver.waiting.is_none() {
+                jobs.for_each(JobRecorder::dismiss);
+            }
+            waiting_since = archiver
+                .waiting
+                .as_ref()
+                .map(|_| waiting_since.unwrap_or_else(Instant::now));
+            let failure = waiting_since.and_then(|since| failure(&archiver, since.elapsed()));
+            if let Some(why) = &failure {
+                let is_own = archive.is_some_and(|archive| archive.failure.is_some());
+                let job = external.as_ref().filter(|_| !is_own).unwrap_or(&own);
+                job.failed(&self.me, why);
+                archiver.wake();
+            }
+            if external.is_some() {
+                let remedy = "see its output in the server log; pg_wal grows until it succeeds";
+                let result =
+                    failure.map_or(CheckResult::Passed, |why| CheckResult::failed(why, remedy));
                 self.findings.set_check(CHECK, Some(result));
             }
         }
     }
+}
+
+fn failure(archiver: &ArchiverStatus, waited: Duration) -> Option<String> {
+    let file = archiver.waiting.as_ref()?;
+    // If the command is not found or is killed, the archiver exits without counting a failure.
+    if archiver.has_failed || archiver.pid.is_none() && waited > CHECK_EVERY {
+        return Some(format!("archive_command fails for {file}"));
+    }
+    (waited > STALLED_AFTER).then(|| format!("archive_command hangs for {file}"))
 }

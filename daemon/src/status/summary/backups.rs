@@ -1,51 +1,32 @@
 //! Problems with WAL archiving, scheduled jobs and recovery objectives.
 
 use cluster_core::model::backup::objectives::ObjectiveStatus;
+use cluster_core::model::cluster::check::DATA_INTEGRITY;
+use cluster_core::model::operations::job::JobKind;
 use cluster_proto::v1;
 
 use super::{Findings, problem};
 
 pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
     let problems = &mut findings.problems;
-    problems.extend(archiving(status));
+    let jobs = status
+        .jobs
+        .iter()
+        .filter(|job| !has_failed_check(status, job));
+    problems.extend(jobs.filter_map(|job| job.problem.clone()));
     problems.extend(status.audit.as_ref().and_then(audit));
-    for (name, job) in [
-        ("backup", &status.backups),
-        ("verification", &status.verifications),
-        ("pruning", &status.prunings),
-    ] {
-        problems.extend(job.as_ref().and_then(|job| failed_run(name, job)));
-    }
-    let verdicts = status.verdicts.iter();
-    for line in verdicts.filter(|line| line.code == "copy-failed") {
-        problems.push(problem(
-            &line.code,
-            &status.answered_by,
-            "A secondary copy of the backup repository is incomplete",
-            &line.text,
-            "check that the secondary repository is reachable and has free space",
-        ));
-    }
     for objective in &status.objectives {
         judge_objective(objective, findings);
     }
 }
 
-fn archiving(status: &v1::Status) -> Option<v1::Problem> {
-    let mut members = status.members.iter();
-    let primary = members.find(|member| member.name == status.primary)?;
-    let archive = primary.archive.as_ref()?;
-    (!archive.failure.is_empty()).then(|| {
-        problem(
-            "archive-failing",
-            &primary.name,
-            format!("WAL archiving is failing on {}", primary.name),
-            format!(
-                "{} (WAL files waiting: {})",
-                archive.failure, archive.waiting
-            ),
-            "make the repository reachable and writable; WAL accumulates on the primary until then",
-        )
+/// Whether a readiness check already reports the job's failure.
+fn has_failed_check(status: &v1::Status, job: &v1::Job) -> bool {
+    let member = job.problem.as_ref().map(|problem| &problem.member);
+    let is_scrub = job.kind == JobKind::Scrub.as_str();
+    status.failed_checks().any(|check| {
+        Some(&check.member) == member
+            && (check.name == job.kind || is_scrub && check.name == DATA_INTEGRITY)
     })
 }
 
@@ -78,20 +59,6 @@ fn audit(audit: &v1::ArchiveAudit) -> Option<v1::Problem> {
             "check the repository; `clusterctl dr status` shows what can be restored",
         )
     })
-}
-
-fn failed_run(name: &str, job: &v1::ScheduledBackups) -> Option<v1::Problem> {
-    let run = job.newest.as_ref().filter(|run| !run.failure.is_empty())?;
-    Some(problem(
-        &format!("{name}-failed"),
-        &run.member,
-        format!("The last {name} failed on {}", run.member),
-        &run.failure,
-        format!(
-            "check the log of {}; this clears when a later {name} succeeds",
-            run.member
-        ),
-    ))
 }
 
 fn judge_objective(objective: &v1::Objective, findings: &mut Findings) {

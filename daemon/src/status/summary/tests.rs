@@ -1,9 +1,12 @@
 //! The verdict for a healthy cluster and for each kind of fault.
 
+use cluster_core::decide::explain::jobs::{Job, JobState};
+use cluster_core::model::operations::job::{JobFailure, JobKind};
 use cluster_proto::v1;
 use cluster_proto::v1::CheckResult::{Failed, Passed, Unknown, Warning};
 
 use super::{json, summarize};
+use crate::status::jobs;
 
 fn check(member: &str, name: &str, result: v1::CheckResult) -> v1::Check {
     v1::Check {
@@ -154,19 +157,17 @@ fn a_standby_cluster_needs_a_standby_leader_instead_of_a_primary() {
 #[test]
 fn backup_faults_degrade_the_cluster() {
     let mut status = cluster(&[]);
-    status.members[0].archive = Some(v1::Archive {
-        failure: "no space".to_owned(),
-        ..Default::default()
-    });
+    for kind in [JobKind::Archive, JobKind::Backup] {
+        let failure = JobFailure::on(&"n1".parse().expect("a name"), "no space");
+        status.jobs.push(jobs::encode(&Job {
+            kind,
+            target: String::new(),
+            last_success_unix_ms: None,
+            state: JobState::Failing(failure),
+        }));
+    }
     status.audit = Some(v1::ArchiveAudit {
         missing: 1,
-        ..Default::default()
-    });
-    status.backups = Some(v1::ScheduledBackups {
-        newest: Some(v1::BackupRun {
-            failure: "no space".to_owned(),
-            ..Default::default()
-        }),
         ..Default::default()
     });
     for (name, verdict) in [
@@ -183,8 +184,8 @@ fn backup_faults_degrade_the_cluster() {
     }
     let codes = [
         "archive-failing",
-        "wal-gap",
         "backup-failed",
+        "wal-gap",
         "objective-breached",
         "objective-not-measured",
     ];

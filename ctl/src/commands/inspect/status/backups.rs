@@ -44,7 +44,7 @@ impl Screen {
     /// Shows the scheduled jobs and the recovery objectives.
     pub(super) fn backups(&mut self, status: &v1::Status, now: u64) {
         if let Some(audit) = &status.audit {
-            let (is_good, text) = dr::describe_recovery_window(audit, now);
+            let (is_good, text) = dr::describe_recovery_window(status, audit, now);
             // Show only problems here; `dr status` also shows a clean audit.
             if !is_good {
                 self.line("Restorable", &self.paint.bad(&text));

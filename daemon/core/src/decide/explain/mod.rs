@@ -6,6 +6,7 @@
 mod checks;
 pub mod fault_tolerance;
 pub(super) mod health;
+pub mod jobs;
 pub mod sync_status;
 
 use std::fmt;

@@ -8,6 +8,7 @@ use crate::change::Command;
 use crate::model::MemberName;
 use crate::model::backup::run::{BackupOutcome, BackupRun, MAX_RUN_ATTEMPTS, RunKind};
 use crate::model::cluster::view::ClusterView;
+use crate::model::operations::job::JobId;
 
 use super::snapshots::{UNREACHABLE_LIMIT, copy_cost};
 use super::{Verdict, propose};
@@ -116,6 +117,16 @@ pub fn archive_checker(view: &ClusterView) -> Option<MemberName> {
     choose_runner(view, RunKind::Verify)
         .ok()
         .map(|(name, _)| name)
+}
+
+/// The member that updates an off-site copy: one that has it configured, preferably a standby.
+/// Objects are copied as they are stored, so it needs no private key.
+pub fn copier(view: &ClusterView, copy: &JobId) -> Option<MemberName> {
+    let able = view.state.databases().filter_map(|(name, _)| {
+        view.fresh(name)?.health.job_records.get(copy)?;
+        Some((copy_cost(view, name)?, name))
+    });
+    able.min().map(|(_, name)| name.clone())
 }
 
 /// Chooses the member for a job: a streaming standby, preferably not the Raft leader, or else the

@@ -11,7 +11,9 @@ use crate::decide::reason::Reason;
 use crate::model::backup::drill::{Drill, DrillKind, DrillRequest, DrillResult, DrillRunner};
 use crate::model::cluster::check::is_advisory;
 use crate::model::cluster::view::ClusterView;
-use crate::model::{ClusterState, EventKind, MemberReport, PostgresStatus, RecoverySettings};
+use crate::model::{
+    ClusterState, EventKind, MemberReport, PostgresStatus, RecoverySettings, Recurrence, Settings,
+};
 
 use super::snapshots::UNREACHABLE_LIMIT;
 use super::{Verdict, propose};
@@ -148,7 +150,8 @@ fn scheduled(view: &ClusterView, kind: DrillKind) -> Option<Verdict> {
         return None;
     }
     let handled = view.state.drills.latest_due(kind).unwrap_or(0);
-    let due = schedule.next(handled.max(scheduled_since(view.state, kind)))?;
+    let since = scheduled_since(view.state, |all| all.recovery.drill_schedule(kind));
+    let due = schedule.next(handled.max(since))?;
     let window = window_of(settings, due)?;
     // A new leader has only its own report at first.
     if now < window.start || view.leading_for < view.fresh_within() {
@@ -186,7 +189,7 @@ fn scheduled(view: &ClusterView, kind: DrillKind) -> Option<Verdict> {
 
 /// When a drill that is due at `due` may start: in the rest of the window that is open then, or
 /// else in the next one. Without `drill_window`, a window opens at `due`.
-fn window_of(settings: &RecoverySettings, due: u64) -> Option<Range<u64>> {
+pub(crate) fn window_of(settings: &RecoverySettings, due: u64) -> Option<Range<u64>> {
     let end = |start: u64| start.saturating_add(settings.drill_window_length_ms);
     let opens = &settings.drill_window;
     if opens.is_off() {
@@ -200,11 +203,13 @@ fn window_of(settings: &RecoverySettings, due: u64) -> Option<Range<u64>> {
 
 /// When the schedule got its current value. Earlier times are never due, so setting a schedule does
 /// not inject a fault at once.
-fn scheduled_since(state: &ClusterState, kind: DrillKind) -> u64 {
-    let current = state.settings.recovery.drill_schedule(kind);
+pub(crate) fn scheduled_since(
+    state: &ClusterState,
+    schedule: impl Fn(&Settings) -> &Recurrence,
+) -> u64 {
+    let current = schedule(&state.settings);
     let revisions = state.settings_log.iter().rev();
-    let unchanged =
-        revisions.take_while(|old| old.settings.recovery.drill_schedule(kind) == current);
+    let unchanged = revisions.take_while(|old| schedule(&old.settings) == current);
     let set_at = unchanged.last().map_or(0, |oldest| oldest.at_unix_ms);
     let events = state.history.iter();
     let mut starts = events

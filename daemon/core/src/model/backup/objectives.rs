@@ -63,9 +63,11 @@ enum Measured {
 }
 
 /// Evaluates all objectives. All commits before `recoverable_unix_ms` are in the repository.
+/// `manually_verified_unix_ms` is the last success of `clusterctl backup verify`.
 pub fn objectives(
     state: &ClusterState,
     recoverable_unix_ms: Option<u64>,
+    manually_verified_unix_ms: Option<u64>,
     now_unix_ms: u64,
 ) -> Vec<Objective> {
     let limits = &state.settings.recovery;
@@ -75,7 +77,9 @@ pub fn objectives(
     let backup = state.stored_backup();
     let verification = state.newest_success(RunKind::Verify);
     let scheduled_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
-    let verified_at = scheduled_at.max(protection.map(|(at, _)| at));
+    let verified_at = scheduled_at
+        .max(protection.map(|(at, _)| at))
+        .max(manually_verified_unix_ms);
     vec![
         failover_objective(state, now_unix_ms),
         evaluate(
@@ -116,6 +120,9 @@ pub fn objectives(
             limits.verification_age_ms,
             verified_at.map(Measured::Since),
             match verification {
+                _ if verified_at != scheduled_at && verified_at == manually_verified_unix_ms => {
+                    "on request".to_owned()
+                }
                 _ if verified_at != scheduled_at => "by the handoff".to_owned(),
                 Some(run) => format!("by {}", run.backup_member),
                 None => "no scheduled verification has succeeded".to_owned(),

@@ -11,7 +11,7 @@ use super::volumes::MissingVolume;
 use crate::model::backup::archive_audit::ArchiveAudit;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
-use crate::model::operations::{integrity::IntegrityReport, open::ManualJob};
+use crate::model::operations::{integrity::IntegrityReport, job::JobRecords, open::ManualJob};
 use crate::model::replication::slots::SlotReport;
 use crate::model::replication::sync_standbys::SyncReport;
 use crate::model::settings::parameters::NEEDED_BY_RECOVERY;
@@ -212,6 +212,9 @@ pub struct Health {
     /// A description of the progress of the copy that the member is making for a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<String>,
+    /// The outcomes of jobs, whichever member ran them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub job_records: JobRecords,
     /// The latest result of each check, by its name, such as `replication-login`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub checks: BTreeMap<String, CheckResult>,
@@ -254,7 +257,7 @@ pub struct Health {
     /// On a primary: the stalled standbys whose replication connection shows no network fault.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub intact_links: BTreeSet<MemberName>,
-    /// The running manual jobs, and the last manual verification that ended.
+    /// The running manual jobs, and the last manual verification and prune that ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<ManualJob>,
 }
@@ -410,6 +413,9 @@ pub struct ArchiveReport {
     pub waiting: u64,
     /// Set if the last attempt failed.
     pub failure: Option<ArchiveFailure>,
+    /// Why the current, partial segment could not be uploaded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream_failure: Option<String>,
 }
 
 /// An ongoing WAL archiving failure.

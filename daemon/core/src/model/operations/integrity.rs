@@ -113,6 +113,9 @@ pub struct IntegrityReport {
     pub damage: Option<Damage>,
     /// The latest scrub of this incarnation.
     pub last_scrub: Option<Scrub>,
+    /// When a complete scrub on this member last found nothing, if that is not `last_scrub`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_success_unix_ms: Option<u64>,
     /// Whether a scrub is running.
     pub is_scrubbing: bool,
     /// Evidence arrived after the latest scrub began.
@@ -136,6 +139,15 @@ impl IntegrityReport {
             && last.is_some_and(|last| last.index >= index && last.error.is_none())
     }
 
+    /// When a complete scrub on this member last found nothing.
+    pub fn last_success_unix_ms(&self) -> Option<u64> {
+        let last = self.last_scrub.as_ref();
+        let clean = last.filter(|last| last.error.is_none() && !self.is_confirmed_corrupt());
+        clean
+            .map(|last| last.ended_unix_ms)
+            .or(self.earlier_success_unix_ms)
+    }
+
     /// Records evidence from outside a scrub.
     pub fn suspect(&mut self, detail: &str) {
         self.has_new_evidence = true;
@@ -152,6 +164,7 @@ impl IntegrityReport {
             return;
         }
         self.incarnation = incarnation;
+        self.earlier_success_unix_ms = self.last_success_unix_ms();
         self.last_scrub = None;
         if self.damage.take().is_some() {
             self.suspect(
@@ -199,6 +212,7 @@ impl IntegrityReport {
 
     /// Records the end of a scrub, and the damage that it found.
     pub fn finish_scrub(&mut self, mut scrub: Scrub, found: Option<&str>) {
+        self.earlier_success_unix_ms = self.last_success_unix_ms();
         if let Some(detail) = found {
             self.damage = Some(Damage {
                 detail: bounded(detail),
@@ -217,7 +231,7 @@ impl IntegrityReport {
 }
 
 /// One line of limited length. The text can contain the names of users' objects.
-fn bounded(text: &str) -> String {
+pub(super) fn bounded(text: &str) -> String {
     let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     printable.take(MAX_TEXT_CHARS).collect()
 }

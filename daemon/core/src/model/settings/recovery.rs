@@ -20,7 +20,7 @@ const SCRUB_RATE: u64 = 32 << 20;
 const DRILL_WINDOW_LENGTH_MS: u64 = 3_600_000;
 
 /// The depth of a scheduled verification. Each level includes the previous ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VerifyLevel {
     /// Checks every object of the backup.

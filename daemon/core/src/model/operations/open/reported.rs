@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Operation, OperationKind as Kind};
-use crate::model::RunKind;
 use crate::model::cluster::view::ClusterView;
+use crate::model::operations::job::{JobFailure, JobId, JobKind, JobRecord};
+use crate::model::{MemberReport, RunKind};
 
 /// A backup, verification or prune that an operator requested from one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +20,23 @@ pub struct ManualJob {
     pub ended_unix_ms: Option<u64>,
     /// Why it failed.
     pub failure: Option<String>,
+}
+
+impl MemberReport {
+    /// What the member knows about a job, including its own manual runs.
+    pub fn job_record(&self, id: &JobId) -> JobRecord {
+        let manual = self.health.jobs.iter().filter_map(|job| {
+            id.target(JobKind::from(job.what))?;
+            let failure = job
+                .failure
+                .as_ref()
+                .map(|why| JobFailure::on(&self.member, why));
+            Some(JobRecord::of(job.ended_unix_ms?, failure))
+        });
+        manual
+            .chain(self.health.job_records.get(id).cloned())
+            .collect()
+    }
 }
 
 impl ClusterView<'_> {
