@@ -86,7 +86,7 @@ pub(crate) struct Session {
     client: Client,
     database: String,
     /// The `server_version_num` that the server announced. `None` for a beta version.
-    server_version: Option<u32>,
+    pub server_version: Option<u32>,
     /// A cache of prepared statements: the same few run many times per second.
     prepared: Mutex<HashMap<String, Statement>>,
     driver: tokio::task::JoinHandle<()>,

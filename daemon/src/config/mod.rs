@@ -81,6 +81,8 @@ pub struct Config {
     pub reconcile: ReconcileOptions,
     /// Whether `[postgres.parameters]` has the operator's own `archive_command`.
     pub has_external_archiver: bool,
+    /// The operator's own `archive_command` and `restore_command`, by name.
+    pub external_commands: [(&'static str, Option<String>); 2],
     /// The path of `clusterd-backup`.
     pub backup_binary: PathBuf,
     /// The guard process, which fences PostgreSQL when the lease expires.

@@ -144,6 +144,7 @@ pub(super) fn start_loops(
     let publisher = subsystems.publisher(prepared.not_granted, components.telemetry);
     let snapshots = subsystems.snapshot_context(components.backup_lock);
 
+    super::host::start(&subsystems, &components.secret);
     subsystems.start_job_store();
     subsystems.start_archive_check();
     subsystems.start_readiness_checks(components.reserve);

@@ -8,6 +8,7 @@ mod components;
 pub mod deferred;
 pub mod forget;
 mod from_config;
+mod host;
 mod listeners;
 mod loops;
 pub mod pid1;

@@ -62,6 +62,67 @@ pub fn find_autostarts(root: &Path, unit: Option<&str>, config_file: &Path) -> V
     found
 }
 
+/// What would go wrong at boot: one of our `units` does not start, or the distribution starts a
+/// server in `data_dir`.
+pub fn boot_problems(root: &Path, units: &[String], data_dir: Option<&Path>) -> Vec<Autostart> {
+    let mut found = Vec::new();
+    for unit in units {
+        let link = root.join(UNIT_DIRECTORIES[0]).join(unit).read_link();
+        let is_masked = link.is_ok_and(|target| target == Path::new("/dev/null"));
+        if is_masked || enabled_in(root, unit).is_none() {
+            let unmask = if is_masked {
+                format!("systemctl unmask {unit}; ")
+            } else {
+                String::new()
+            };
+            found.push(Autostart {
+                description: format!("{unit} is not enabled to start at boot"),
+                fix: format!("{unmask}systemctl enable {unit}"),
+            });
+        }
+    }
+    let Some(data_dir) = data_dir.and_then(|path| path.canonicalize().ok()) else {
+        return found;
+    };
+    let is_ours = |path: &str| {
+        Path::new(path)
+            .canonicalize()
+            .is_ok_and(|path| path == data_dir)
+    };
+    let names = |path: &str| files::names(&root.join(path)).unwrap_or_default();
+    let mut rivals = names("etc/systemd/system/multi-user.target.wants");
+    rivals.retain(|unit| {
+        unit.starts_with("postgres")
+            && unit_text(root, unit)
+                .lines()
+                .filter_map(|line| line.trim().strip_prefix("Environment="))
+                .flat_map(str::split_whitespace)
+                .filter_map(|word| word.trim_matches('"').strip_prefix("PGDATA="))
+                .next_back()
+                .is_some_and(is_ours)
+    });
+    for version in names("etc/postgresql") {
+        for name in names(&format!("etc/postgresql/{version}")) {
+            let file = root.join(format!("etc/postgresql/{version}/{name}/postgresql.conf"));
+            let parameters =
+                cluster_postgres::parse_conf_file(&files::read_lossy(&file).unwrap_or_default());
+            if parameters
+                .get("data_directory")
+                .is_some_and(|path| is_ours(path))
+            {
+                found.extend(find_autostarts(root, None, &file));
+                rivals.push(format!("postgresql@{version}-{name}.service"));
+            }
+        }
+    }
+    rivals.retain(|unit| enabled_in(root, unit).is_some());
+    found.extend(rivals.iter().map(|unit| Autostart {
+        description: format!("{unit} starts a server in this member's data directory at boot"),
+        fix: format!("systemctl disable {unit}"),
+    }));
+    found
+}
+
 /// The symbolic link by which the unit is enabled.
 fn enabled_in(root: &Path, unit: &str) -> Option<PathBuf> {
     files::with_extension(&root.join("etc/systemd/system"), &["wants", "requires"])
@@ -73,6 +134,16 @@ fn enabled_in(root: &Path, unit: &str) -> Option<PathBuf> {
 
 /// The effective `Restart=` of the unit and its drop-ins, if it applies to a clean exit.
 fn restart_policy(root: &Path, unit: &str) -> Option<String> {
+    unit_text(root, unit)
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("Restart="))
+        .next_back()
+        .filter(|value| ["always", "on-success"].contains(value))
+        .map(str::to_owned)
+}
+
+/// The unit's file and its drop-ins, in the order in which they apply.
+fn unit_text(root: &Path, unit: &str) -> String {
     let template = unit
         .split_once('@')
         .map(|(name, _)| format!("{name}@.service"));
@@ -88,13 +159,7 @@ fn restart_policy(root: &Path, unit: &str) -> Option<String> {
             texts.extend(drop_ins(&root.join(directory).join(format!("{name}.d"))));
         }
     }
-    texts
-        .iter()
-        .flat_map(|text| text.lines())
-        .filter_map(|line| line.trim().strip_prefix("Restart="))
-        .next_back()
-        .filter(|value| ["always", "on-success"].contains(value))
-        .map(str::to_owned)
+    texts.join("\n")
 }
 
 fn drop_ins(directory: &Path) -> Vec<String> {
@@ -153,6 +218,39 @@ mod tests {
         assert_eq!(find_autostarts(root, Some(unit), &config).len(), 2);
         write(root, "etc/postgresql/15/main/start.conf", "manual\n");
         assert_eq!(find_autostarts(root, None, &config), []);
+    }
+
+    #[test]
+    fn only_our_units_may_start_on_our_data() {
+        let directory = tempfile::tempdir().unwrap();
+        let (root, wants) = (
+            directory.path(),
+            "etc/systemd/system/multi-user.target.wants",
+        );
+        let fixes = || {
+            Vec::from_iter(
+                boot_problems(root, &["clusterd.service".to_owned()], Some(root))
+                    .into_iter()
+                    .map(|found| found.fix),
+            )
+        };
+        assert_eq!(fixes(), ["systemctl enable clusterd.service"]);
+        write(root, &format!("{wants}/clusterd.service"), "");
+        write(root, &format!("{wants}/postgresql-15.service"), "");
+        write(root, "etc/postgresql/15/main/start.conf", "auto\n");
+        for (data, problems) in [("/", 0), (root.to_str().unwrap(), 2)] {
+            write(
+                root,
+                "etc/postgresql/15/main/postgresql.conf",
+                &format!("data_directory = '{data}' # x"),
+            );
+            write(
+                root,
+                "lib/systemd/system/postgresql-15.service",
+                &format!("Environment=PGDATA={data}/"),
+            );
+            assert_eq!(fixes().len(), problems, "{:?}", fixes());
+        }
     }
 
     #[test]

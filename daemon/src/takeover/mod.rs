@@ -28,6 +28,7 @@ use cluster_postgres::{PostgresOptions, ServerFacts, UnmanagedServer};
 use crate::config::Config;
 use crate::reconcile::durable::DurableRecord;
 
+pub(crate) use autostart::boot_problems;
 use checks::{AssessmentInput, Blocker, Findings};
 pub use context::{RuntimeHold, TakeoverContext};
 pub use first_start::{RolledBack, StartGuard, remove_rollback_note};

@@ -102,6 +102,10 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         reconcile: reconcile.unwrap_or_default(),
         guard,
         has_external_archiver: archives.external_archive.is_some(),
+        external_commands: [
+            ("archive_command", archives.external_archive.clone()),
+            ("restore_command", archives.external_restore.clone()),
+        ],
         backup_binary: archives.binary,
         backup: archives.backup,
         upstream_repository: archives.upstream,

@@ -70,6 +70,7 @@ pub fn is_advisory(name: &str) -> bool {
         DATA_LAYOUT,
         HBA_ORDER,
         PAIRED_ADDRESSES,
+        super::host::POSTGRES_VERSION,
         PREWARM,
         REPLAY_BACKLOG,
         TABLE_STATISTICS,
@@ -118,6 +119,15 @@ impl CheckResult {
             message,
             remedy: remedy.into(),
         })
+    }
+
+    /// A failure that lists the problems, or a pass if there are none.
+    pub fn of(problems: &[String], remedy: &str) -> CheckResult {
+        if problems.is_empty() {
+            CheckResult::Passed
+        } else {
+            CheckResult::failed(problems.join("; "), remedy)
+        }
     }
 
     /// The problem, if the check failed.

@@ -209,6 +209,9 @@ pub struct Health {
     /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collations: Option<Collations>,
+    /// What is compared between hosts. Absent in releases up to 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Box<super::host::HostFacts>>,
     /// A description of the progress of the copy that the member is making for a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<String>,

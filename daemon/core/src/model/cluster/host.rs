@@ -1,0 +1,65 @@
+//! What members compare about their hosts, because it cannot live in the cluster settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::collations::Collations;
+
+/// Name of the check that tries the locales, collations and libraries that the databases use.
+pub const DATABASE_DEPENDENCIES: &str = "database-dependencies";
+
+/// Name of the check that the configured callbacks and commands can be executed.
+pub const COMMANDS: &str = "commands";
+
+/// Name of the check that compares a member's local configuration with the primary's.
+pub const HOST_DIFFERENCES: &str = "host-differences";
+
+/// Name of the check that finds members with an older minor version of PostgreSQL.
+pub const POSTGRES_VERSION: &str = "postgres-version";
+
+/// For each dependency of the databases: its checksum, and the OID of the first database that has it.
+/// A standby has no statistics of writes, and learns from the primary's list where to look again.
+pub type DependencyIndex = BTreeSet<(u32, u32)>;
+
+/// A member's description of its host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostFacts {
+    /// The configured items, each with fingerprints of its value. Two values agree if they share a
+    /// fingerprint. An item that has none is only required to exist.
+    pub items: BTreeMap<String, BTreeSet<u16>>,
+    /// The versions of the collations that columns, indexes and other objects use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub collations: Option<Collations>,
+    /// Set on a primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dependencies: Option<DependencyIndex>,
+}
+
+impl HostFacts {
+    /// The items of `other` that this host needs and does not have.
+    pub fn lacks<'a>(&self, other: &'a HostFacts, is_witness: bool) -> Vec<&'a str> {
+        let is_needed = |item: &&str| match item.split('.').next() {
+            // The Raft leader delivers them, and is often a witness.
+            Some("webhooks") => true,
+            // The cluster settings can take the place of these.
+            Some("backup") => false,
+            _ => !is_witness,
+        };
+        let items = other.items.keys().map(String::as_str).filter(is_needed);
+        items
+            .filter(|item| !self.items.contains_key(*item))
+            .collect()
+    }
+
+    /// The items that both hosts have, with different values.
+    pub fn conflicts<'a>(&self, other: &'a HostFacts) -> Vec<&'a str> {
+        let differing = other.items.iter().filter(|(item, theirs)| {
+            self.items
+                .get(*item)
+                .is_some_and(|own| own != *theirs && own.is_disjoint(theirs))
+        });
+        differing.map(|(item, _)| item.as_str()).collect()
+    }
+}

@@ -1,0 +1,467 @@
+//! Tests that this server can use the locales, collations and libraries that its databases need.
+//!
+//! Each database is inspected once in a short session, and again if it may have changed. Each
+//! dependency is tested in one database, and again while it fails or when the host's files change.
+
+mod catalog;
+mod files;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::model::cluster::collations::Collations;
+use cluster_core::model::cluster::host::DependencyIndex;
+use postgres_protocol::escape::escape_literal;
+use tokio::time::Instant;
+
+use crate::session::{Session, Text};
+use crate::yielding::RAW_DATABASE_NAME;
+use crate::{ConfigFiles, Error, Sessions, limits};
+use catalog::Dependency;
+use files::{LibraryPath, Stamps};
+
+/// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
+const SESSION_LIMIT: Duration = Duration::from_secs(3);
+/// The most databases that one pass inspects only because they were written to.
+const WRITTEN_PER_PASS: usize = 10;
+/// How often all tests are repeated, for changes that the watched files do not show.
+const RETEST_INTERVAL: Duration = Duration::from_secs(120);
+/// How often a standby without the primary's index inspects the next database.
+const ROTATION_INTERVAL: Duration = Duration::from_secs(15);
+/// A database that cannot be inspected for this long is reported.
+const ERROR_GRACE: Duration = Duration::from_secs(15);
+/// A damaged library can crash the server. After this many loads that ended their session, it is
+/// left alone until its file changes.
+const MAX_LOST_SESSIONS: u8 = 2;
+
+#[derive(Default)]
+struct Database {
+    name: String,
+    locale: String,
+    /// Its count of changed rows, and that count before the latest inspection.
+    writes: (i64, i64),
+    inspected_at: Option<Instant>,
+    uses: BTreeSet<Dependency>,
+    /// Since when inspections fail, and why.
+    error: Option<(Instant, String)>,
+}
+
+#[derive(Default)]
+struct Test {
+    is_current: bool,
+    failure: Option<String>,
+    /// The version of a collation.
+    version: Option<String>,
+    lost_sessions: u8,
+}
+
+/// What the databases need from this host, and whether it works.
+pub struct Dependencies {
+    sessions: Sessions,
+    is_primary: bool,
+    databases: BTreeMap<u32, Database>,
+    /// The libraries of settings and slots.
+    shared: BTreeSet<Dependency>,
+    tests: BTreeMap<Dependency, Test>,
+    path: LibraryPath,
+    stamps: Stamps,
+    tested_at: Option<Instant>,
+    rotated_at: Instant,
+}
+
+impl ConfigFiles {
+    /// The libraries that this server's configuration preloads.
+    pub fn preloaded_libraries(&self) -> BTreeSet<String> {
+        let parameters = self.current_parameters();
+        let lists = parameters
+            .iter()
+            .filter(|(name, _)| name.ends_with("_preload_libraries"));
+        lists
+            .flat_map(|(name, list)| catalog::libraries(name, list))
+            .collect()
+    }
+}
+
+impl Dependencies {
+    /// Starts without any results.
+    pub fn new(sessions: &Sessions) -> Self {
+        Dependencies {
+            sessions: sessions.clone(),
+            is_primary: false,
+            databases: BTreeMap::new(),
+            shared: BTreeSet::new(),
+            tests: BTreeMap::new(),
+            path: LibraryPath::default(),
+            stamps: Stamps::new(),
+            tested_at: None,
+            rotated_at: Instant::now(),
+        }
+    }
+
+    /// Repeats all tests in the next pass, because the server has started or changed its role.
+    pub fn server_changed(&mut self, is_primary: bool) {
+        (self.is_primary, self.tested_at) = (is_primary, None);
+    }
+
+    /// Runs one pass. `libraries` are needed in addition to those that the catalogs name.
+    ///
+    /// # Errors
+    /// The server does not respond. The earlier results remain.
+    pub async fn refresh(
+        &mut self,
+        libraries: BTreeSet<String>,
+        of_primary: Option<&DependencyIndex>,
+    ) -> Result<(), Error> {
+        self.list(libraries).await?;
+        self.expire_tests().await?;
+        let mut due = self.possibly_changed(of_primary.is_some());
+        let mut done = BTreeSet::new();
+        // An inspection can make another database the first that has a dependency.
+        loop {
+            due.extend(self.unverified());
+            if let Some(theirs) = of_primary {
+                due.extend(
+                    self.index()
+                        .symmetric_difference(theirs)
+                        .map(|(_, oid)| *oid),
+                );
+            }
+            due.retain(|oid| self.databases.contains_key(oid) && done.insert(*oid));
+            if due.is_empty() {
+                return Ok(());
+            }
+            let locked = self
+                .sessions
+                .query(limits::STATEMENT, catalog::LOCKED, &[])
+                .await?;
+            let locked: BTreeSet<u32> = locked.iter().map(|row| row.get(0)).collect();
+            for oid in std::mem::take(&mut due) {
+                let result = if locked.contains(&oid) || locked.contains(&0) {
+                    Err(Error::LoginBlocked)
+                } else {
+                    let inspection =
+                        tokio::time::timeout(SESSION_LIMIT, Box::pin(self.inspect(oid)));
+                    inspection.await.unwrap_or(Err(Error::SqlTimedOut {
+                        limit: SESSION_LIMIT,
+                    }))
+                };
+                let database = self.databases.entry(oid).or_default();
+                let since = database
+                    .error
+                    .take()
+                    .map_or_else(Instant::now, |(since, _)| since);
+                // Locks and a lack of connection slots cast no doubt on earlier results.
+                let error = result
+                    .err()
+                    .filter(|error| database.inspected_at.is_none() || !error.is_refusal());
+                database.error = error.map(|error| (since, error.short_message()));
+            }
+        }
+    }
+
+    /// What does not work. `None` if nothing is known to fail, but a database is not inspected yet.
+    pub fn problems(&self) -> Option<Vec<String>> {
+        let mut problems = Vec::new();
+        let users = self.first_users();
+        for (dependency, test) in &self.tests {
+            let user = match users.get(dependency) {
+                Some(oid) => format!("database {}", self.databases[oid].name),
+                None if self.shared.contains(dependency) => {
+                    "a preload setting or logical slot".to_owned()
+                }
+                None => continue,
+            };
+            problems.extend(
+                test.failure
+                    .iter()
+                    .map(|why| format!("{user} needs {dependency}: {why}")),
+            );
+        }
+        for Database { name, error, .. } in self.databases.values() {
+            let lasting = error
+                .iter()
+                .filter(|(since, _)| since.elapsed() > ERROR_GRACE);
+            problems.extend(
+                lasting.map(|(_, why)| format!("could not inspect database {name}: {why}")),
+            );
+        }
+        let is_complete = self
+            .databases
+            .values()
+            .all(|database| database.inspected_at.is_some());
+        (is_complete || !problems.is_empty()).then_some(problems)
+    }
+
+    /// The versions of the collations in use, if any has one.
+    pub fn collations(&self) -> Option<Collations> {
+        let versions = self
+            .tests
+            .iter()
+            .filter_map(|(dependency, test)| match dependency {
+                Dependency::Collation(name) => Some((name.clone(), test.version.clone()?)),
+                Dependency::Locale(_) | Dependency::Library(_) => None,
+            });
+        Some(Collations(versions.collect())).filter(|found| !found.0.is_empty())
+    }
+
+    /// The list that a primary shares with its standbys.
+    pub fn index(&self) -> DependencyIndex {
+        let users = self.first_users().into_iter();
+        users
+            .map(|(dependency, oid)| (crc32c::crc32c(dependency.to_string().as_bytes()), oid))
+            .collect()
+    }
+
+    fn first_users(&self) -> BTreeMap<Dependency, u32> {
+        let mut users = BTreeMap::new();
+        for (oid, database) in self.databases.iter().rev() {
+            users.insert(Dependency::Locale(database.locale.clone()), *oid);
+            users.extend(database.uses.iter().map(|used| (used.clone(), *oid)));
+        }
+        users
+    }
+
+    async fn list(&mut self, mut libraries: BTreeSet<String>) -> Result<(), Error> {
+        // Before PostgreSQL 15, reading statistics can wait for the collector for ten seconds.
+        let session = if self.is_primary && self.sessions.major.0 < 15 {
+            Arc::new(self.sessions.connect().await?)
+        } else {
+            self.sessions.shared().await?
+        };
+        let query = format!("SELECT {RAW_DATABASE_NAME}, {}", catalog::DATABASES);
+        let rows = session.query(limits::STATEMENT, &query, &[]).await?;
+        let mut known = std::mem::take(&mut self.databases);
+        for row in rows {
+            // Our client library cannot log in to a database whose name is not UTF-8.
+            if let Ok(name) = String::from_utf8(row.get(0)) {
+                let oid: u32 = row.get("oid");
+                let mut database = known.remove(&oid).unwrap_or_default();
+                database.name = name;
+                database.locale = row.get::<_, Text>("locale").0;
+                database.writes.0 = row.get("writes");
+                self.databases.insert(oid, database);
+            }
+        }
+        for row in session
+            .query(limits::STATEMENT, catalog::SHARED_LIBRARIES, &[])
+            .await?
+        {
+            if let Some((name, list)) = row.get::<_, Text>(0).0.split_once('=') {
+                libraries.extend(catalog::libraries(name, list));
+            }
+        }
+        self.shared = libraries.into_iter().map(Dependency::Library).collect();
+        Ok(())
+    }
+
+    async fn expire_tests(&mut self) -> Result<(), Error> {
+        let is_old = self
+            .tested_at
+            .is_none_or(|at| at.elapsed() > RETEST_INTERVAL);
+        if is_old {
+            let row = self
+                .sessions
+                .query_one(limits::STATEMENT, catalog::LIBRARY_PATH, &[])
+                .await?;
+            self.path = LibraryPath {
+                libdir: row.get::<_, Text>(0).0,
+                search: row.get::<_, Text>(1).0,
+            };
+            self.tested_at = Some(Instant::now());
+        }
+        let users = self.first_users();
+        self.tests.retain(|dependency, _| {
+            users.contains_key(dependency) || self.shared.contains(dependency)
+        });
+        let libraries: Vec<&str> = self
+            .tests
+            .keys()
+            .filter_map(|dependency| match dependency {
+                Dependency::Library(name) => Some(name.as_str()),
+                Dependency::Locale(_) | Dependency::Collation(_) => None,
+            })
+            .collect();
+        let stamps = self.path.stamps(libraries).await;
+        let has_changed = stamps != self.stamps;
+        self.stamps = stamps;
+        for test in self.tests.values_mut() {
+            if has_changed {
+                test.lost_sessions = 0;
+            }
+            test.is_current &= !(is_old || has_changed || test.failure.is_some());
+        }
+        Ok(())
+    }
+
+    /// The databases whose catalogs may have changed, preferring those that have waited longest.
+    fn possibly_changed(&mut self, has_index: bool) -> BTreeSet<u32> {
+        let mut all: Vec<_> = self
+            .databases
+            .iter()
+            .filter(|(_, database)| database.inspected_at.is_some())
+            .collect();
+        all.sort_by_key(|(_, database)| database.inspected_at);
+        let interval = if self.is_primary || has_index {
+            RETEST_INTERVAL
+        } else {
+            ROTATION_INTERVAL
+        };
+        let next = all.first().filter(|_| self.rotated_at.elapsed() > interval);
+        if next.is_some() {
+            self.rotated_at = Instant::now();
+        }
+        let written = all
+            .iter()
+            .filter(|(_, database)| database.writes.0 != database.writes.1);
+        written
+            .take(WRITTEN_PER_PASS)
+            .chain(next)
+            .map(|(oid, _)| **oid)
+            .collect()
+    }
+
+    /// The databases that lack an inspection, and those in which a test is due.
+    fn unverified(&self) -> BTreeSet<u32> {
+        let is_due = |dependency: &Dependency| {
+            self.tests
+                .get(dependency)
+                .is_none_or(|test| !test.is_current)
+        };
+        let users = self.first_users().into_iter();
+        let mut due: BTreeSet<u32> = users
+            .filter(|(used, _)| is_due(used))
+            .map(|(_, oid)| oid)
+            .collect();
+        let mut has_shared_tests = self.shared.iter().any(is_due);
+        for (oid, database) in &self.databases {
+            let login = self.tests.get(&Dependency::Locale(database.locale.clone()));
+            if login.is_none_or(|test| test.failure.is_none())
+                && (database.inspected_at.is_none()
+                    || database.error.is_some()
+                    || std::mem::take(&mut has_shared_tests))
+            {
+                due.insert(*oid);
+            }
+        }
+        due
+    }
+
+    /// Logs in to a database, reads what it uses, and runs the tests that are due.
+    async fn inspect(&mut self, oid: u32) -> Result<(), Error> {
+        let database = self.databases.entry(oid).or_default();
+        let login = self
+            .sessions
+            .connect_to(&database.name, SESSION_LIMIT)
+            .await;
+        let test = self
+            .tests
+            .entry(Dependency::Locale(database.locale.clone()))
+            .or_default();
+        let Some(session) = test.record(login)? else {
+            return Ok(());
+        };
+        let mut uses = BTreeMap::new();
+        for row in session.query(SESSION_LIMIT, catalog::USED, &[]).await? {
+            match (row.get::<_, Text>(0).0, row.get::<_, Option<Text>>(1)) {
+                (name, Some(sql_name)) => uses.insert(Dependency::Collation(name), sql_name.0),
+                (name, None) => uses.insert(Dependency::Library(name), String::new()),
+            };
+        }
+        database.uses = uses.keys().cloned().collect();
+        for dependency in uses.keys().chain(&self.shared) {
+            let test = self.tests.entry(dependency.clone()).or_default();
+            match dependency {
+                _ if test.is_current => {}
+                Dependency::Locale(_) => {}
+                Dependency::Collation(_) => test.compare(&session, &uses[dependency]).await?,
+                // Loading runs the library's code, which is not worth any risk to a primary.
+                Dependency::Library(name) => {
+                    if self.is_primary && test.failure.is_none() && self.path.has(name).await {
+                        test.is_current = true;
+                    } else {
+                        test.load(&session, name).await?;
+                    }
+                }
+            }
+        }
+        (database.inspected_at, database.writes.1) = (Some(Instant::now()), database.writes.0);
+        Ok(())
+    }
+}
+
+impl Test {
+    /// Records a success or a fault of the host, and returns any other error.
+    fn record<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Err(error) if !is_missing_dependency(&error) => Err(error),
+            result => {
+                self.is_current = true;
+                self.failure = result.as_ref().err().map(Error::short_message);
+                Ok(result.ok())
+            }
+        }
+    }
+
+    /// `collation` is an identifier that the server has quoted.
+    async fn compare(&mut self, session: &Session, collation: &str) -> Result<(), Error> {
+        let query = format!(
+            "SELECT pg_collation_actual_version($1::text::regcollation), 'a' < 'b' COLLATE {collation}"
+        );
+        let row = self.record(
+            session
+                .query_one(SESSION_LIMIT, &query, &[&collation])
+                .await,
+        )?;
+        self.version = row.and_then(|row| row.get(0));
+        Ok(())
+    }
+
+    async fn load(&mut self, session: &Session, library: &str) -> Result<(), Error> {
+        if self.lost_sessions >= MAX_LOST_SESSIONS {
+            self.is_current = true;
+            self.failure = Some("loading it ends the session".to_owned());
+            return Ok(());
+        }
+        // PostgreSQL 18 searches dynamic_library_path for a function's `$libdir/name`, but not in LOAD.
+        let mut result = Ok(());
+        for name in [
+            Some(library),
+            library
+                .strip_prefix("$libdir/")
+                .filter(|_| session.server_version >= Some(180_000)),
+        ]
+        .into_iter()
+        .flatten()
+        {
+            result = session
+                .batch(SESSION_LIMIT, &format!("LOAD {}", escape_literal(name)))
+                .await;
+            if !result.as_ref().is_err_and(is_missing_dependency) {
+                break;
+            }
+        }
+        let is_lost = result.as_ref().is_err_and(Error::is_disconnect);
+        self.lost_sessions = if is_lost { self.lost_sessions + 1 } else { 0 };
+        match self.record(result) {
+            // The library's own code ran and objected, for example to not being preloaded.
+            Err(error) if !is_lost && error.sql_state().is_some() => self.record(Ok(())).map(drop),
+            other => other.map(drop),
+        }
+    }
+}
+
+/// Whether the server could not load a locale or library. Most of these errors have no SQLSTATE of
+/// their own, so the place that raised them has to tell.
+fn is_missing_dependency(error: &Error) -> bool {
+    let Error::Sql { source } = error else {
+        return false;
+    };
+    source.as_db_error().is_some_and(|error| {
+        let file = error.file().unwrap_or_default();
+        file == "dfmgr.c"
+            || file.starts_with("pg_locale")
+            || error.routine() == Some("CheckMyDatabase")
+                && ["XX000", "22023"].contains(&error.code().code())
+    })
+}
