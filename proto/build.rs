@@ -39,6 +39,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("BackupRun", NULLABLE, "id failure"),
     ("BackupRun", OPTIONAL, "verification pruned"),
     ("Blocked", NULLABLE, "to command"),
+    ("Candidate", OPTIONAL, "limitations is_switchover_target"),
     ("Check", NULLABLE, "member message remedy"),
     ("Drill", SKIP, "timeout_ms"),
     ("Event", LSN, "lsn"),

@@ -150,12 +150,13 @@ fn healthy_cluster() -> v1::Status {
             v1::Candidate {
                 member: "n2".to_owned(),
                 is_eligible: true,
-                reasons: vec![],
+                ..v1::Candidate::default()
             },
             v1::Candidate {
                 member: "n3".to_owned(),
                 is_eligible: false,
                 reasons: vec!["5 MB behind, more than maximum_lag_on_failover (1 MB)".to_owned()],
+                ..v1::Candidate::default()
             },
         ],
         applied_index: 99,

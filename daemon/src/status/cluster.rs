@@ -1,6 +1,8 @@
 //! Builds the `GetStatus` reply and the notes of a dry run from the local status.
 
 use cluster_core::decide::explain::{self, Check, Outcome};
+use cluster_core::decide::leader::requests::switchover_target;
+use cluster_core::decide::limitations::Limitations;
 use cluster_core::decide::{self, Reason, StandbySyncStatus, SyncStatus};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::operations::open::Operation;
@@ -153,6 +155,7 @@ fn candidates(
     forecast: &dyn FailoverForecast,
 ) -> Vec<v1::Candidate> {
     let obstacle = local_status.with_view(now, explain::obstacle);
+    let target = local_status.with_view(now, |view| switchover_target(view, None));
     let all = forecast.candidates(local_status).into_iter();
     all.map(|mut candidate| {
         if candidate.reasons.is_empty() {
@@ -164,6 +167,8 @@ fn candidates(
             member: candidate.member.to_string(),
             is_eligible: candidate.reasons.is_empty(),
             reasons: candidate.reasons,
+            limitations: limitations(local_status, now, &candidate.member),
+            is_switchover_target: target.as_ref() == Ok(&candidate.member),
         }
     })
     .collect()
@@ -218,23 +223,25 @@ pub fn notes(
     if !kind.moves_primary() {
         return notes;
     }
-    let candidates = forecast.candidates(local_status);
     let wanted = kind.named_member();
-    match candidates
-        .iter()
-        .find(|c| wanted.is_none_or(|to| *to == c.member))
-    {
-        Some(candidate) if candidate.reasons.is_empty() => {
-            notes.push(format!("{} would become primary", candidate.member));
-            notes.extend(lost_slots(local_status, &candidate.member));
+    let target = if let RequestKind::Failover { to } = kind {
+        let candidates = forecast.candidates(local_status);
+        let named = candidates.iter().find(|candidate| candidate.member == *to);
+        match named.and_then(|candidate| candidate.reasons.first()) {
+            Some(reason) => Err(format!("{to}: {reason}")),
+            None => Ok(to.clone()),
         }
-        Some(candidate) => notes.extend(
-            candidate
-                .reasons
-                .iter()
-                .map(|reason| format!("{}: {reason}", candidate.member)),
-        ),
-        None => notes.push("no member could become primary".to_owned()),
+    } else {
+        let target = local_status.with_view(now, |view| switchover_target(view, wanted));
+        target.map_err(|why| format!("the switchover would fail: {why}"))
+    };
+    notes.push(
+        target
+            .as_ref()
+            .map_or_else(String::clone, |to| format!("{to} would become primary")),
+    );
+    if let Some(to) = target.as_ref().ok().or(wanted) {
+        notes.extend(limitations(local_status, now, to));
     }
     if let Some(blocked) = local_status.with_view(now, decide::blocked) {
         notes.push(format!("possible data loss: {}", blocked.at_risk));
@@ -317,17 +324,8 @@ fn primary_restarts_first(local_status: &LocalStatus, now: BootTime) -> Option<S
     })
 }
 
-/// Lists the permanent slots whose consumers could not resume on `to`.
-fn lost_slots(local_status: &LocalStatus, to: &MemberName) -> Vec<String> {
-    let report = if *to == local_status.me {
-        Some(&local_status.own)
-    } else {
-        local_status.reports.get(to).map(|seen| &seen.report)
-    };
-    let slots = report.into_iter().flat_map(|report| &report.health.slots);
-    let lost = slots.filter(|slot| slot.is_permanent);
-    lost.filter_map(|slot| Some(format!("slot {}: {}", slot.name, slot.trouble.as_ref()?)))
-        .collect()
+fn limitations(local_status: &LocalStatus, now: BootTime, member: &MemberName) -> Vec<String> {
+    local_status.with_view(now, |view| Limitations::of(view, member).into_lines())
 }
 
 /// Returns how long this standby has been missing WAL that the primary has flushed, in

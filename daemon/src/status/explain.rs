@@ -79,6 +79,23 @@ pub fn failed_checks(status: &v1::Status, member: &str) -> Vec<Line> {
         .collect()
 }
 
+/// What would stop working if a standby were promoted, for all of them or one. Not public either.
+pub fn limitations(status: &v1::Status, member: Option<&str>) -> Vec<Line> {
+    let all = status
+        .candidates
+        .iter()
+        .filter(|candidate| member.is_none_or(|name| name == candidate.member));
+    all.flat_map(|candidate| {
+        candidate.limitations.iter().map(|text| {
+            line(
+                "limitation",
+                format!("with {} as the primary: {text}", candidate.member),
+            )
+        })
+    })
+    .collect()
+}
+
 fn unreachable(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<Line> {
     match member_status.report_age_ms {
         None => Some(line(

@@ -273,7 +273,10 @@ pub fn standby(is_streaming: bool, replayed: u64) -> PostgresStatus {
             latest_end: Lsn(0x400_0000),
         }),
         at_end_of_wal: true,
-        follows: None,
+        follows: Some(cluster_core::model::cluster::postgres::Follows {
+            member: name("a"),
+            epoch: Epoch(1),
+        }),
         started_unix_ms: 1_795_304_110_123,
     })
 }

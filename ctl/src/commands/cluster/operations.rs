@@ -4,6 +4,7 @@ use cluster_proto::v1::{self, request_kind::Kind as RequestKind};
 
 use super::schedule;
 use crate::cli::{ChangeArgs, Failover, Reinit, ReloadArgs, Restart, Switchover, WaitOptions};
+use crate::client::quorum::best_member;
 use crate::commands::Context;
 use crate::commands::request;
 use crate::commands::request::{OperatorRequest, requester};
@@ -36,6 +37,22 @@ impl Context {
         confirm::prompt(&question(&status))
     }
 
+    /// Says what would not work on the new primary, also with `--yes`. A dry run has its own notes,
+    /// and the request itself reports an unreachable cluster.
+    async fn warn_of_limitations(&self, to: Option<&str>, change: &ChangeArgs) {
+        if change.dry_run {
+            return;
+        }
+        let status = best_member(&self.client).await;
+        for candidate in status.iter().flat_map(|(_, status)| &status.candidates) {
+            if to.map_or(candidate.is_switchover_target, |to| to == candidate.member) {
+                for text in &candidate.limitations {
+                    eprintln!("warning: with {} as the primary: {text}", candidate.member);
+                }
+            }
+        }
+    }
+
     async fn submit(
         &self,
         kind: RequestKind,
@@ -61,6 +78,9 @@ impl Context {
 pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliError> {
     let to = args.to.as_deref().unwrap_or("the best standby");
     let at = schedule::scheduled_time(args.scheduled.as_ref());
+    context
+        .warn_of_limitations(args.to.as_deref(), &args.change)
+        .await;
     context
         .confirm("switchover", &args.change, |status| {
             let primary = status.primary().unwrap_or("(no primary)");
@@ -99,6 +119,7 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliE
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError> {
     let to = &args.to;
+    context.warn_of_limitations(Some(to), &args.change).await;
     context
         .confirm("failover", &args.change, |status| {
             format!(

@@ -674,6 +674,7 @@ impl World {
             .take()
             .map(|boxed| *boxed)
             .unwrap_or_default();
+        self.add_limitations(node, &mut health);
         self.add_health(node, &observation.postgres, &mut health);
         self.receive_reports(node, leader);
         health.integrity = self.scrub(node, &observation.postgres);

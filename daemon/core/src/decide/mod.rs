@@ -6,9 +6,11 @@
 
 pub mod explain;
 pub mod leader;
+pub mod limitations;
 pub mod member;
 pub mod pacing;
 pub mod quorum_recovery;
+mod rank;
 pub mod reason;
 pub mod site_role;
 pub mod sync;

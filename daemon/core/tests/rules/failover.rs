@@ -13,7 +13,7 @@ use cluster_core::model::{NodeId, PostgresStatus, Tags};
 use crate::cluster::{name, revoke};
 use crate::decisions::{Fixture, primary};
 
-fn chosen(fixture: &Fixture) -> String {
+pub fn chosen(fixture: &Fixture) -> String {
     let (verdict, code) = fixture.verdict();
     let Verdict::Propose(command, _) = verdict else {
         panic!("{code}: {verdict:?}")

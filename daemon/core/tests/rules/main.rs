@@ -21,6 +21,7 @@ mod operations;
 mod primary_changes;
 mod quorum_recovery;
 mod quorum_setter;
+mod ranking;
 mod restores;
 mod rewound;
 mod rolling;

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_core::change::feature::WAL_COPY;
+use cluster_core::decide::leader::failover::could_replace_candidate;
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
@@ -173,7 +174,7 @@ impl ActionExecutor {
         let tail = context
             .end_of_wal
             .and_then(|own| WalTail::between(own, (timeline, until)));
-        if let Some(tail) = tail.filter(|_| !self.can_stream_from(from, until)) {
+        if let Some(tail) = tail.filter(|_| !self.streams_from(from, until, context)) {
             let bytes = context
                 .cancellable(self.wal_source.fetch_wal(from, tail))
                 .await?
@@ -210,15 +211,17 @@ impl ActionExecutor {
         }
     }
 
-    /// Whether the source's server can send its WAL up to `until`. Otherwise it is read from its files.
-    fn can_stream_from(&self, source: &MemberName, until: Lsn) -> bool {
+    /// Whether the source's server sends its WAL up to `until`. Otherwise it is read from its files.
+    fn streams_from(&self, source: &MemberName, until: Lsn, context: &ActionContext) -> bool {
         self.merged.borrow().get(source).is_some_and(|seen| {
             let PostgresStatus::Standby(standby) = &seen.report.postgres else {
                 return false;
             };
             let health = &seen.report.health;
             health.feature_version < Some(WAL_COPY)
-                || standby.end_of_wal() >= until && !health.fails("sql-access")
+                || standby.end_of_wal() >= until
+                    && !health.fails("sql-access")
+                    && !could_replace_candidate(&context.state, &seen.report)
         })
     }
 

@@ -103,8 +103,14 @@ impl Screen {
         }
         self.heading("Failover candidates");
         for candidate in &status.candidates {
-            let label = if candidate.is_eligible {
+            let label = if candidate.is_eligible && candidate.limitations.is_empty() {
                 self.paint.good("yes")
+            } else if candidate.is_eligible {
+                format!(
+                    "{}: {}",
+                    self.paint.warn("yes, but"),
+                    candidate.limitations.join("; ")
+                )
             } else {
                 format!(
                     "{}: {}",

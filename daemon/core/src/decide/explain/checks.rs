@@ -3,7 +3,9 @@
 
 use crate::decide::explain::sync_status::sync_status;
 use crate::decide::leader::corruption;
+use crate::decide::limitations::Limitations;
 use crate::model::cluster::check::{DATA_INTEGRITY, Problem, STATE_VOLUME, is_advisory};
+use crate::model::cluster::host::{DATABASE_DEPENDENCIES, HOST_DIFFERENCES, POSTGRES_VERSION};
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
@@ -224,6 +226,7 @@ fn of_member<'a>(
         found.extend(data_volume(report).map(|outcome| ("data-volume", outcome)));
         found.extend(data_integrity(view, report).map(|outcome| (DATA_INTEGRITY, outcome)));
     }
+    found.extend(of_host(view, report));
     for (name, result) in &report.health.checks {
         let outcome = match result.problem().cloned() {
             None => Outcome::Passed,
@@ -319,4 +322,57 @@ fn data_volume(report: &MemberReport) -> Option<Outcome> {
         )));
     }
     Some(Outcome::Passed)
+}
+
+/// Compares the member's host with the others. Releases up to 0.2.0 do not describe theirs.
+fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outcome)> {
+    let name = &report.member;
+    let mut found = Vec::new();
+    let differences = Limitations::differences(view, report).into_lines();
+    if !differences.is_empty() {
+        let remedy = format!(
+            "give both hosts the same configuration and packages, then run `clusterctl reload {name}`"
+        );
+        found.push((
+            HOST_DIFFERENCES,
+            Outcome::Failed(problem(differences.join("; "), remedy)),
+        ));
+    } else if report.health.host.is_some() {
+        found.push((HOST_DIFFERENCES, Outcome::Passed));
+    }
+    if !matches!(
+        report.postgres,
+        PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
+    ) {
+        return found;
+    }
+    if report.health.host.is_some() && !report.health.checks.contains_key(DATABASE_DEPENDENCIES) {
+        let unknown = problem(
+            "the member has not inspected all databases yet",
+            "retry in a few seconds",
+        );
+        found.push((DATABASE_DEPENDENCIES, Outcome::Unknown(unknown)));
+    }
+    let others = view
+        .state
+        .databases()
+        .filter_map(|(other, _)| Some((reachable(view, other)?.server_version?, other)));
+    // Release 0.1.0, and a daemon that has no session yet, report only the major version.
+    let own = report
+        .server_version
+        .filter(|own| !own.is_multiple_of(10_000));
+    if let Some((own, (newest, other))) = own.zip(others.max())
+        && own < newest
+    {
+        let [own, newest] =
+            [own, newest].map(|number| format!("{}.{}", number / 10_000, number % 10_000));
+        found.push((
+            POSTGRES_VERSION,
+            Outcome::Warning(problem(
+                format!("PostgreSQL {own} is older than {newest} on {other}"),
+                format!("install {newest} on {name}, then run `clusterctl restart --pending`"),
+            )),
+        ));
+    }
+    found
 }

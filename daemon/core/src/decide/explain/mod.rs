@@ -1,6 +1,6 @@
 //! Explanations for operators: failover readiness, fault tolerance and health.
 //!
-//! The failover prediction runs the real decision rules on a view without the primary's report.
+//! The failover prediction runs the real decision rules on a view in which the primary is unreachable.
 //! A standby *seals* by refusing further WAL from the old primary and reporting its end of WAL.
 
 mod checks;
@@ -15,6 +15,7 @@ use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::{ClusterView, ReceivedReport};
 use crate::model::replication::sync_quorum::with_joint_quorums;
 use crate::model::settings::Mode;
+use crate::model::wal::flush_marks::FlushMarks;
 use crate::model::{Cause, ClusterState, Epoch, MemberName, MemberReport, Phase, PostgresStatus};
 
 use super::explain::fault_tolerance::{is_named, reachable_standbys, spare_seals};
@@ -155,8 +156,10 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
     let reports = view
         .reports
         .iter()
-        .filter(|(name, _)| Some(*name) != primary.as_ref())
         .map(|(name, seen)| {
+            if Some(name) == primary.as_ref() {
+                return (name.clone(), as_lost(&seen.report));
+            }
             let seal = predicted_seal(&seen.report, target).or_else(|| seen.report.seal.clone());
             let report = MemberReport {
                 seal,
@@ -202,4 +205,17 @@ fn predicted_seal(report: &MemberReport, target: Epoch) -> Option<SealReport> {
         end: standby.end_of_wal(),
         is_running: true,
     })
+}
+
+/// The report of a lost primary. Candidates are still compared with its host and slots. Its WAL
+/// position is left out, because the standbys' reports are from other moments.
+fn as_lost(report: &MemberReport) -> ReceivedReport {
+    let mut report = report.clone();
+    report.postgres = PostgresStatus::Stopping;
+    report.seal = None;
+    report.health.flush_marks = FlushMarks::default();
+    ReceivedReport {
+        report,
+        age: std::time::Duration::from_secs(3600),
+    }
 }

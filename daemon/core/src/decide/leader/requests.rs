@@ -10,6 +10,7 @@ use crate::model::{Cause, EpochState, MemberName, PostgresStatus, Request};
 
 use super::{Verdict, propose};
 use crate::decide::member::lower_parameters;
+use crate::decide::rank::Rank;
 use crate::decide::reason::Reason;
 
 /// How long a switchover step may take before the switchover is cancelled, which is possible only
@@ -144,7 +145,7 @@ pub fn switchover_target(
     best_target(view, |name| wanted.is_none_or(|wanted| wanted == name))
 }
 
-/// The best eligible standby that can take over now. A corrupt one is the last choice.
+/// The best eligible standby that can take over now.
 pub(crate) fn best_target(
     view: &ClusterView,
     is_eligible: impl Fn(&MemberName) -> bool,
@@ -174,31 +175,29 @@ pub(crate) fn best_target(
             continue;
         }
         match may_take_over(view, epoch_state, name) {
-            Ok(rank) => ready.push(((!view.is_corrupt(name), rank), name.clone())),
+            Ok(rank) => ready.push(rank),
             Err(why) => refused.push(format!("{name} {why}")),
         }
     }
-    ready.sort_by(|left, right| right.0.cmp(&left.0).then_with(|| left.1.cmp(&right.1)));
-    match ready.into_iter().next() {
-        Some((_, name)) => Ok(name),
+    match ready.into_iter().min() {
+        Some(best) => Ok(best.member),
         None if refused.is_empty() => Err("there is no other database member".to_owned()),
         None => Err(refused.join("; ")),
     }
 }
 
-/// The member's rank as (priority, received LSN), or why it cannot take over.
+/// The member's rank, or why it cannot take over.
 fn may_take_over(
     view: &ClusterView,
     epoch_state: &EpochState,
     name: &MemberName,
-) -> Result<(u32, u64), String> {
+) -> Result<Rank<()>, String> {
     let Some(report) = view.fresh(name) else {
         return Err("is unreachable".to_owned());
     };
     if let Some(why) = view.state.never_promoted(name) {
         return Err(why.to_owned());
     }
-    let priority = view.state.tags_of(name).priority();
     if let Some(why) = report.not_promotable.first() {
         return Err(why.clone());
     }
@@ -240,7 +239,7 @@ fn may_take_over(
     if behind > SWITCHOVER_LAG {
         return Err(format!("has a replay lag of {behind} bytes"));
     }
-    Ok((priority, standby.end_of_wal().0))
+    Ok(Rank::of(view, name, (), standby.end_of_wal()))
 }
 
 /// Waits until the primary reports that writes are blocked and the target has all WAL.

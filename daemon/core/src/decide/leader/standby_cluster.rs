@@ -1,6 +1,5 @@
 //! Standby clusters: the leader's choice of a standby leader.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::change::command::SiteCommand;
@@ -10,6 +9,7 @@ use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{Lsn, MemberName, PostgresStatus, TimelineId};
 
 use super::{Verdict, propose};
+use crate::decide::rank::Rank;
 use crate::decide::reason::Reason;
 
 /// A standby leader that takes longer than this to start is replaced. A normal restart is faster,
@@ -66,13 +66,11 @@ fn choose_standby_leader(view: &ClusterView) -> Verdict {
         else {
             return None;
         };
-        let priority = state.tags_of(name).priority();
-        Some((standby.end_of_wal(), priority, Reverse(name)))
+        let end = standby.end_of_wal();
+        Some(Rank::of(view, name, end, end))
     });
-    match eligible.max() {
-        Some((_, _, Reverse(next))) => {
-            propose_standby_leader(next.clone(), &format!("{leader} {why}"))
-        }
+    match eligible.min() {
+        Some(best) => propose_standby_leader(best.member, &format!("{leader} {why}")),
         None => Verdict::Pass,
     }
 }

@@ -3,7 +3,10 @@
 //! Positions are ordered by (epoch of the timeline, LSN) over *all* sealed members, eligible or
 //! not. A candidate's WAL must be a prefix of the most advanced member's.
 
+use std::cmp::Reverse;
+
 use crate::change::feature::WAL_COPY;
+use crate::decide::rank::Rank;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_quorum::missing_seals;
@@ -99,18 +102,14 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
                     .iter()
                     .any(|seal| can_copy(view, seal, &candidate.seal));
         }
-        let report = view.fresh(&candidate.seal.member);
         candidate.is_replay_blocked
             && view.state.settings.mode != Mode::Async
-            && report.is_none_or(|report| !report.health.fails("sql-access"))
+            && streams_wal(view, &candidate.seal)
     };
     // A corrupt member ranks last, unless WAL that only it has could not be fetched.
-    let is_corrupt = |candidate: &Candidate| view.is_corrupt(&candidate.seal.member);
     let ranks_last = |candidate: &Candidate| {
-        let report = view.fresh(&candidate.seal.member);
-        let serves_wal = candidate.seal.is_running
-            && report.is_none_or(|report| !report.health.fails("sql-access"));
-        is_corrupt(candidate) && (serves_wal || view.state.settings.mode == Mode::Async)
+        view.is_corrupt(&candidate.seal.member)
+            && (streams_wal(view, &candidate.seal) || view.state.settings.mode == Mode::Async)
     };
     // Among those, the one with the least WAL left to replay opens first.
     let replayed = |candidate: &Candidate| match &view.fresh(&candidate.seal.member)?.postgres {
@@ -119,19 +118,70 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
         }
         _ => None,
     };
-    assessment.candidates.sort_by(|left, right| {
-        (ranks_last(left), is_delayed(left))
-            .cmp(&(ranks_last(right), is_delayed(right)))
-            .then_with(|| replayed(right).cmp(&replayed(left)))
-            .then(right.position.cmp(&left.position))
-            .then(is_corrupt(left).cmp(&is_corrupt(right)))
-            .then(left.is_replay_blocked.cmp(&right.is_replay_blocked))
-            .then(right.seal.is_running.cmp(&left.seal.is_running))
-            .then(right.priority.cmp(&left.priority))
-            .then_with(|| left.was_primary.cmp(&right.was_primary))
-            .then_with(|| left.seal.member.cmp(&right.seal.member))
+    let rank = |candidate: &Candidate| Rank {
+        is_replay_blocked: candidate.is_replay_blocked,
+        is_stopped: !candidate.seal.is_running,
+        was_primary: candidate.was_primary,
+        ..Rank::of(
+            view,
+            &candidate.seal.member,
+            candidate.position,
+            candidate.seal.end,
+        )
+    };
+    let ranks: Vec<_> = assessment.candidates.iter().map(rank).collect();
+    let offered = offered_wal(view, &assessment);
+    assessment.candidates.sort_by_cached_key(|candidate| {
+        let mut rank = rank(candidate);
+        if let Some(best) = offered
+            && has_fewer_limitations(&rank, &ranks)
+            && assessment.sealed.iter().any(|from| {
+                ledger.position(from.timeline, from.end) == Some(best)
+                    && from.is_running
+                    && can_copy(view, &candidate.seal, from)
+            })
+        {
+            rank.wal = Reverse(best);
+        }
+        (
+            ranks_last(candidate),
+            is_delayed(candidate),
+            Reverse(replayed(candidate)),
+            rank,
+        )
     });
     assessment
+}
+
+fn streams_wal(view: &ClusterView, seal: &SealReport) -> bool {
+    let report = view.fresh(&seal.member);
+    seal.is_running && report.is_none_or(|report| !report.health.fails("sql-access"))
+}
+
+/// The most advanced position, if the first candidate will be fast-forwarded to it before its grant.
+/// That is not so in `async` mode, or if an operator chooses the primary. A fast-forward that
+/// takes too long is abandoned, because a limited primary is better than none.
+fn offered_wal(view: &ClusterView, assessment: &Assessment) -> Option<Position> {
+    let state = view.state;
+    let has_begun = state
+        .fast_forward
+        .as_ref()
+        .is_some_and(|begun| begun.target == state.epoch().next());
+    let is_late = has_begun && view.ended_age >= view.times.lease + state.settings.seal_patience();
+    assessment.best.filter(|_| {
+        state.settings.mode != Mode::Async
+            && !is_late
+            && state.moving_request().is_none()
+            && missing_seals(state, &assessment.sealed).is_empty()
+    })
+}
+
+/// Whether a candidate has fewer limitations than all that have more WAL.
+fn has_fewer_limitations(own: &Rank<Position>, all: &[Rank<Position>]) -> bool {
+    let ahead = all
+        .iter()
+        .filter(|other| other.is_ready() && other.wal.0 > own.wal.0);
+    own.is_ready() && Some(own.limitations) < ahead.map(|other| other.limitations).min()
 }
 
 /// The seals for `target`, not yet ranked.

@@ -9,6 +9,7 @@ use crate::model::cluster::state::FastForward;
 use crate::model::cluster::view::ClusterView;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::Position;
+use crate::model::{ClusterState, MemberReport, PostgresStatus};
 
 use super::candidate::{Assessment, Candidate, can_copy, collect_seals};
 use crate::decide::reason::Reason;
@@ -31,7 +32,23 @@ pub(super) fn source_at<'a>(
         .iter()
         .filter(|seal| view.state.ledger.position(seal.timeline, seal.end) == Some(position))
         .filter(|seal| seal.is_running || can_copy(view, &candidate.seal, seal))
-        .min_by_key(|seal| !seal.is_running)
+        .min_by_key(|seal| {
+            let report = view.fresh(&seal.member);
+            (
+                !seal.is_running,
+                !report.is_some_and(|report| could_replace_candidate(view.state, report)),
+            )
+        })
+}
+
+/// Whether the source of a fast-forward could be promoted instead. The candidate then copies its WAL
+/// files: unlike streaming, a failed copy leaves the candidate's seal, which that promotion may need.
+pub fn could_replace_candidate(state: &ClusterState, source: &MemberReport) -> bool {
+    state.moving_request().is_none()
+        && state.never_promoted(&source.member).is_none()
+        && source.not_promotable.is_empty()
+        && !source.health.is_corrupt()
+        && matches!(&source.postgres, PostgresStatus::Standby(standby) if !standby.replay_lags())
 }
 
 /// Makes the candidate fetch missing WAL from the most advanced member, which may itself be

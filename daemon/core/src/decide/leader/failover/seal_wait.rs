@@ -11,6 +11,7 @@ use super::fast_forward::source_at;
 use super::grant::is_released;
 use super::rollback;
 use crate::decide::leader::requests::requested_target;
+use crate::decide::limitations::Limitations;
 use crate::decide::reason::Reason;
 
 /// Multiplier on `seal_patience` when waiting for the requested target of a switchover.
@@ -60,11 +61,19 @@ pub(super) fn must_wait_for_seals(
         .former_end
         .filter(|_| holder_is_unfit(view).is_none());
     let accepts_stopped = !prefers_running(view);
+    let may_be_outranked = |member: &MemberName| {
+        let severity = |member| Limitations::of(view, member).severity();
+        requested_target(view).is_none()
+            && assessment.unsealed.iter().any(|other| {
+                view.state.never_promoted(other).is_none() && severity(other) < severity(member)
+            })
+    };
     let is_caught_up = former_end.is_some_and(|end| {
         assessment.candidates.iter().any(|candidate| {
             candidate.position >= end
                 && (candidate.seal.is_running || accepts_stopped)
                 && !view.is_corrupt(&candidate.seal.member)
+                && !may_be_outranked(&candidate.seal.member)
         }) && requested_target(view).is_none_or(|wanted| {
             assessment
                 .candidates

@@ -1,0 +1,174 @@
+//! What would stop working if a member became the primary.
+//!
+//! A limitation lowers a member's rank and is shown to the operator. It never prevents a promotion.
+
+use crate::model::cluster::check::{BACKUP_CONFIGURATION, REPOSITORY};
+use crate::model::cluster::host::{COMMANDS, DATABASE_DEPENDENCIES};
+use crate::model::cluster::view::ClusterView;
+use crate::model::replication::slots::{PermanentSlot, SlotReport};
+use crate::model::{MemberKind, MemberName, MemberReport};
+
+/// A member's limitations as text, the most serious kind first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Limitations {
+    /// Logins or queries would fail, or return wrong results.
+    databases: Vec<String>,
+    /// Consumers would lose their position, which no later repair of the host brings back.
+    slots: Vec<String>,
+    /// WAL would not be archived.
+    archiving: Vec<String>,
+    /// Callbacks, poolers and other local configuration would not work as before.
+    configuration: Vec<String>,
+}
+
+/// Orders members by their limitations; less is better.
+pub(super) type Severity = [usize; 4];
+
+impl Limitations {
+    /// The limitations that the member's latest report shows.
+    pub fn of(view: &ClusterView, member: &MemberName) -> Limitations {
+        let Some(own) = view.reports.get(member).map(|seen| &seen.report) else {
+            return Limitations::default();
+        };
+        let failure = |check: &str| Some(own.health.checks.get(check)?.problem()?.message.clone());
+        let mut found = Limitations::differences(view, own);
+        found.databases.extend(failure(DATABASE_DEPENDENCIES));
+        found.slots = lost_slots(view, own);
+        found
+            .archiving
+            .extend(failure(BACKUP_CONFIGURATION).or_else(|| failure(REPOSITORY)));
+        found.configuration.extend(failure(COMMANDS));
+        found
+    }
+
+    /// Those that only a comparison shows. A standby is compared with the primary, whose values
+    /// count as correct. The primary only needs the items that another member has.
+    pub(super) fn differences(view: &ClusterView, own: &MemberReport) -> Limitations {
+        let member = view.state.members.get(&own.member);
+        let is_witness = member.is_some_and(|member| member.kind == MemberKind::Witness);
+        let primary = last_primary(view).filter(|primary| primary.member != own.member);
+        let others: Vec<&MemberReport> = match primary {
+            Some(primary) => vec![primary],
+            None => view
+                .state
+                .members
+                .keys()
+                .filter_map(|name| view.fresh(name))
+                .collect(),
+        };
+        let mut found = Limitations::default();
+        if !is_witness
+            && !own.health.has_repository
+            && !own.health.fails(BACKUP_CONFIGURATION)
+            && let Some(other) = others.iter().find(|other| other.health.has_repository)
+        {
+            found.archiving.push(format!(
+                "no backup repository is configured, unlike on {}",
+                other.member
+            ));
+        }
+        if let Some(primary) = primary.filter(|_| !view.state.settings.accept_other_collations) {
+            found.databases.extend(other_collation(own, primary));
+        }
+        let mut listed = Vec::new();
+        for other in others {
+            let (Some(ours), Some(theirs)) = (&own.health.host, &other.health.host) else {
+                continue;
+            };
+            let missing = ours.lacks(theirs, is_witness).into_iter();
+            let missing = missing.map(|item| (item, "is missing, unlike on"));
+            let conflicts = ours
+                .conflicts(theirs)
+                .into_iter()
+                .filter(|_| primary.is_some());
+            for (item, how) in missing.chain(conflicts.map(|item| (item, "differs from that of"))) {
+                if !listed.contains(&item) {
+                    listed.push(item);
+                    found
+                        .kind_of(item)
+                        .push(format!("{item} {how} {}", other.member));
+                }
+            }
+        }
+        found
+    }
+
+    fn kind_of(&mut self, item: &str) -> &mut Vec<String> {
+        match item.split('.').next() {
+            Some("archive_command" | "backup") => &mut self.archiving,
+            _ => &mut self.configuration,
+        }
+    }
+
+    pub(super) fn severity(&self) -> Severity {
+        [
+            &self.databases,
+            &self.slots,
+            &self.archiving,
+            &self.configuration,
+        ]
+        .map(Vec::len)
+    }
+
+    /// One line for each limitation.
+    pub fn into_lines(self) -> Vec<String> {
+        [
+            self.databases,
+            self.slots,
+            self.archiving,
+            self.configuration,
+        ]
+        .concat()
+    }
+}
+
+/// The latest report of the standby leader, or of the current or last primary, however old.
+fn last_primary<'a>(view: &ClusterView<'a>) -> Option<&'a MemberReport> {
+    let holder = view.state.latest_epoch.as_ref().map(|epoch| &epoch.holder);
+    let name = view.state.standby_leader.as_ref().or(holder)?;
+    view.reports.get(name).map(|seen| &seen.report)
+}
+
+fn other_collation(own: &MemberReport, primary: &MemberReport) -> Option<String> {
+    let [ours, theirs] = [own, primary].map(|report| {
+        let of_objects = report
+            .health
+            .host
+            .as_ref()
+            .and_then(|host| host.collations.as_ref());
+        [report.health.collations.as_ref(), of_objects]
+    });
+    let mut pairs = ours.into_iter().zip(theirs);
+    let (name, ours, theirs) = pairs.find_map(|(ours, theirs)| ours?.difference(theirs?))?;
+    Some(format!(
+        "collation {name} has version {ours}, but {theirs} on {}",
+        primary.member
+    ))
+}
+
+/// The slots whose consumers could not resume on this member.
+fn lost_slots(view: &ClusterView, own: &MemberReport) -> Vec<String> {
+    let declared = &view.state.settings.slots;
+    let copy = |name: &str| own.health.slots.iter().find(|slot| slot.name == name);
+    let mut lost = Vec::new();
+    for (name, kind) in declared {
+        let trouble = match copy(name) {
+            Some(slot) => slot.trouble.as_deref(),
+            None => (*kind != PermanentSlot::Physical).then_some("has not been reported yet"),
+        };
+        lost.extend(trouble.map(|trouble| format!("slot {name}: {trouble}")));
+    }
+    let is_usable = |slot: &SlotReport| slot.confirmed.is_some() && slot.trouble.is_none();
+    if let Some(primary) = last_primary(view).filter(|primary| primary.member != own.member) {
+        let left_behind = primary.health.slots.iter().filter(|slot| {
+            slot.confirmed.is_some()
+                && !declared.contains_key(&slot.name)
+                && !copy(&slot.name).is_some_and(is_usable)
+        });
+        lost.extend(left_behind.map(|slot| format!(
+            "slot {}: is not in the cluster settings and stays behind on {}; its consumer would lose its position",
+            slot.name, primary.member
+        )));
+    }
+    lost
+}

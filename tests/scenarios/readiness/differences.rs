@@ -1,0 +1,94 @@
+//! Hosts that differ in their libraries and configuration.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
+
+use super::{ctl, wait_check};
+
+const HOOK: &str = "[callbacks.on_start]\ncommand = [\"/bin/true\"]\n";
+const DEPENDENCIES: &str = "database-dependencies";
+
+#[test]
+fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
+    let cluster = ClusterBuilder::new("differences").config(HOOK).start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let (limited, other) = ((primary + 1) % 3, (primary + 2) % 3);
+    let name = cluster.members[limited].name.as_str();
+    cluster.ctl(&[
+        "settings",
+        "set",
+        "failover_priority=9",
+        "--member",
+        name,
+        "--yes",
+    ])?;
+    wait_check(&cluster, name, DEPENDENCIES, "passed", "")?;
+
+    // The path is relative to the data directory, so each member has its own file.
+    let libdir = cluster
+        .sql(
+            primary,
+            "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'",
+        )?
+        .concat();
+    let install = |member: usize| {
+        fs::copy(
+            format!("{libdir}/fuzzystrmatch.so"),
+            cluster.members[member].data_dir().join("../sound.so"),
+        )
+    };
+    install(primary)?;
+    install(other)?;
+    cluster.sql(
+        primary,
+        "CREATE FUNCTION soundex(text) RETURNS text LANGUAGE c AS '../sound'",
+    )?;
+    wait_check(
+        &cluster,
+        name,
+        DEPENDENCIES,
+        "failed",
+        "database postgres needs library ../sound",
+    )?;
+    let plan = cluster.ctl(&["switchover", "--dry-run"])?;
+    ensure!(
+        plan.contains(&format!(
+            "{} would become primary",
+            cluster.members[other].name
+        )),
+        "{plan}"
+    );
+    let plan = cluster.ctl(&["switchover", "--dry-run", "--to", name])?;
+    ensure!(plan.contains("../sound"), "{plan}");
+    cluster.sql(primary, "CREATE DATABASE shop TEMPLATE template1")?;
+    install(limited)?;
+    wait_check(&cluster, name, DEPENDENCIES, "passed", "")?;
+    cluster.sql(primary, "DROP DATABASE shop")?;
+
+    cluster.edit_config(limited, HOOK, "")?;
+    cluster.ctl(&["reload", name])?;
+    wait_check(
+        &cluster,
+        name,
+        "host-differences",
+        "failed",
+        "callbacks.on_start is missing",
+    )?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let moved = ctl(&cluster, &["switchover", "--to", name, "--yes"])?;
+    ensure!(
+        moved.code == Some(0) && moved.stderr.contains("callbacks.on_start"),
+        "{moved:?}"
+    );
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    wait_check(
+        &cluster,
+        name,
+        "host-differences",
+        "failed",
+        "callbacks.on_start is missing",
+    )?;
+    cluster.finish()
+}
