@@ -15,6 +15,7 @@ macro_rules! eprintln {
 mod commands;
 mod duration;
 mod operator;
+mod ownership;
 mod recovery;
 mod tool;
 
@@ -76,6 +77,8 @@ enum Command {
         /// Use this identifier, which the cluster expects, to replace a lost repository.
         #[arg(long)]
         id: Option<String>,
+        #[command(flatten)]
+        owner: ownership::OwnerArgs,
     },
     /// List the backups in a repository.
     List {
@@ -124,7 +127,12 @@ enum Command {
     },
     /// Test whether a store can serve as a repository, and what the credentials allow. Writes
     /// temporary objects.
-    Check(RepositoryArgs),
+    Check {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        #[command(flatten)]
+        owner: ownership::OwnerArgs,
+    },
     /// Check the WAL archive for gaps since the oldest backup. Exits with 0 only if it finds no
     /// problem.
     #[command(visible_alias = "audit-archive")]
@@ -260,9 +268,14 @@ fn main() -> ExitCode {
             Ok(never) => match never {},
             Err(error) => Err(error),
         },
-        Command::Init { repository, id } => {
-            run(commands::init::run(&repository, id)).map(|()| ExitCode::SUCCESS)
-        }
+        Command::Init {
+            repository,
+            id,
+            owner,
+        } => owner
+            .prepare(&repository.repository)
+            .and_then(|()| run(commands::init::run(&repository, id)))
+            .map(|()| ExitCode::SUCCESS),
         Command::List { repository, json } => {
             run(commands::list::run(&repository, json)).map(|()| ExitCode::SUCCESS)
         }
@@ -288,7 +301,9 @@ fn main() -> ExitCode {
             run(commands::verify::drill::run(&command)).map(|()| ExitCode::SUCCESS)
         }
         Command::Copy(flags) => run(commands::copy::run(&flags)).map(|()| ExitCode::SUCCESS),
-        Command::Check(args) => run(commands::check::run(&args)),
+        Command::Check { repository, owner } => owner
+            .prepare(&repository.repository)
+            .and_then(|()| run(commands::check::run(&repository))),
         Command::Audit(flags) => run(commands::audit::audit(&flags)),
         Command::Verifications { repository, json } => {
             run(commands::verifications::run(&repository, json)).map(|()| ExitCode::SUCCESS)

@@ -22,6 +22,8 @@ pub struct Flags {
     /// Copy the database with this system identifier. Required if the repository has several.
     #[arg(long)]
     database: Option<u64>,
+    #[command(flatten)]
+    owner: crate::ownership::OwnerArgs,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -43,6 +45,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     );
     cluster_backup::storage::identity::require_present(&from).await?;
     let database = crate::database_of(&from, flags.database).await?;
+    flags.owner.prepare(&flags.to)?;
     let copied = mirror::copy(&from, &to, database).await?;
     if flags.json {
         println!("{}", serde_json::to_string(&copied)?)
