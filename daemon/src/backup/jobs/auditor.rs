@@ -23,6 +23,11 @@ use crate::backup::require_own_repository;
 /// Interval for checking whether an audit is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The shortest interval while the last audit was not clean, so that a correction soon shows.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Retries take at most this fraction of the time, because a large archive is slow to list.
+const RETRY_SHARE: u32 = 10;
+
 /// The task that audits the WAL archive.
 pub struct Auditor {
     /// This member's name.
@@ -54,13 +59,21 @@ impl Auditor {
         // Remember the latest archived segment, because a restarted daemon on the primary forgets
         // it. Names sort by timeline, then by position.
         let mut archived: Option<String> = None;
+        let mut retry = RETRY_INTERVAL;
         loop {
             tokio::time::sleep(POLL_INTERVAL.min(self.interval)).await;
             let status = Arc::clone(&self.status.borrow());
-            if let Some(database) = self.due(&status) {
+            if let Some(database) = self.due(&status, retry) {
                 let newest = status.newest_archived().filter(|name| is_segment(name));
                 archived = archived.max(newest.map(str::to_owned));
+                let began = tokio::time::Instant::now();
                 let found = self.cli.audit(database, archived.as_deref()).await;
+                let took = if found.is_ok() {
+                    began.elapsed()
+                } else {
+                    Duration::ZERO
+                };
+                retry = RETRY_INTERVAL.max(took * RETRY_SHARE);
                 self.publish(found.map(|(found, backups)| {
                     self.catalog_updates.found(&status.state.catalogue, backups);
                     found
@@ -70,19 +83,31 @@ impl Auditor {
     }
 
     /// The system identifier to audit, if an audit is due and this member is responsible.
-    fn due(&self, status: &LocalStatus) -> Option<u64> {
+    fn due(&self, status: &LocalStatus, retry: Duration) -> Option<u64> {
         let database = status.state.system_identifier?;
         let now = now_unix_ms();
-        let interval = millis(self.interval);
+
         let last_audit = [self.last_result(), status.audit().map(|(_, audit)| audit)];
         let last_audit = last_audit
             .iter()
             .flatten()
-            .map(|audit| audit.looked_unix_ms)
-            .max();
+            .max_by_key(|audit| audit.looked_unix_ms);
+        let is_clean = |found: &AuditFindings| {
+            found.missing == 0
+                && found.problems.is_empty()
+                && (found.backups > 0 || status.state.catalogue.is_empty())
+        };
+        let is_settled = last_audit.is_some_and(|audit| {
+            audit.failure.is_none() && audit.found.as_ref().is_some_and(is_clean)
+        });
+        let interval = millis(if is_settled {
+            self.interval
+        } else {
+            self.interval.min(retry)
+        });
         // Clocks differ between hosts, so an audit time in the future counts by its distance from
         // now.
-        let is_due = last_audit.is_none_or(|at| now.abs_diff(at) >= interval);
+        let is_due = last_audit.is_none_or(|audit| now.abs_diff(audit.looked_unix_ms) >= interval);
         let is_own = require_own_repository(&status.state, &self.cli.repository).is_ok();
         let is_mine = || {
             status
