@@ -82,6 +82,8 @@ pub struct Dependencies {
     pub backups: Option<Arc<dyn BackupControl>>,
     /// Restore operations; `None` if this member has no readable repository.
     pub restores: Option<Arc<dyn RestoreControl>>,
+    /// Sets up a repository; `None` on a witness.
+    pub repository_setup: Option<Arc<crate::ops::repository_setup::RepositorySetup>>,
     /// Reads the upstream cluster's repository; `None` if none is configured.
     pub upstream: Option<crate::backup::BackupCli>,
     /// The snapshot files on this member.
@@ -317,6 +319,7 @@ async fn grpc_routers(
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 backups: deps.backups.clone(),
+                setup: deps.repository_setup.clone(),
                 restores: deps.restores.clone(),
                 running: tokio::sync::Mutex::default(),
             },

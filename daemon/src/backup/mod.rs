@@ -12,6 +12,7 @@ mod drills;
 mod error;
 mod handoff;
 mod identity;
+mod inheritance;
 pub(crate) mod jobs;
 mod lazy_repository;
 mod quorum_recovery;
@@ -39,6 +40,8 @@ pub use cli::BackupCli;
 pub use drills::CopyDrills;
 use error::BackupError;
 pub use handoff::{ProtectionError, Protector};
+pub(crate) use identity::access_remedy;
+pub use inheritance::Inheritance;
 pub use jobs::auditor::Auditor;
 pub use jobs::base_backup::Backups;
 pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
@@ -53,7 +56,10 @@ pub use restore::{RestorePlanner, RestoreRunner, UpstreamRepository};
 ///
 /// # Errors
 /// `repository` belongs to the original cluster.
-fn require_own_repository(state: &ClusterState, repository: &str) -> Result<(), BackupError> {
+pub(crate) fn require_own_repository(
+    state: &ClusterState,
+    repository: &str,
+) -> Result<(), BackupError> {
     let normalize = |location: &str| location.trim_end_matches('/').to_owned();
     let Some(origin) = &state.origin else {
         return Ok(());

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use cluster_backup::storage::pgbackrest;
 use cluster_host::shell::quote_for_postgres as quote;
 
+use super::inherited::BackupSources;
 use super::integrations::{BackupConfig, ReadRepository};
 
 /// Where the daemon accepts WAL files for its repository.
@@ -22,6 +23,7 @@ pub(super) struct Archives {
     /// The path of `clusterd-backup`.
     pub binary: PathBuf,
     pub backup: Option<BackupConfig>,
+    pub sources: BackupSources,
     pub upstream: Option<ReadRepository>,
     /// The operator's own `archive_command`.
     pub external_archive: Option<String>,

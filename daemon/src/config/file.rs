@@ -43,7 +43,7 @@ tables! {
         pub bootstrap: BootstrapTable,
         /// The guard process, which fences PostgreSQL when the lease expires.
         pub guard: GuardTable,
-        /// Base backups and WAL archiving; disabled if absent.
+        /// Base backups and WAL archiving. The cluster settings override it.
         pub backup: Option<BackupTable>,
         /// The repository of the upstream cluster; if absent, a standby cluster relies on streaming
         /// alone.

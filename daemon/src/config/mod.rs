@@ -13,6 +13,7 @@
 pub mod archiving;
 pub mod file;
 mod file_tables;
+pub mod inherited;
 mod integrations;
 pub mod masked;
 mod read;
@@ -89,6 +90,8 @@ pub struct Config {
     pub guard: GuardConfig,
     /// Backups and archived WAL.
     pub backup: Option<BackupConfig>,
+    /// What `backup` is derived from.
+    pub backup_sources: Box<inherited::BackupSources>,
     /// The repository of the upstream cluster, for a standby cluster.
     pub upstream_repository: Option<ReadRepository>,
     /// The callback commands.
@@ -306,8 +309,13 @@ impl Config {
 
     /// Returns the configuration as TOML, with defaults filled in and secrets masked.
     pub fn dump(&self) -> String {
-        toml::to_string_pretty(&self.effective)
-            .unwrap_or_else(|error| format!("# could not serialize the configuration: {error}\n"))
+        let mut text = toml::to_string_pretty(&self.effective)
+            .unwrap_or_else(|error| format!("# could not serialize the configuration: {error}\n"));
+        let inherited = &self.backup_sources.inherited;
+        for (key, value) in inherited.settings.or(&inherited.members).rows() {
+            text += &format!("# Inherited from the cluster: {key} = {value}\n");
+        }
+        text
     }
 
     /// Returns all values to redact: secrets, and parameters that may contain one.

@@ -594,7 +594,6 @@ fn all_repository_errors_are_reported_at_once() {
         ("https://host/path", "read-only"),
         ("ftp://host/path", "unsupported kind of store"),
         ("relative", "relative"),
-        ("", "missing"),
         ("pgbackrest:", "invalid stanza name"),
     ] {
         assert_has(

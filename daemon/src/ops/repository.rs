@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 
 use super::OpError;
 use super::handle::ClusterHandle;
+use super::repository_setup::RepositorySetup;
 use super::restore::no_repository;
 use crate::backup::cli::{BackupCli, verification};
 use crate::backup::control::{BackupControl, RestoreControl, RunningJob};
@@ -20,6 +21,7 @@ pub(crate) struct RepositoryOperations {
     pub lease: Arc<dyn LeaseView>,
     pub backups: Option<Arc<dyn BackupControl>>,
     pub restores: Option<Arc<dyn RestoreControl>>,
+    pub setup: Option<Arc<RepositorySetup>>,
     /// Held during a request. Two verifications would clear each other's copy.
     pub running: Mutex<()>,
 }
@@ -167,6 +169,12 @@ impl RepositoryOperations {
     fn backups(&self) -> Result<&dyn BackupControl, OpError> {
         let backups = self.backups.as_deref();
         backups.ok_or_else(|| no_repository(&self.cluster))
+    }
+
+    pub fn setup(&self) -> Result<Arc<RepositorySetup>, OpError> {
+        self.setup
+            .clone()
+            .ok_or_else(|| self.refusal("a witness has no repository"))
     }
 
     fn busy(&self) -> OpError {

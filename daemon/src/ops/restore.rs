@@ -99,7 +99,7 @@ pub(crate) async fn start_sandbox(
 
 pub(super) fn no_repository(cluster: &ClusterHandle) -> OpError {
     OpError::Refused(format!(
-        "{} has no readable backup repository (check [backup] and its identity in the \
+        "{} has no readable backup repository (run `clusterctl backup enable`, or check [backup] identity in the \
          configuration file)",
         cluster.local_status().me
     ))

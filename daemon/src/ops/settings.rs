@@ -92,6 +92,7 @@ pub async fn plan(
     let update = &resolve_echoes(before, update)?;
     let (mut change, mut problems) = parse_update(&local_status.state, update);
     let kept_slot = keep_pairing_slot(&local_status.state, &mut change);
+    let kept_repository = super::repository_setup::keep_repository(before, &mut change);
     let next = change.applied_to(before);
     let is_promotion = before.standby_cluster.is_some() && next.standby_cluster.is_none();
     if is_promotion && !removes_source(update) {
@@ -109,6 +110,8 @@ pub async fn plan(
         return planned.map_err(|error| vec![format!("standby_cluster: {error}")]);
     }
     problems.extend(before.remote_problems(&next));
+    let backups = crate::config::inherited::validate(&next.recovery.backup_setup());
+    problems.extend(backups.err().map(|error| error.to_string()));
     problems.extend(sites::lockout_problem(&local_status.state, &next));
     problems.extend(check_raft_timers(&local_status, now, next.preset));
     // A full replacement is derived from the current revision, and a preset and `standby_cluster`
@@ -130,7 +133,7 @@ pub async fn plan(
     }
     problems.dedup();
     let mut notes = notes(&local_status, now, &next);
-    notes.extend(kept_slot);
+    notes.extend(kept_slot.into_iter().chain(kept_repository));
     if problems.is_empty() && before.affects_postgres(&next) {
         let validation = validator.validate_settings(&next).await;
         problems.extend(validation.problems);

@@ -54,7 +54,7 @@ pub async fn begin(
     now: BootTime,
     request: CreateSnapshot,
 ) -> Result<(SnapshotId, Snapshot), OpError> {
-    let recipients = recipients(store, &request).map_err(OpError::Invalid)?;
+    let recipients = recipients(cluster, store, &request).map_err(OpError::Invalid)?;
     let wanted: Option<MemberName> = match request.member.as_deref() {
         None | Some("") => None,
         Some(name) => Some(name.parse().map_err(
@@ -103,7 +103,11 @@ pub(crate) async fn cancel(
         .await
 }
 
-fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<String>, Vec<String>> {
+fn recipients(
+    cluster: &ClusterHandle,
+    store: &SnapshotStore,
+    request: &CreateSnapshot,
+) -> Result<Vec<String>, Vec<String>> {
     if request.plain {
         return if request.recipients.is_empty() {
             Ok(Vec::new())
@@ -113,14 +117,23 @@ fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<Str
             ])
         };
     }
+    // A witness knows only the setting.
+    let shared = cluster
+        .local_status()
+        .state
+        .settings
+        .recovery
+        .backup_recipients
+        .clone();
     let chosen = match request.recipients.as_slice() {
+        [] if !shared.is_empty() => shared,
         [] => store.recipients.clone(),
         named => named.to_vec(),
     };
     if chosen.is_empty() {
         return Err(vec![
             "a snapshot contains the whole database: give a public key to encrypt it with \
-             (--recipient age1…, or recipients in [backup]), or pass --plain"
+             (--recipient age1…, or the setting backup_recipients), or pass --plain"
                 .to_owned(),
         ]);
     }

@@ -130,6 +130,14 @@ fn dependencies(
             .planner
             .clone()
             .map(|planner| Arc::new(planner) as Arc<dyn RestoreControl>),
+        repository_setup: parts.server.as_ref().map(|(postgres, _, _)| {
+            Arc::new(crate::ops::repository_setup::RepositorySetup {
+                sources: (*config.backup_sources).clone(),
+                postgres: postgres.clone(),
+                status: parts.status.subscribe(),
+                io_runtime: parts.io_runtime.clone(),
+            })
+        }),
         upstream: from_config::followed_programs(config),
         snapshots: crate::ops::snapshots::SnapshotStore {
             directory: snapshot::directory(&config.state_dir),

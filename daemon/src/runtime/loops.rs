@@ -7,7 +7,7 @@ use cluster_core::model::PostgresStatus;
 use tokio::sync::watch;
 
 use super::components::Components;
-use crate::backup::snapshot;
+use crate::backup::{Inheritance, snapshot};
 use crate::fencing::guard_client::Guard;
 use crate::peer::client::Peers;
 use crate::raft::ClusterStore;
@@ -18,7 +18,7 @@ use crate::reconcile::member::LoopStatus;
 use crate::takeover::RuntimeHold;
 
 use super::from_config::{backs_up_primary_only, reads_repository};
-use super::subsystems::Subsystems;
+use super::subsystems::{Subsystems, run_when_released};
 
 /// Handles to the running components.
 pub(super) struct Running {
@@ -154,6 +154,7 @@ pub(super) fn start_loops(
     if let Some(backups) = components.backups {
         subsystems.start_backups(backups);
     }
+    start_inheritance(&subsystems, &hold);
     subsystems.start_member_loop(&hold, components.leaving.subscribe());
     subsystems.start_certificates(&hold, components.secret, components.tls);
     subsystems.start_drills();
@@ -166,6 +167,24 @@ pub(super) fn start_loops(
         cgroup: prepared.guard.and_then(|hello| hello.cgroup_path),
     };
     (running, hold, snapshots)
+}
+
+/// Starts following the cluster's backup configuration, except on a witness.
+fn start_inheritance(parts: &Subsystems, hold: &RuntimeHold) {
+    if parts.server.is_none() {
+        return;
+    }
+    let task = Inheritance {
+        sources: (*parts.config.backup_sources).clone(),
+        is_empty: parts.durable.get().incarnation.is_none(),
+        clones_from_backup: parts.config.reconcile.clone_from_backup,
+        status: parts.status.subscribe(),
+        findings: Arc::clone(&parts.findings),
+        reexec: parts.reexec.clone(),
+    };
+    parts
+        .io_runtime
+        .spawn(run_when_released(hold.release.subscribe(), task.run()));
 }
 
 /// Propagates a change of the timing preset to the lease thread and the renewal timeout.

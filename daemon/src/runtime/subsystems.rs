@@ -466,7 +466,10 @@ impl Subsystems<'_> {
 }
 
 /// Runs `task` once the hold is released, or never if the hold is dropped first.
-async fn run_when_released(mut release: watch::Receiver<bool>, task: impl Future<Output = ()>) {
+pub(super) async fn run_when_released(
+    mut release: watch::Receiver<bool>,
+    task: impl Future<Output = ()>,
+) {
     if release.wait_for(|go| *go).await.is_ok() {
         task.await;
     }

@@ -703,6 +703,7 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         forecast: world.clone(),
         backups: None,
         restores: None,
+        repository_setup: None,
         upstream: None,
         replication_roles: None,
         snapshots: clusterd::ops::snapshots::SnapshotStore {

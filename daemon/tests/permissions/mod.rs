@@ -76,7 +76,8 @@ const EXPECTED: &[(&str, &str)] = &[
          Access/CreateToken Access/RevokeToken Access/BindCertificate Access/UnbindCertificate \
          Access/ListCredentials Certificates/SetTlsMode Certificates/IssueCertificate \
          Certificates/RotateAuthority SiteRoles/DemoteSite Sites/DescribeSite Sites/PairSite \
-         Sites/UnpairSite Enrollment/Enroll Repository/PruneBackups PATCH:/config PUT:/config",
+         Sites/UnpairSite Enrollment/Enroll Repository/PruneBackups \
+         Repository/PrepareRepository Repository/ConfirmArchiving PATCH:/config PUT:/config",
     ),
 ];
 

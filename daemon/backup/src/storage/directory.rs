@@ -4,16 +4,17 @@
 //! repository that has disappeared.
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cluster_host::files::if_exists;
 use rustix::fs::{Mode, OFlags};
 
-use crate::Put;
+use crate::format::names;
 use crate::local::owner::as_owner_of;
 use crate::local::pinned::Pinned;
+use crate::{Error, Put};
 
 const SETGID: u32 = 0o2000;
 
@@ -121,4 +122,32 @@ pub(crate) fn create_root(root: &Path) -> io::Result<()> {
         return Ok(());
     }
     DirBuilder::new().recursive(true).mode(0o700).create(root)
+}
+
+/// Writes a nameless file in each directory in which `database` gets new entries.
+pub(crate) fn probe(root: &Path, database: Option<u64>) -> Result<(), Error> {
+    let folders = |parent: &Path| -> Vec<PathBuf> {
+        let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+        let ours = entries.filter(|entry| !names::is_stray(&entry.file_name().to_string_lossy()));
+        ours.map(|entry| entry.path())
+            .filter(|path| path.is_dir())
+            .collect()
+    };
+    let own = database.map(|database| root.join(database.to_string()));
+    let all = match own.filter(|own| own.exists()) {
+        Some(own) => {
+            let timeline = folders(&own.join("wal")).into_iter().max();
+            folders(&own)
+                .into_iter()
+                .chain(timeline)
+                .chain([own])
+                .collect()
+        }
+        None => vec![root.to_owned()],
+    };
+    for folder in all {
+        let written = tempfile::tempfile_in(&folder).and_then(|mut file| file.write_all(b"probe"));
+        if_exists(written).map_err(Error::file("write to", &folder))?;
+    }
+    Ok(())
 }

@@ -1,11 +1,12 @@
 //! Probes whether a store can serve as a repository, and which operations the credentials allow.
 
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use cluster_host::error_chain;
 
-use crate::storage::upload;
+use crate::storage::{directory, upload};
 use crate::{Error, Put, Repository};
 
 /// The prefix of the test objects. It cannot clash with a system identifier.
@@ -112,6 +113,60 @@ pub async fn check(repository: &Repository, run_id: &str) -> Result<ProbeReport,
     }
     check.record(DELETE, deleted);
     Ok(check)
+}
+
+/// Fails if WAL or backups of `database` could not be stored. It is cheap enough to repeat, and
+/// leaves one object in an object store. pgBackRest offers no such test.
+pub async fn require_write_access(
+    repository: &Repository,
+    database: Option<u64>,
+) -> Result<(), Error> {
+    if repository.is_directory() {
+        let root = PathBuf::from(repository.location());
+        let probe = tokio::task::spawn_blocking(move || directory::probe(&root, database));
+        probe.await.map_err(|_| Error::Aborted("a write probe"))??;
+    } else if repository.stanza().is_none() {
+        // A store checks the permission before it finds that the object exists.
+        repository
+            .put_new(&format!("{FOLDER}/writable"), Bytes::from_static(b"yes"))
+            .await?;
+    }
+    Ok(())
+}
+
+/// A temporary object with which hosts find out whether they write to the same place: only the
+/// first one can create it. This needs no permission to read.
+pub struct SharedToken {
+    place: Repository,
+    name: String,
+}
+
+impl SharedToken {
+    /// For a directory that does not exist yet, the token is in its nearest ancestor that does.
+    pub fn new(repository: &Repository, number: u64) -> Result<SharedToken, Error> {
+        if !repository.is_directory() {
+            return Ok(SharedToken {
+                place: repository.clone(),
+                name: format!("{FOLDER}/{number:016x}"),
+            });
+        }
+        let root = Path::new(repository.location());
+        let existing = root.ancestors().find(|path| path.exists()).unwrap_or(root);
+        Ok(SharedToken {
+            place: Repository::open(&existing.to_string_lossy())?,
+            name: format!(".{FOLDER}-{number:016x}"),
+        })
+    }
+
+    /// Creates the token unless another host has.
+    pub async fn put(&self, host: &str) -> Result<Put, Error> {
+        self.place.put_new(&self.name, host.to_owned().into()).await
+    }
+
+    /// Removes the token if it exists.
+    pub async fn remove(&self) -> Result<(), Error> {
+        self.place.delete(&self.name).await
+    }
 }
 
 fn overwrites() -> Error {

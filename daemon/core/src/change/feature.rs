@@ -77,10 +77,32 @@ fn configures_drills(settings: &[RecoverySetting]) -> bool {
     })
 }
 
+fn configures_repository(settings: &[RecoverySetting]) -> bool {
+    settings.iter().any(|setting| {
+        matches!(
+            setting,
+            RecoverySetting::BackupRepository(_)
+                | RecoverySetting::BackupRecipients(_)
+                | RecoverySetting::BackupCopies(_)
+                | RecoverySetting::BackupStreamIntervalMs(_)
+        )
+    })
+}
+
 impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. }
+                if configures_repository(&recovery_settings(change)) =>
+            {
+                SHARED_BACKUP
+            }
+            Command::Form { settings, .. } | Command::Restored { settings, .. }
+                if configures_repository(&settings.recovery.changed()) =>
+            {
+                SHARED_BACKUP
+            }
             Command::Security(_) => SECURITY,
             Command::Drill(_) => DRILLS,
             Command::Site(command) if command.stores_networks() => DRILLS,
@@ -222,6 +244,10 @@ pub fn check(
     let knows_drills =
         || !state.drills.is_empty() || configures_drills(&state.settings.recovery.changed());
     if required == DRILLS && knows_drills() {
+        return Ok(());
+    }
+    // A lost repository must be replaceable while a member is unreachable.
+    if required <= SHARED_BACKUP && configures_repository(&state.settings.recovery.changed()) {
         return Ok(());
     }
     if state.site.feature_version >= Some(required) {

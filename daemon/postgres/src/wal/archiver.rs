@@ -1,5 +1,7 @@
 //! The state of PostgreSQL's WAL archiver.
 
+use std::time::Duration;
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -36,6 +38,21 @@ impl ArchiverStatus {
 }
 
 impl Sessions {
+    /// Completes the current WAL segment and returns its name. The checkpoint ensures that the
+    /// segment is not empty, and that a standby's next backup needs no earlier WAL.
+    ///
+    /// # Errors
+    /// The server is not a primary, or does not finish within `limit`.
+    pub async fn complete_segment(&self, limit: Duration) -> Result<Option<String>, Error> {
+        let session = self.connect_with(limit).await?;
+        session.batch(limit, "CHECKPOINT").await?;
+        // At the start of a segment, `pg_walfile_name` depends on the version.
+        let rows = session
+            .query(limit, "SELECT pg_walfile_name(pg_switch_wal() - 1)", &[])
+            .await?;
+        Ok(rows.first().and_then(|row| row.get(0)))
+    }
+
     /// The state of the archiver.
     ///
     /// # Errors

@@ -107,7 +107,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         ("Access", "CreateToken" | "RevokeToken" | "BindCertificate" | "UnbindCertificate")
         | ("Admin", "ChangeSettings" | "AddMember" | "RemoveMember" | "ReplaceMember")
         | ("Certificates", "SetTlsMode" | "IssueCertificate" | "RotateAuthority")
-        | ("Repository", "PruneBackups")
+        | ("Repository", "PruneBackups" | "PrepareRepository" | "ConfirmArchiving")
         | ("SiteRoles", "DemoteSite")
         | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
         ("Access", "ListCredentials") | ("Enrollment", "Enroll") | ("Sites", "DescribeSite") => {

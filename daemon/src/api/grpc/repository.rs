@@ -1,4 +1,4 @@
-//! The gRPC service that verifies and prunes backups.
+//! The gRPC service that sets up, verifies and prunes backups.
 
 use cluster_core::model::backup::run::Verdict;
 use cluster_proto::v1;
@@ -18,6 +18,23 @@ impl v1::repository_server::Repository for RepositoryOperations {
         let reply = self.verify(params).await?;
         let has_failed = reply.verdict() != Verdict::Successful.as_str();
         Ok(with_outcome(has_failed, reply))
+    }
+
+    async fn prepare_repository(
+        &self,
+        request: Request<v1::PrepareRepositoryRequest>,
+    ) -> Result<Response<v1::PrepareRepositoryReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        Ok(Response::new(self.setup()?.prepare(params).await?))
+    }
+
+    async fn confirm_archiving(
+        &self,
+        request: Request<v1::ConfirmArchivingRequest>,
+    ) -> Result<Response<v1::ConfirmArchivingReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        let reply = self.setup()?.confirm(params).await?;
+        Ok(with_outcome(reply.obstacle.is_some(), reply))
     }
 
     async fn prune_backups(

@@ -22,6 +22,9 @@ const LONGER_FIELDS: &[(&str, usize)] = &[
     // Each setting has its own, lower limit.
     ("Assignment.value", 64 * 1024),
     ("CollectedFile.text", MAX_COLLECT_BYTES),
+    ("PrepareRepositoryRequest.settings", 64 * 1024),
+    // A service account key or a session token.
+    ("StoreSecrets.options", 16 * 1024),
 ];
 /// The lists and maps that may have more than [`MAX_ITEMS`] items.
 const LONGER_LISTS: &[(&str, usize)] = &[("ChangeSettingsRequest.assignments", 8192)];

@@ -1,6 +1,5 @@
 //! Validates `[backup]` and `[standby_cluster]`.
 
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,12 +8,9 @@ use cluster_backup::{Options, Recipient};
 
 use super::super::archiving::Archives;
 use super::super::file::{BackupTable, ConfigFile, MirrorTable};
+use super::super::inherited::{BackupSources, Inherited, STREAM_INTERVALS};
 use super::super::{BackupConfig, MirrorTarget, ReadRepository};
 use super::Validator;
-
-/// Each interval costs one query, plus one uploaded object if WAL was written.
-const STREAM_INTERVALS: RangeInclusive<Duration> =
-    Duration::from_millis(50)..=Duration::from_secs(60);
 
 /// Each synchronization lists both repositories.
 const MIN_MIRROR_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,9 +20,36 @@ const MIN_CHUNK_BYTES: u64 = 1 << 20;
 
 impl Validator<'_> {
     pub(super) fn archives(&mut self, file: &ConfigFile) -> Archives {
+        let upstream = file.standby_cluster.iter().map(|table| &table.repository);
+        let origin = file.bootstrap.restore.iter().map(|table| &table.repository);
+        let mut sources = BackupSources {
+            own: self.backup(&file.backup.clone().unwrap_or_default()),
+            foreign: upstream.chain(origin).cloned().collect(),
+            directory: file.state_dir.clone(),
+            inherited: Inherited::default(),
+        };
+        let backup = sources.load().unwrap_or_else(|error| {
+            self.warnings.push(format!(
+                "backup: could not use the configuration inherited from the cluster: {error}"
+            ));
+            sources.file_only()
+        });
+        let running = sources.running();
+        match (sources.in_file(), running.store()) {
+            (Some(own), store) if store.is_none_or(|store| !store.is_at(own)) => {
+                let text = "backup.repository: overridden by the setting backup_repository (use `clusterctl backup enable`)";
+                self.warnings.push(text.to_owned());
+            }
+            (None, None) if file.backup.is_some() => {
+                let text = "backup.repository: missing (nothing is archived until `clusterctl backup enable`)";
+                self.warnings.push(text.to_owned());
+            }
+            _ => {}
+        }
         Archives {
             binary: backup_binary(file.backup.as_ref()),
-            backup: file.backup.as_ref().map(|table| self.backup(table)),
+            backup,
+            sources,
             upstream: self.upstream_repository(file),
             external_archive: self.external_command(file, "archive_command"),
             external_restore: self.external_command(file, "restore_command"),
@@ -35,7 +58,11 @@ impl Validator<'_> {
 
     fn backup(&mut self, table: &BackupTable) -> BackupConfig {
         let location = &table.repository;
-        self.repository("backup", location, table.credentials.as_deref());
+        if !location.is_empty() {
+            self.repository("backup", location, table.credentials.as_deref());
+        } else if let Some(file) = &table.credentials {
+            self.absolute("backup.credentials", file);
+        }
         if pgbackrest::is_stanza_location(location) {
             self.reject_pgbackrest_conflicts(table);
         }

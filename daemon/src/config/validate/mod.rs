@@ -108,6 +108,7 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         ],
         backup_binary: archives.binary,
         backup: archives.backup,
+        backup_sources: Box::new(archives.sources),
         upstream_repository: archives.upstream,
         callbacks,
         pgbouncer,

@@ -35,8 +35,8 @@ enum StepError {
     #[error("on_handoff failed ({0}); its output is in the log of the primary")]
     Hook(String),
     #[error(
-        "the primary has no backup repository: add [backup] to every member's config file, run \
-         `clusterctl reload`, and then `clusterctl handoff protect`"
+        "the primary has no backup repository: run `clusterctl backup enable REPOSITORY`, and \
+         then `clusterctl handoff protect`"
     )]
     NoRepository,
     #[error(transparent)]

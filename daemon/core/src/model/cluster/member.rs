@@ -236,6 +236,9 @@ pub struct Health {
     /// The backup repository that this member expects to find.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryIdentity>,
+    /// Its backup configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Box<crate::model::settings::repository::BackupSetupReport>>,
     /// Its config file has a `restore_command`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_restore_command: bool,

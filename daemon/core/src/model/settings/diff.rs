@@ -73,7 +73,8 @@ impl Settings {
 
     /// Describes each way in which `next` weakens durability, so that the operator can confirm it.
     pub fn durability_warnings(&self, next: &Settings) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let backups = self.recovery.backup_setup();
+        let mut warnings = backups.warnings(&next.recovery.backup_setup());
         match (self.mode, next.mode) {
             (Mode::Sync | Mode::Strict, Mode::Async) => warnings.push(
                 "mode async: commits no longer wait for a standby, so a failover may lose \

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::recurrence::Recurrence;
+use super::repository::{BackupSetup, Destination, Store};
 use crate::model::backup::drill::{DrillFault, DrillKind};
 use crate::model::keyword::InvalidKeyword;
 use crate::model::operations::integrity::CorruptionPolicy;
@@ -148,12 +149,38 @@ recovery_settings! {
     drill_window: DrillWindow(Recurrence) = Recurrence::Off,
     #[serde(skip_serializing_if = "is_default_window_length")]
     drill_window_length_ms: DrillWindowLengthMs(u64) = DRILL_WINDOW_LENGTH_MS,
+    #[serde(skip_serializing_if = "is_default")]
+    backup_repository: BackupRepository(Destination) = Destination::Unset,
+    #[serde(skip_serializing_if = "is_default")]
+    backup_recipients: BackupRecipients(Vec<String>) = Vec::new(),
+    #[serde(skip_serializing_if = "is_default")]
+    backup_copies: BackupCopies(Vec<Store>) = Vec::new(),
+    #[serde(skip_serializing_if = "is_default")]
+    backup_stream_interval_ms: BackupStreamIntervalMs(u64) = 0,
 }
 
 impl RecoverySettings {
     /// Whether all settings have their default values.
     pub fn is_default(&self) -> bool {
         *self == RecoverySettings::default()
+    }
+
+    /// The settings that override `[backup]` in the config files.
+    pub fn backup_setup(&self) -> BackupSetup {
+        BackupSetup {
+            repository: self.backup_repository.clone(),
+            recipients: self.backup_recipients.clone(),
+            copies: self.backup_copies.clone(),
+            stream_interval_ms: self.backup_stream_interval_ms,
+        }
+    }
+
+    /// Replaces those settings.
+    pub fn set_backup_setup(&mut self, setup: BackupSetup) {
+        self.backup_repository = setup.repository;
+        self.backup_recipients = setup.recipients;
+        self.backup_copies = setup.copies;
+        self.backup_stream_interval_ms = setup.stream_interval_ms;
     }
 
     /// The schedule of a kind of drill.

@@ -5,11 +5,13 @@
 //! add a line to [`SETTINGS`], and require a new feature version for it (`change/feature.rs`).
 
 use super::Settings;
+use super::change::SettingsChange;
 use super::descriptor::{Descriptor, Listed};
 use super::recovery::{MAX_INCREMENTALS, RecoverySetting};
+use super::repository::BackupSetup;
 use super::value::{
-    BOOLEAN, CORRUPTION_POLICY, COUNT, DRILL_FAULT, DURATION, MODE, OBJECTIVE, PRESET, RATE,
-    REMOTE_PRIMARY, SCHEDULE, SIZE, VERIFY_LEVEL,
+    BOOLEAN, CORRUPTION_POLICY, COUNT, DESTINATION, DRILL_FAULT, DURATION, InvalidValue, MODE,
+    OBJECTIVE, PRESET, RATE, RECIPIENTS, REMOTE_PRIMARY, SCHEDULE, SIZE, STORES, VERIFY_LEVEL,
 };
 
 /// Builds a [`Descriptor`] from a key, a field of [`Settings`], a type and a description.
@@ -148,6 +150,16 @@ pub static SETTINGS: &[Descriptor] = &[
     setting!("drill_window_length", recovery.drill_window_length_ms as DrillWindowLengthMs, DURATION,
         "How long the window stays open. A drill that could not start by then is skipped.")
         .rejecting(0, 59_999, "must be at least 1min"),
+    setting!("backup_repository", recovery.backup_repository as BackupRepository, DESTINATION,
+        "Where every member stores backups and WAL. `clusterctl backup enable` checks and sets it. If \
+         it is not set, `[backup]` in the config files applies."),
+    setting!("backup_recipients", recovery.backup_recipients as BackupRecipients, RECIPIENTS,
+        "The public keys for which backups, WAL and snapshots are encrypted."),
+    setting!("backup_copies", recovery.backup_copies as BackupCopies, STORES,
+        "The off-site copies of the repository, each written like `backup_repository`."),
+    setting!("backup_stream_interval",
+        recovery.backup_stream_interval_ms as BackupStreamIntervalMs, DURATION,
+        "How often the primary archives new WAL without waiting for a full segment, from 50ms to 1min."),
     setting!("standby_cluster", standby_cluster, REMOTE_PRIMARY,
         "The remote primary that this cluster follows as a standby cluster.")
         .in_config_file(),
@@ -201,6 +213,37 @@ pub fn find(name: &str) -> Option<&'static Descriptor> {
         .find(|setting| setting.key == name || setting.alias == Some(name))
 }
 
+impl BackupSetup {
+    /// The key and value of each field that is set, as `settings set` accepts them.
+    pub fn rows(&self) -> Vec<(String, String)> {
+        let mut settings = Settings::default();
+        settings.recovery.set_backup_setup(self.clone());
+        let recovery = SETTINGS.iter().filter(|setting| setting.is_recovery);
+        recovery
+            .filter_map(|setting| setting.row(&settings))
+            .collect()
+    }
+
+    /// The inverse of [`BackupSetup::rows`]. Other keys are ignored.
+    ///
+    /// # Errors
+    /// A value is invalid.
+    pub fn from_rows<'a>(
+        rows: impl IntoIterator<Item = (&'a String, &'a String)>,
+    ) -> Result<BackupSetup, InvalidValue> {
+        let mut change = SettingsChange::default();
+        for (key, value) in rows {
+            if let Some(setting) = find(key) {
+                setting.add_to(&mut change, value)?;
+            }
+        }
+        Ok(change
+            .applied_to(&Settings::default())
+            .recovery
+            .backup_setup())
+    }
+}
+
 /// The cluster-wide keys, for error messages.
 pub(super) fn cluster_keys() -> String {
     let keys = SETTINGS.iter().map(Descriptor::names);
@@ -217,8 +260,6 @@ pub(super) fn member_keys() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::SettingsChange;
-    use crate::model::settings::value::InvalidValue;
 
     /// A valid value other than the default for every setting, in the released row order.
     const SAMPLES: &str = "mode=strict;k=3;k_min=2;preset=wan;maximum_lag_on_failover=2MB;\
@@ -230,7 +271,9 @@ mod tests {
         scrub_rate=1MB;corruption_policy=repair;failover_drill_schedule=weekly tue 10:00;\
         restore_drill_schedule=daily 05:00;site_drill_schedule=0 6 1 * *;\
         failover_drill_fault=kill-postgres;drill_accepts_data_loss=true;drill_window=daily 10:00;\
-        drill_window_length=2h;standby_cluster=db:5432;member_slots_ttl=1min;\
+        drill_window_length=2h;backup_repository=s3://b/p aws_region=x;backup_recipients=age1a,age1b;\
+        backup_copies=/srv/far,gs://b host_role;backup_stream_interval=250ms;\
+        standby_cluster=db:5432;member_slots_ttl=1min;\
         accept_other_collations=true";
 
     fn assign(settings: &Settings, key: &str, text: &str) -> Result<Settings, InvalidValue> {

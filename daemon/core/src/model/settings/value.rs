@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::Mode;
 use super::recovery::VerifyLevel;
 use super::recurrence::{InvalidSchedule, Recurrence};
+use super::repository::{Destination, InvalidRepository, Store, recipient};
 use crate::model::backup::drill::DrillFault;
 use crate::model::cluster::lease::Preset;
 use crate::model::keyword::InvalidKeyword;
@@ -87,6 +88,9 @@ pub enum InvalidValue {
     /// Not the address of a remote primary.
     #[error(transparent)]
     RemotePrimary(#[from] InvalidRemotePrimary),
+    /// Not a repository or a recipient.
+    #[error(transparent)]
+    Repository(#[from] InvalidRepository),
 }
 
 /// A type of setting that is stored as `T`.
@@ -209,6 +213,43 @@ pub(super) const DRILL_FAULT: Type<DrillFault> = Type {
     parse: |text| Ok(text.parse()?),
     value: |fault| Value::Text(fault.as_str().to_owned()),
 };
+
+pub(super) const DESTINATION: Type<Destination> = Type {
+    name: "`LOCATION [OPTION=VALUE...] [host_role]` or `off`",
+    suffix: "",
+    parse: |text| match text {
+        "off" => Ok(Destination::Off),
+        _ => Ok(Destination::Store(text.parse()?)),
+    },
+    value: |destination| match destination {
+        Destination::Unset => Value::Unset,
+        // `Value::Off` would be null in JSON, which reads back as unset.
+        Destination::Off => Value::Text("off".to_owned()),
+        Destination::Store(store) => Value::Text(store.to_string()),
+    },
+};
+
+pub(super) const STORES: Type<Vec<Store>> = Type {
+    name: "comma-separated repositories",
+    suffix: "",
+    parse: |text| text.split(',').map(|item| Ok(item.parse()?)).collect(),
+    value: |stores| list(stores),
+};
+
+pub(super) const RECIPIENTS: Type<Vec<String>> = Type {
+    name: "comma-separated public keys",
+    suffix: "",
+    parse: |text| text.split(',').map(|item| Ok(recipient(item)?)).collect(),
+    value: |keys| list(keys),
+};
+
+fn list(items: &[impl ToString]) -> Value {
+    if items.is_empty() {
+        return Value::Unset;
+    }
+    let items: Vec<String> = items.iter().map(ToString::to_string).collect();
+    Value::Text(items.join(","))
+}
 
 fn milliseconds(text: &str) -> Result<u64, InvalidValue> {
     let time = units::duration(text)?;

@@ -38,5 +38,4 @@ impl From<ApplyError> for Status {
     }
 }
 
-pub(super) const NO_REPOSITORY: &str =
-    "this member has no backup repository (see [backup] in its configuration file)";
+pub(super) const NO_REPOSITORY: &str = "this member has no backup repository (run `clusterctl backup enable`, or see [backup] in its configuration file)";

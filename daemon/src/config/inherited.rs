@@ -1,0 +1,276 @@
+//! Combines `[backup]` with the backup configuration that this member inherits from the cluster.
+//!
+//! The inherited part is kept in the state directory, because it is needed before Raft starts and
+//! without a quorum. A problem with it never prevents startup: only a running member can receive
+//! the correction.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use cluster_backup::Recipient;
+use cluster_backup::storage::pgbackrest;
+use cluster_core::model::settings::repository::{BackupSetup, Destination, Store};
+use cluster_host::atomic_file::{self, Options};
+use cluster_host::clock::millis;
+use cluster_host::files::if_exists;
+use serde::{Deserialize, Serialize};
+
+use super::integrations::{BackupConfig, MirrorTarget};
+
+const FILE: &str = "backup.json";
+
+/// Each interval costs one query, plus one uploaded object if WAL was written.
+pub(super) const STREAM_INTERVALS: RangeInclusive<Duration> =
+    Duration::from_millis(50)..=Duration::from_secs(60);
+
+/// The interval of a copy that the config file does not list.
+const COPY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What a member has taken from the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inherited {
+    /// From the cluster settings. It overrides the config file.
+    pub settings: BackupSetup,
+    /// From the other members' config files. This member's own file overrides it.
+    pub members: BackupSetup,
+}
+
+/// Why a backup configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum InvalidSetup {
+    #[error("backup_recipients: {0}")]
+    Recipient(String),
+    #[error("backup_stream_interval: out of range (0, or 50ms to 1min)")]
+    StreamInterval,
+    #[error("backup_copies: {0} is the repository itself or a pgBackRest stanza")]
+    Copy(String),
+    #[error(
+        "backup_repository: recipients, copies and a stream interval are not supported with pgBackRest"
+    )]
+    PgBackRest,
+    #[error(
+        "{0} belongs to the cluster that this one follows or was restored from (use another location)"
+    )]
+    Foreign(String),
+}
+
+/// Checks what does not depend on a member, and returns the recipients.
+///
+/// # Errors
+/// The first problem.
+pub fn validate(setup: &BackupSetup) -> Result<Vec<Recipient>, InvalidSetup> {
+    let interval = Duration::from_millis(setup.stream_interval_ms);
+    if !interval.is_zero() && !STREAM_INTERVALS.contains(&interval) {
+        return Err(InvalidSetup::StreamInterval);
+    }
+    let is_stanza = |store: &Store| pgbackrest::is_stanza_location(&store.location);
+    if setup.store().is_some_and(is_stanza)
+        && !setup.differences(&BackupSetup::default()).is_empty()
+    {
+        return Err(InvalidSetup::PgBackRest);
+    }
+    for copy in &setup.copies {
+        if is_stanza(copy) || setup.store().is_some_and(|main| main.is_at(&copy.location)) {
+            return Err(InvalidSetup::Copy(copy.location.clone()));
+        }
+    }
+    let recipients = setup
+        .recipients
+        .iter()
+        .map(|text| text.parse::<Recipient>());
+    recipients
+        .collect::<Result<_, _>>()
+        .map_err(|error| InvalidSetup::Recipient(error.to_string()))
+}
+
+/// The inputs of this member's backup configuration.
+#[derive(Clone, Debug)]
+pub struct BackupSources {
+    /// `[backup]`. Its repository is empty if the file names none.
+    pub(super) own: BackupConfig,
+    /// The repositories of other clusters that the file names.
+    pub(super) foreign: Vec<String>,
+    /// Where the inherited configuration and the credentials are kept.
+    pub directory: PathBuf,
+    /// What this process was started with.
+    pub inherited: Inherited,
+}
+
+impl BackupSources {
+    /// The repository in the config file.
+    pub fn in_file(&self) -> Option<&str> {
+        Some(self.own.repository.as_str()).filter(|location| !location.is_empty())
+    }
+
+    /// Reads the inherited configuration, and returns the result.
+    pub(super) fn load(&mut self) -> anyhow::Result<Option<BackupConfig>> {
+        let Some(text) = if_exists(fs::read(self.directory.join(FILE)))? else {
+            return Ok(self.file_only());
+        };
+        let inherited = serde_json::from_slice(&text)?;
+        let config = self.resolve(&self.setup(&inherited))?;
+        self.inherited = inherited;
+        Ok(config)
+    }
+
+    pub(super) fn file_only(&self) -> Option<BackupConfig> {
+        self.in_file().map(|_| self.own.clone())
+    }
+
+    /// Keeps `inherited` for the next start.
+    ///
+    /// # Errors
+    /// The state directory cannot be written.
+    pub fn save(&self, inherited: &Inherited) -> io::Result<()> {
+        self.write_credentials(&self.setup(inherited), &self.directory)?;
+        write(
+            &self.directory.join(FILE),
+            &serde_json::to_string(inherited)?,
+        )
+    }
+
+    /// The configuration that this process runs with.
+    pub fn running(&self) -> BackupSetup {
+        self.setup(&self.inherited)
+    }
+
+    /// The configuration that results from inheriting `inherited`.
+    pub fn setup(&self, inherited: &Inherited) -> BackupSetup {
+        let store = |location: &str, credentials: &Option<PathBuf>| {
+            let mut store = Store {
+                location: location.to_owned(),
+                ..Store::default()
+            };
+            store.uses_host_role = store.is_object_store() && credentials.is_none();
+            store
+        };
+        let (options, copies) = (&self.own.options, self.own.copies.iter());
+        let repository = self
+            .in_file()
+            .map(|location| store(location, &options.credentials));
+        let own = BackupSetup {
+            repository: repository.map_or(Destination::Unset, Destination::Store),
+            recipients: options.recipients.iter().map(ToString::to_string).collect(),
+            copies: copies
+                .map(|copy| store(&copy.repository, &copy.credentials))
+                .collect(),
+            stream_interval_ms: millis(self.own.stream_interval),
+        };
+        inherited.settings.or(&own).or(&inherited.members)
+    }
+
+    /// Adds this member's credentials, key and tuning to `setup`.
+    ///
+    /// # Errors
+    /// This member cannot use it.
+    pub fn resolve(&self, setup: &BackupSetup) -> Result<Option<BackupConfig>, InvalidSetup> {
+        let Some(store) = setup.store() else {
+            return Ok(None);
+        };
+        if self.foreign.iter().any(|location| store.is_at(location)) {
+            return Err(InvalidSetup::Foreign(store.location.clone()));
+        }
+        let mut config = self.own.clone();
+        // The credentials of one repository are never sent to another.
+        let keeps_own =
+            self.in_file().is_none_or(|own| store.is_at(own)) && !store.location.starts_with('/');
+        for file in [
+            &mut config.options.credentials,
+            &mut config.read.credentials,
+            &mut config.prune_credentials,
+        ] {
+            *file = file
+                .take()
+                .filter(|_| keeps_own)
+                .or_else(|| self.credentials(store));
+        }
+        config.repository.clone_from(&store.location);
+        config.read.repository.clone_from(&store.location);
+        config.options.recipients = validate(setup)?;
+        config.stream_interval = Duration::from_millis(setup.stream_interval_ms);
+        let copy = |store: &Store| {
+            let own = self
+                .own
+                .copies
+                .iter()
+                .find(|own| store.is_at(&own.repository));
+            let credentials = own.and_then(|own| own.credentials.clone());
+            MirrorTarget {
+                repository: store.location.clone(),
+                credentials: credentials.or_else(|| self.credentials(store)),
+                interval: own.map_or(COPY_INTERVAL, |own| own.interval),
+            }
+        };
+        config.copies = setup.copies.iter().map(copy).collect();
+        Ok(Some(config))
+    }
+
+    /// The generated credentials file. While the secrets are missing, so is the file, and the store
+    /// is not opened with the host's role instead.
+    fn credentials(&self, store: &Store) -> Option<PathBuf> {
+        let needs_none =
+            !store.is_object_store() || store.uses_host_role && store.options.is_empty();
+        (!needs_none).then(|| {
+            self.directory
+                .join(file_name("credentials", &store.to_string()))
+        })
+    }
+
+    /// Keeps the secret options of the store at `location`.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save_secrets(&self, location: &str, secrets: &impl Serialize) -> io::Result<()> {
+        let text = toml::to_string(secrets).map_err(io::Error::other)?;
+        write(&self.directory.join(file_name("secrets", location)), &text)
+    }
+
+    /// Generates the credentials files of `setup`. Secrets that were not saved here are taken from
+    /// the directory `fallback`.
+    ///
+    /// # Errors
+    /// A file cannot be read or written.
+    pub fn write_credentials(&self, setup: &BackupSetup, fallback: &Path) -> io::Result<()> {
+        for store in setup.store().into_iter().chain(&setup.copies) {
+            let Some(path) = self.credentials(store) else {
+                continue;
+            };
+            let mut options = BTreeMap::<String, String>::new();
+            if !store.uses_host_role {
+                let name = file_name("secrets", &store.location);
+                let read = |directory: &Path| if_exists(fs::read_to_string(directory.join(&name)));
+                let Some(text) = read(&self.directory)?.or(read(fallback)?) else {
+                    continue;
+                };
+                // The parser's message would quote a secret.
+                options = toml::from_str(&text)
+                    .map_err(|_| io::Error::other(format!("{name} is not valid TOML")))?;
+            }
+            options.extend(store.options.clone());
+            write(&path, &toml::to_string(&options).map_err(io::Error::other)?)?;
+        }
+        Ok(())
+    }
+}
+
+fn file_name(kind: &str, store: &str) -> String {
+    let hash = ring::digest::digest(
+        &ring::digest::SHA256,
+        store.trim_end_matches('/').as_bytes(),
+    );
+    format!("backup-{kind}-{}.toml", hex::encode(&hash.as_ref()[..8]))
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    // A request and a change of the settings may write the same file at once.
+    let options = Options {
+        has_random_name: true,
+        ..Options::private()
+    };
+    atomic_file::replace(path, text.as_bytes(), options)
+}

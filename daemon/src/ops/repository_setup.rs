@@ -1,0 +1,289 @@
+//! One member's part of `clusterctl backup enable`: it tests and prepares a repository with the
+//! daemon's own rights, and confirms that archiving works.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use cluster_backup::storage::identity;
+use cluster_backup::storage::probe::{self, SharedToken};
+use cluster_backup::{Options, Put, Repository};
+use cluster_core::model::cluster::check::{BACKUP_CONFIGURATION, REPOSITORY};
+use cluster_core::model::cluster::member::RepositoryIdentity;
+use cluster_core::model::settings::repository::{BackupSetup, Destination};
+use cluster_core::model::{Settings, SettingsChange};
+use cluster_postgres::Postgres;
+use cluster_proto::v1;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::OpError;
+use crate::backup::{access_remedy, require_own_repository};
+use crate::config::BackupConfig;
+use crate::config::inherited::BackupSources;
+use crate::status::model::LocalStatus;
+
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
+const ARCHIVE_LIMIT: Duration = Duration::from_secs(30);
+
+/// Sets up a repository on this member.
+pub struct RepositorySetup {
+    /// The inputs of the running configuration.
+    pub sources: BackupSources,
+    /// The local PostgreSQL.
+    pub postgres: Postgres,
+    /// The latest status.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+    /// The runtime for work that touches PostgreSQL.
+    pub io_runtime: Handle,
+}
+
+impl RepositorySetup {
+    pub(crate) async fn prepare(
+        self: Arc<Self>,
+        request: v1::PrepareRepositoryRequest,
+    ) -> Result<v1::PrepareRepositoryReply, OpError> {
+        // A stalled mount must block no thread that has other work.
+        let work = tokio::task::spawn_blocking(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            runtime.block_on(self.prepare_here(&request))
+        });
+        work.await.map_err(refused)?.map_err(refused)
+    }
+
+    async fn prepare_here(
+        &self,
+        request: &v1::PrepareRepositoryRequest,
+    ) -> Result<v1::PrepareRepositoryReply> {
+        let setup = BackupSetup::from_rows(&request.settings)?;
+        // Untested secrets must not replace those that work.
+        let scratch = tempfile::tempdir_in(&self.sources.directory)?;
+        let mut sources = self.sources.clone();
+        if request.dry_run {
+            sources.directory = scratch.path().to_owned();
+        }
+        let config = sources
+            .resolve(&setup)?
+            .context("no repository was given")?;
+        let status = Arc::clone(&self.status.borrow());
+        require_own_repository(&status.state, &config.repository)?;
+        for secrets in &request.secrets {
+            sources.save_secrets(&secrets.location, &secrets.options)?;
+        }
+        sources.write_credentials(&setup, &self.sources.directory)?;
+
+        let copies = config
+            .copies
+            .iter()
+            .map(|copy| (&copy.repository, &copy.credentials));
+        if request.cleans_up {
+            for (location, credentials) in copies {
+                // A copy need not allow deleting.
+                let _ = remove_token(location, credentials, request.token).await;
+            }
+            remove_token(&config.repository, &config.prune_credentials, request.token).await?;
+            return Ok(v1::PrepareRepositoryReply::default());
+        }
+        if request.dry_run {
+            for (location, credentials) in
+                std::iter::once((&config.repository, &config.options.credentials)).chain(copies)
+            {
+                let tested = Box::pin(test_access(location, credentials, request, &status)).await;
+                let remedy = access_remedy(location, &self.postgres.options().os_user);
+                tested.map_err(|error| anyhow!("cannot use {location}: {error:#}; {remedy}"))?;
+            }
+        }
+        Box::pin(self.initialize(&config, request, &status)).await
+    }
+
+    /// Inspects the repository and, except in a dry run, gives a new one its marker.
+    async fn initialize(
+        &self,
+        config: &BackupConfig,
+        request: &v1::PrepareRepositoryRequest,
+        status: &LocalStatus,
+    ) -> Result<v1::PrepareRepositoryReply> {
+        let reader = open(&config.repository, &config.read.credentials)?;
+        let marker = match identity::read(&reader).await {
+            Err(error) if error.is_denied() => return Ok(v1::PrepareRepositoryReply::default()),
+            read => read?,
+        };
+        let location = config.repository.trim_end_matches('/').to_owned();
+        let current = status.own.health.repository.as_ref();
+        if let Some(current) = current.filter(|current| current.location == location) {
+            // An unmounted repository must not be started anew.
+            identity::require(&reader, &current.id).await?;
+        }
+        let databases = match (reader.stanza(), &marker) {
+            (Some(_), None) => Vec::new(),
+            _ => identity::databases(&reader).await?,
+        };
+        if !request.dry_run {
+            if marker.is_none() && request.is_first {
+                let writer = open(&config.repository, &config.options.credentials)?;
+                let created = match writer.stanza() {
+                    Some(stanza) => stanza.create(&self.postgres.options().data_dir).await,
+                    None => identity::create(&writer, None).await.map(drop),
+                };
+                // Put-only credentials cannot read the marker back.
+                created.or_else(|error| {
+                    if error.is_denied() {
+                        Ok(())
+                    } else {
+                        Err(error)
+                    }
+                })?;
+            }
+            let id = identity::read(&reader)
+                .await?
+                .context("this host does not see the new repository")?;
+            if self.sources.running().store().is_none() {
+                // The location may have held another repository before backups were disabled.
+                self.postgres
+                    .state_dir()
+                    .store_repository_identity(&RepositoryIdentity { location, id })?;
+            }
+        }
+        Ok(v1::PrepareRepositoryReply {
+            can_read: config.is_readable(),
+            has_content: status
+                .state
+                .system_identifier
+                .is_some_and(|own| databases.contains(&own)),
+        })
+    }
+
+    pub(crate) async fn confirm(
+        self: Arc<Self>,
+        request: v1::ConfirmArchivingRequest,
+    ) -> Result<v1::ConfirmArchivingReply, OpError> {
+        let work = self.io_runtime.clone().spawn(async move {
+            let outcome = self.confirm_here(&request).await;
+            v1::ConfirmArchivingReply {
+                settings: self.sources.running().rows().into_iter().collect(),
+                obstacle: outcome.as_ref().err().map(|error| format!("{error:#}")),
+                segment: outcome.ok().flatten(),
+            }
+        });
+        work.await.map_err(refused)
+    }
+
+    async fn confirm_here(&self, request: &v1::ConfirmArchivingRequest) -> Result<Option<String>> {
+        let (status, running) = (Arc::clone(&self.status.borrow()), self.sources.running());
+        let checks = &status.own.health.checks;
+        for name in [BACKUP_CONFIGURATION, REPOSITORY] {
+            if let Some(problem) = checks.get(name).and_then(|result| result.problem()) {
+                anyhow::bail!("{}; {}", problem.message, problem.remedy);
+            }
+        }
+        let settings = status.state.settings.recovery.backup_setup();
+        ensure!(
+            status.state.settings_revision() >= request.revision
+                && settings.or(&running) == running,
+            "it has not applied the settings yet"
+        );
+        ensure!(
+            running.store().is_none() || checks.contains_key(REPOSITORY),
+            "it has not checked the repository yet"
+        );
+        if request.dry_run {
+            return Ok(None);
+        }
+        ensure!(
+            self.postgres.config().is_current().await,
+            "PostgreSQL has not reloaded its configuration yet"
+        );
+        let segment = self
+            .postgres
+            .sessions()
+            .complete_segment(CHECKPOINT_LIMIT)
+            .await?;
+        let mut statuses = self.status.clone();
+        let archived = statuses.wait_for(|status| {
+            let archive = status.own.health.archive.as_ref();
+            archive.is_some_and(|archive| archive.newest.is_some() && archive.newest >= segment)
+        });
+        if matches!(
+            tokio::time::timeout(ARCHIVE_LIMIT, archived).await,
+            Ok(Ok(_))
+        ) {
+            return Ok(segment);
+        }
+        let failure = self
+            .status
+            .borrow()
+            .own
+            .health
+            .archive
+            .clone()
+            .and_then(|archive| archive.failure);
+        let cause = failure.map_or("see PostgreSQL's log".to_owned(), |failure| failure.why);
+        Err(anyhow!("WAL is not archived: {cause}"))
+    }
+}
+
+async fn test_access(
+    location: &str,
+    credentials: &Option<PathBuf>,
+    request: &v1::PrepareRepositoryRequest,
+    status: &LocalStatus,
+) -> Result<()> {
+    let repository = open(location, credentials)?;
+    if repository.stanza().is_some() {
+        return Ok(identity::read(&repository).await.map(drop)?);
+    }
+    let token = SharedToken::new(&repository, request.token)?;
+    let is_new = token.put(status.me.as_str()).await? == Put::Stored;
+    ensure!(
+        request.is_first || !is_new,
+        "it is not shared with the other members"
+    );
+    ensure!(
+        token.put("again").await? == Put::AlreadyExists,
+        "the store does not support conditional writes"
+    );
+    if location.starts_with('/') {
+        probe::require_write_access(&repository, status.state.system_identifier).await?;
+    }
+    Ok(())
+}
+
+async fn remove_token(location: &str, credentials: &Option<PathBuf>, token: u64) -> Result<()> {
+    let repository = open(location, credentials)?;
+    if repository.stanza().is_none() {
+        SharedToken::new(&repository, token)?.remove().await?;
+    }
+    Ok(())
+}
+
+fn open(location: &str, credentials: &Option<PathBuf>) -> Result<Repository> {
+    ensure!(
+        credentials.as_ref().is_none_or(|file| file.exists()),
+        "this member has no credentials for it, and --host-role was not given"
+    );
+    let options = Options {
+        credentials: credentials.clone(),
+        ..Options::default()
+    };
+    Ok(Repository::open_with(location, options)?)
+}
+
+/// Keeps a full replacement of the settings, such as an older file or revision, from ending WAL
+/// archiving by omission. Returns a note if it would have.
+pub(super) fn keep_repository(before: &Settings, change: &mut SettingsChange) -> Option<String> {
+    let (before, next) = (&before.recovery, &mut change.whole.as_mut()?.recovery);
+    if next.backup_repository != Destination::Unset
+        || before.backup_repository == Destination::Unset
+    {
+        return None;
+    }
+    next.set_backup_setup(next.backup_setup().or(&before.backup_setup()));
+    Some("backup_repository is kept; `clusterctl backup enable` and `disable` change it".to_owned())
+}
+
+fn refused(error: impl std::fmt::Display) -> OpError {
+    OpError::Refused(format!("{error:#}"))
+}
