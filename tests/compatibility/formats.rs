@@ -166,6 +166,14 @@ fn feature_version_7() -> Result<()> {
     check::<model::cluster::view::DurableState>("feature-7/member_record", Policy::Extensible)
 }
 
+#[test]
+fn feature_version_8() -> Result<()> {
+    check::<change::StampedCommand>("feature-8/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-8/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-8/member_report", Policy::Extensible)?;
+    check::<config::inherited::Inherited>("feature-8/inherited_backup", Policy::Extensible)
+}
+
 /// Requests that the daemon sends only if the guard's `Hello` announces them.
 const ANNOUNCED_GUARD_REQUESTS: [&str; 2] = ["accept_connections", "refuse_connections"];
 

@@ -4,6 +4,7 @@ mod access;
 mod archive_faults;
 mod archive_only;
 mod backup;
+mod backup_enable;
 mod backup_interrupted;
 mod backup_schedule;
 mod bad_input;

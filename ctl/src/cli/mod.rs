@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod audit;
+pub mod backup;
 pub mod completions;
 pub mod demo;
 pub mod dr_report;
@@ -852,6 +853,10 @@ pub struct Backup {
 /// Subcommands of `backup`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {
+    /// Turn on WAL archiving and scheduled backups on every member, and take the first backup
+    Enable(backup::EnableBackups),
+    /// Turn off WAL archiving and scheduled backups; the repository is kept
+    Disable(backup::Rollout),
     /// Take a base backup from a standby, or from the primary if there is no standby
     Create(CreateBackup),
     /// List the backups in the repository

@@ -274,7 +274,7 @@ fn the_loss_of_a_participant_restarts_the_handoff() -> Result<()> {
 
     second.members[lost].start()?;
     let finish = [documented("finish")?, vec!["--timeout", "60s"]].concat();
-    fails(second, &finish, FAILED, "add [backup]")?;
+    fails(second, &finish, FAILED, "backup enable")?;
     wait_rows(second, lost, "t", 2)?;
     let shown = status(second)?;
     ensure!(

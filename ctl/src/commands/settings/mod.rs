@@ -188,7 +188,7 @@ fn avoid_stored_quotes(
     Ok(())
 }
 
-async fn send(
+pub(super) async fn send(
     context: &Context,
     message: v1::ChangeSettingsRequest,
 ) -> Result<v1::ChangeSettingsReply, CliError> {
