@@ -400,6 +400,26 @@ fn slot_copy_is_ready_once_it_retains_what_consumer_needs() {
 }
 
 #[test]
+fn slot_copy_stays_incomplete_without_a_report_from_the_primary() {
+    let mut copying = Copying::new();
+    copying.plan_slots(&copy(20, 700, false));
+    copying.primary = Default::default();
+    assert_eq!(
+        copying.plan_slots(&copy(20, 700, false)).unfinished,
+        ["cdc"]
+    );
+    assert_eq!(problem(&copying.plan_slots(&copy(20, 700, true))), "");
+    copying.state.ledger.entries[0].member = name("b");
+    assert!(
+        copying
+            .plan_slots(&copy(20, 700, false))
+            .unfinished
+            .is_empty(),
+        "the last primary keeps its slot"
+    );
+}
+
+#[test]
 fn slot_copy_that_stays_ahead_of_primary_is_dropped() {
     let mut copying = Copying::new();
     for _ in 0..6 {

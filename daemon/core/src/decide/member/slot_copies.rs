@@ -35,7 +35,15 @@ pub(crate) fn on_standby(
     if !found.matches_definition(wanted) {
         return Some("exists here with a different definition".to_owned());
     }
-    let primary = primary?;
+    let Some(primary) = primary else {
+        // A failover needs to know whether a copy is usable. The last primary has the original.
+        let mut entries = view.state.ledger.entries.iter();
+        let last = entries.rfind(|entry| entry.fork.is_some())?;
+        if last.member == *view.me {
+            return None;
+        }
+        return incompleteness(found, known, plan);
+    };
     track_catalog_xmin(view, primary, known);
     // A new primary's slot lags behind what the consumer had confirmed to its predecessor.
     let inherited = view.state.granted().map(|epoch_state| epoch_state.start);
@@ -52,6 +60,11 @@ pub(crate) fn on_standby(
         let step = SlotStep::Decode(name.clone(), database.clone(), to);
         plan.steps.push(step);
     }
+    incompleteness(found, known, plan)
+}
+
+/// Why a consumer could not resume from the copy, which is then listed as unfinished.
+fn incompleteness(found: &ObservedSlot, known: &SlotRecord, plan: &mut SlotPlan) -> Option<String> {
     let problem = match is_complete(found, known) {
         _ if found.is_lost => "has been invalidated: required WAL was removed",
         // The copy is complete and may only seem ahead because the primary's report lags.
@@ -59,7 +72,7 @@ pub(crate) fn on_standby(
         true => "is left over from when this server was the primary",
         false => "is not ready for failover until its consumer has advanced further",
     };
-    plan.unfinished.push(name.clone());
+    plan.unfinished.push(found.name.clone());
     Some(problem.to_owned())
 }
 
