@@ -105,6 +105,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
     if major < 17 {
         let output = cluster.ctl(&["restart", "--pending", "--yes"])?;
         ensure!(!output.contains("no member has"), "{output}");
+        cluster.ctl(&["wait", "--healthy"])?;
     }
     wait_ready(&cluster, old, &mut consumer)?;
 

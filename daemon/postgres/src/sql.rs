@@ -108,7 +108,12 @@ SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text A
   coalesce((more.of->>'synced')::bool, false) AS synced, \
   (s.confirmed_flush_lsn - '0/0')::int8 AS confirmed, s.catalog_xmin::text AS catalog_xmin, \
   s.database IS NOT NULL AND (pg_stat_file('pg_logical/snapshots/' || replace(s.restart_lsn::text, '/', '-') || '.snap', \
-    true)).size IS NOT NULL AS has_snapshot, pg_is_in_recovery() AS in_recovery \
+    true)).size IS NOT NULL AS has_snapshot, pg_is_in_recovery() AS in_recovery, \
+  CASE WHEN s.database IS NOT NULL AND pg_is_in_recovery() THEN NOT EXISTS ( \
+    SELECT FROM pg_ls_dir('pg_wal') AS file WHERE substr(file, 9) = ( \
+      SELECT upper(lpad(to_hex(lsn >> 32), 8, '0') || lpad(to_hex((lsn & 4294967295) \
+        / pg_size_bytes(current_setting('wal_segment_size'))), 8, '0')) \
+      FROM int8(s.restart_lsn - '0/0') AS lsn)) ELSE false END AS lacks_wal \
 FROM pg_replication_slots s CROSS JOIN LATERAL (SELECT to_jsonb(s)) AS more(of)";
 
 /// The fields of `ReplicationCapacity`.

@@ -443,3 +443,16 @@ fn slot_copy_that_stays_ahead_of_primary_is_dropped() {
     let plan = copying.plan_slots(&ahead);
     assert!(matches!(&plan.steps[..], [SlotStep::Decode(.., to)] if *to == Lsn(140)));
 }
+
+#[test]
+fn copy_of_a_new_slot_needs_its_wal_but_no_snapshot() {
+    let mut copying = Copying::new();
+    let mut found = copy(20, 700, false);
+    // The primary's slot is new, and then moves on.
+    for needs_no_snapshot in [true, false] {
+        copying.primary[0].needs_no_snapshot = needs_no_snapshot;
+        assert!(copying.plan_slots(&found).unfinished.is_empty());
+    }
+    found[0].lacks_wal = true;
+    assert_eq!(copying.plan_slots(&found).unfinished, ["cdc"]);
+}

@@ -174,6 +174,7 @@ impl Slots {
                     .get::<_, Option<String>>("catalog_xmin")
                     .and_then(|xid| xid.parse().ok()),
                 has_snapshot: row.get("has_snapshot"),
+                lacks_wal: row.get("lacks_wal"),
                 state: if row.get::<_, bool>("in_recovery") {
                     None
                 } else {

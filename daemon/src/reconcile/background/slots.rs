@@ -52,6 +52,14 @@ const FILE: &str = "permanent-slots.json";
 /// A slot's `restart_lsn` and `catalog_xmin`.
 type SlotPosition = (Option<Lsn>, Option<u32>);
 
+fn role_of(status: &PostgresStatus) -> Option<Role> {
+    match status {
+        PostgresStatus::Primary(_) => Some(Role::Primary),
+        PostgresStatus::Standby(_) => Some(Role::Standby),
+        _ => None,
+    }
+}
+
 /// Changes whenever the slots may have to.
 fn generation(state: &ClusterState) -> (u64, Epoch, bool) {
     (
@@ -95,11 +103,7 @@ impl UnreachableSince {
 impl BackgroundTasks {
     /// The server's role and the cluster state, once the server answers and the group has formed.
     fn role_and_state(&self) -> Option<(Role, Arc<ClusterState>)> {
-        let role = match &*self.postgres_status.borrow() {
-            PostgresStatus::Primary(_) => Role::Primary,
-            PostgresStatus::Standby(_) => Role::Standby,
-            _ => return None,
-        };
+        let role = role_of(&self.postgres_status.borrow())?;
         let state = Arc::clone(&self.state.borrow().state);
         state.identity.is_some().then_some((role, state))
     }
@@ -163,12 +167,14 @@ impl BackgroundTasks {
         let mut tick = interval(CHECK_INTERVAL);
         let (mut seen, mut quick_checks, mut awaited) = (None, 0, Vec::new());
         loop {
+            let role = role_of(&self.postgres_status.borrow());
             let is_news = |state: &ClusterState| {
                 !state.settings.slots.is_empty() && seen != Some(generation(state))
             };
             tokio::select! {
                 _ = tick.tick() => {}
                 () = sleep(QUICK_INTERVAL), if quick_checks > 0 => quick_checks -= 1,
+                Ok(_) = self.postgres_status.wait_for(|now| role_of(now) != role) => seen = None,
                 Ok(applied) = self.state.wait_for(|applied| is_news(&applied.state)) => {
                     (seen, quick_checks) = (Some(generation(&applied.state)), QUICK_CHECKS);
                 }

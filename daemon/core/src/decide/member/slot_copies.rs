@@ -3,9 +3,9 @@
 //! A standby installs a copy of the primary's slot at startup, the only time PostgreSQL reads slot
 //! files, and then advances it.
 //!
-//! A copy may exist and still be incomplete. Decoding needs a serialized snapshot at its restart
-//! point, and catalog rows that the primary retains only once it knows about the copy. A consumer
-//! of an incomplete copy would silently miss changes.
+//! A copy may exist and still be incomplete. Decoding needs the WAL and, unless the slot is new, a
+//! serialized snapshot at its restart point, and catalog rows that the primary retains only once it
+//! knows about the copy. A consumer of an incomplete copy would silently miss changes.
 
 use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecord, SlotReport};
 
@@ -45,6 +45,9 @@ pub(crate) fn on_standby(
         return incompleteness(found, known, plan);
     };
     track_catalog_xmin(view, primary, known);
+    if primary.needs_no_snapshot {
+        known.created_at = primary.restart;
+    }
     // A new primary's slot lags behind what the consumer had confirmed to its predecessor.
     let inherited = view.state.granted().map(|epoch_state| epoch_state.start);
     let is_ahead = found.confirmed > primary.confirmed.max(inherited);
@@ -92,7 +95,10 @@ fn track_catalog_xmin(view: &SlotsView, primary: &SlotReport, known: &mut SlotRe
 
 fn is_complete(found: &ObservedSlot, known: &SlotRecord) -> bool {
     let is_kept = known.kept_from.zip(found.catalog_xmin);
-    found.has_snapshot && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
+    let is_new = known.created_at.is_some() && known.created_at == found.restart;
+    (found.has_snapshot || is_new)
+        && !found.lacks_wal
+        && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
 }
 
 /// Compares transaction ids modulo 2^32, as PostgreSQL does.

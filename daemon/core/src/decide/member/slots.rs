@@ -244,6 +244,9 @@ fn slot_report(name: &str, found: Option<&ObservedSlot>) -> SlotReport {
         catalog_xmin: found.and_then(|slot| slot.catalog_xmin),
         state: found.and_then(|slot| slot.state.clone()),
         has_failover: found.is_some_and(|slot| slot.has_failover),
+        needs_no_snapshot: found.is_some_and(|slot| {
+            slot.state.is_some() && slot.logical.is_some() && !slot.has_snapshot
+        }),
         ..SlotReport::default()
     }
 }

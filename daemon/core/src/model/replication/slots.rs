@@ -164,6 +164,8 @@ pub struct ObservedSlot {
     pub catalog_xmin: Option<u32>,
     /// Whether this server has the snapshot of running transactions at the slot's decoding start.
     pub has_snapshot: bool,
+    /// Whether this standby lacks the WAL at which a logical slot starts decoding, as a new clone may.
+    pub lacks_wal: bool,
     /// The slot's state file in base64. Only set on a primary before PostgreSQL 17.
     pub state: Option<String>,
 }
@@ -220,6 +222,9 @@ pub struct SlotReport {
     /// Whether this standby lacks the slot and can only get it through a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_restart: bool,
+    /// Whether the primary decodes from `restart` without a stored snapshot, as it does for a new slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_no_snapshot: bool,
 }
 
 impl SlotReport {
@@ -244,6 +249,9 @@ pub struct SlotRecord {
     /// retains catalog rows for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_from: Option<(Epoch, u32)>,
+    /// The `restart_lsn` of the slot when it was new. Decoding from there needs no stored snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_at: Option<Lsn>,
     /// Number of polls for which the consumer's position has been further ahead here than on the
     /// primary.
     #[serde(skip)]
