@@ -282,7 +282,8 @@ impl Change<'_> {
         self.site.is_subscribed = true;
         self.sql(&format!(
             "DROP SUBSCRIPTION IF EXISTS feed; TRUNCATE feed;
-             CREATE SUBSCRIPTION feed CONNECTION 'host={} dbname=postgres' PUBLICATION feed;",
+             CREATE SUBSCRIPTION feed CONNECTION 'host={} dbname=postgres' PUBLICATION feed
+             WITH (synchronous_commit = on);",
             publisher.address()
         ))
     }

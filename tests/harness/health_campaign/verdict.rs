@@ -88,6 +88,19 @@ pub fn watch(
         let now = started.elapsed();
         let status = Status::read(site, member);
         let holds = status.as_ref().is_ok_and(&condition);
+        if let Ok(status) = &status
+            && !holds
+            && !status.is_healthy()
+            && let Ok(primary) = status.primary()
+        {
+            // A new copy of a slot becomes usable only if the consumer runs. It retries after an error.
+            for slot in &site.slots {
+                let consume = format!(
+                    "SELECT count(*) FROM pg_logical_slot_get_changes('{slot}', NULL, NULL);"
+                );
+                let _ = site.admin_sql(primary, &consume);
+            }
+        }
         after = holds
             .then(|| after.unwrap_or(now))
             .filter(|after| *after <= limit);
