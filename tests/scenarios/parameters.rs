@@ -1,4 +1,4 @@
-//! PostgreSQL parameters as settings: applied, rejected, pending, rolled out and reverted.
+//! PostgreSQL parameters as settings: applied, rejected, overridden, pending and rolled out.
 
 use anyhow::{Result, ensure};
 use cluster_tests::storm::{self, Storm};
@@ -182,9 +182,9 @@ fn pending_restart_is_applied_by_rolling_restart_under_writes() -> Result<()> {
 }
 
 /// A value that PostgreSQL parses but cannot start with. The first standby detects it and keeps its
-/// old value, and the setting is reverted before it reaches another member.
+/// old value, and the rolling restart ends before it reaches another member.
 #[test]
-fn parameter_that_prevents_startup_is_reverted() -> Result<()> {
+fn parameter_that_prevents_startup_ends_the_rolling_restart() -> Result<()> {
     let cluster = ClusterBuilder::new("too-much").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let started = "SELECT pg_postmaster_start_time()::text";
@@ -209,20 +209,8 @@ fn parameter_that_prevents_startup_is_reverted() -> Result<()> {
         output.contains("could not start with shared_buffers = 7TB"),
         "{output}"
     );
-    wait_until("the setting is reverted", WAIT_TIMEOUT, || {
-        let shown = cluster.ctl(&["settings", "show", "-o", "tsv"]);
-        let shown = shown.map_err(|error| format!("{error:#}"))?;
-        if shown.contains("7TB") {
-            Err(shown)
-        } else {
-            Ok(())
-        }
-    })?;
-    let history = cluster.ctl(&["settings", "history", "-o", "tsv"])?;
-    ensure!(
-        history.contains("could not start with the new parameters"),
-        "{history}"
-    );
+    let output = cluster.ctl(&["settings", "set", "parameters.shared_buffers="])?;
+    ensure!(output.contains("7TB"), "the setting was reverted: {output}");
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     for member in 0..3 {
         wait_shown(&cluster, member, "shared_buffers", "128MB")?;
@@ -244,7 +232,7 @@ fn parameter_that_prevents_startup_is_reverted() -> Result<()> {
 /// The primary restarts first when it has to record lowered values, and it has per-role parameters
 /// here.
 #[test]
-fn parameter_that_prevents_primary_startup_is_reverted() -> Result<()> {
+fn parameter_that_prevents_primary_startup_is_not_used() -> Result<()> {
     let cluster = ClusterBuilder::new("too-much-primary").start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
     let changes = [
@@ -266,14 +254,31 @@ fn parameter_that_prevents_primary_startup_is_reverted() -> Result<()> {
         output.contains("could not start with max_connections = 80, shared_buffers = 7TB"),
         "{output}"
     );
-    wait_until("the setting is reverted", WAIT_TIMEOUT, || {
-        let shown = cluster.ctl(&["settings", "show", "-o", "tsv"]);
-        match shown.map_err(|error| format!("{error:#}"))? {
-            shown if shown.contains("7TB") || !shown.contains("7min") => Err(shown),
-            _ => Ok(()),
-        }
-    })?;
+    cluster.ctl(&["settings", "rollback", "0"])?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.finish()
+}
+
+/// The startup process, not the postmaster, refuses a lower `wal_level` while a logical slot exists.
+#[test]
+fn a_member_falls_back_until_the_cause_is_removed() -> Result<()> {
+    let cluster = ClusterBuilder::new("falls-back").members(1, 0).start()?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
+    let roll = || cluster.ctl(&["restart", "--pending", "--yes", "--timeout", "90s"]);
+    cluster.ctl(&["settings", "set", "parameters.wal_level=logical"])?;
+    roll()?;
+    cluster.sql(
+        0,
+        "SELECT pg_create_logical_replication_slot('s', 'pgoutput')::text",
+    )?;
+    cluster.ctl(&["settings", "set", "parameters.wal_level=replica"])?;
+    let output = format!("{:#}", roll().expect_err("the slot prevents the start"));
+    ensure!(output.contains("wal_level = replica"), "{output}");
+    cluster.wait_primary(WAIT_TIMEOUT)?;
+    wait_shown(&cluster, 0, "wal_level", "logical")?;
+    cluster.sql(0, "SELECT pg_drop_replication_slot('s')::text")?;
+    cluster.ctl(&["restart", &cluster.members[0].name, "--yes"])?;
+    wait_shown(&cluster, 0, "wal_level", "replica")?;
     cluster.finish()
 }
 

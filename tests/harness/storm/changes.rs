@@ -11,7 +11,7 @@ pub enum ExpectedOutcome {
     Accepted,
     /// Rejected without any effect.
     Rejected,
-    /// Accepted, but reverted once PostgreSQL fails to start with it.
+    /// Accepted, but PostgreSQL cannot start with it, so the operator has to revert it.
     Reverted,
 }
 

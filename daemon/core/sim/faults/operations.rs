@@ -145,7 +145,9 @@ impl World {
         let wanted = state.settings.parameters.get(PARAMETER);
         let operations = &mut self.nodes[node].operations;
         operations.has_refused = wanted.is_some_and(|value| value == INVALID_VALUE);
-        if !operations.has_refused {
+        if operations.has_refused {
+            self.coverage.count("fault", "parameter refused");
+        } else {
             operations.parameter = wanted.cloned();
         }
     }
@@ -176,7 +178,8 @@ impl World {
                 to: value(wanted),
                 is_held: false,
             });
-            health.refusal = operations.has_refused.then(|| ParameterRefusal {
+            let is_invalid = wanted.is_some_and(|value| value == INVALID_VALUE);
+            health.refusal = (operations.has_refused && is_invalid).then(|| ParameterRefusal {
                 parameters: vec![RefusedParameter {
                     name: PARAMETER.to_owned(),
                     wanted: Some(INVALID_VALUE.to_owned()),

@@ -214,12 +214,16 @@ pub const HAZARDS: &[(&str, Key)] = &[
     ("I6", ("reason", "undrain", "")),
     ("I7", ("reason", "schedule-dropped", "")),
     ("I8", ("rule", "restart-pending", "")),
-    ("L2", ("reason", "parameters-taken-back", "")),
+    ("L2", ("fault", "parameter refused", "")),
 ];
 
 /// The targets that no schedule can reach, with the reason.
 pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "waiting-for-member", ""), "no rule returns it"),
+    (
+        ("reason", "parameters-taken-back", ""),
+        "no rule returns it",
+    ),
     (("reason", "rule-withdrawn", ""), NEVER_WITHDRAWN),
     (("accepted", "Withdraw", ""), NEVER_WITHDRAWN),
     (("rule", "corruption", ""), NEVER_CORRUPT),

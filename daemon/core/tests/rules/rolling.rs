@@ -1,4 +1,4 @@
-//! Rolling restarts (`restart --pending`), and reverting parameters that prevent a start.
+//! Rolling restarts (`restart --pending`), and parameters that prevent a start.
 
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
@@ -223,7 +223,7 @@ fn concurrent_rolling_restart_is_refused() {
 }
 
 #[test]
-fn reverts_only_parameters_that_prevented_startup() {
+fn a_failed_start_does_not_change_the_settings() {
     let mut fixture = Fixture::new();
     let mut change = SettingsChange::default();
     for (parameter, value) in [("shared_buffers", "1PB"), ("work_mem", "8MB")] {
@@ -247,14 +247,7 @@ fn reverts_only_parameters_that_prevented_startup() {
         }],
         why: "could not map memory".to_owned(),
     });
-    let command = commit_next(&mut fixture);
-    assert!(
-        matches!(&command, Command::ChangeSettings { by, expected: Some(_), .. }
-        if by == "clusterd: b could not start with the new parameters: could not map memory")
-    );
-    let left: Vec<&String> = fixture.state.settings.parameters.keys().collect();
-    assert_eq!(left, ["work_mem"]);
-    assert!(fixture.passes(), "reverted only once");
+    assert!(fixture.passes());
 }
 
 /// Gives the member a pending lower value. While `is_held`, a restart alone does not apply it.

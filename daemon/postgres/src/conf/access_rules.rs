@@ -185,7 +185,7 @@ impl Sessions {
     }
 }
 
-/// Lists the invalid lines with their previous values, so that the leader can revert them.
+/// Lists the invalid lines with their previous values.
 fn refusal(
     wanted: &AccessLines,
     before: Option<&AccessLines>,

@@ -16,8 +16,9 @@ impl Postgres {
     pub async fn pending_restart(&self) -> Result<PendingRestartReport, Error> {
         let session = self.sessions().shared().await?;
         let limit = limits::STATEMENT;
-        let rows = session.query(limit, sql::PENDING_RESTART, &[]).await?;
         let wanted = self.config().current_parameters();
+        let is_loaded = self.inner.change_lock.try_lock().is_ok();
+        let rows = session.query(limit, sql::PENDING_RESTART, &[]).await?;
         // PostgreSQL keeps reporting `pending_restart` after a change was removed before it took
         // effect.
         let pending = rows.iter().filter(|row| {
@@ -41,8 +42,11 @@ impl Postgres {
         let runs_with = self.sessions().running_recovery_parameters().await?;
         self.config().store_recovery_parameters(&runs_with)?;
         self.add_lowered(&mut changes, &runs_with).await?;
-        self.config()
-            .note_applied(|name| changes.iter().any(|change| change.name == name))?;
+        // A value that the server had not read yet is not pending, but is not known to work either.
+        if is_loaded && wanted == self.config().current_parameters() {
+            self.config()
+                .note_applied(|name| changes.iter().any(|change| change.name == name))?;
+        }
         let row = session.query_one(limit, sql::SERVER_START, &[]).await?;
         let running_version: String = row.get("version");
         if let Some(installed) = self.tools().installed_version().await

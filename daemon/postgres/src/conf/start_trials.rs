@@ -2,9 +2,9 @@
 //!
 //! If a start with untested parameters ends with an error from PostgreSQL, the next start uses
 //! those of the last successful one. The new parameters are reported as rejected only if that
-//! fallback start succeeds.
+//! fallback start succeeds. They are tried again when one of them changes, or on a requested restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_core::model::cluster::member::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
@@ -48,12 +48,37 @@ struct RejectedParameters {
 }
 
 impl StartTrials {
-    /// The parameters to use: the last working ones if `wanted` was rejected.
-    fn effective(&self, wanted: Parameters) -> Parameters {
-        match (&self.refused, &self.good) {
-            (Some(refused), Some(good)) if refused.parameters == wanted => good.clone(),
-            _ => wanted,
+    /// The changes with which a start failed, as long as `wanted` still has all of them.
+    fn suspects(&self, wanted: &Parameters) -> Vec<RefusedParameter> {
+        let (Some(refused), Some(good)) = (&self.refused, &self.good) else {
+            return Vec::new();
+        };
+        let failed = &refused.parameters;
+        let mut names: BTreeSet<&String> = failed.keys().chain(good.keys()).collect();
+        names.retain(|name| failed.get(*name) != good.get(*name));
+        if names
+            .iter()
+            .any(|name| wanted.get(*name) != failed.get(*name))
+        {
+            return Vec::new();
         }
+        let suspects = names.into_iter().map(|name| RefusedParameter {
+            name: name.clone(),
+            wanted: wanted.get(name).cloned(),
+            kept: good.get(name).cloned(),
+        });
+        suspects.collect()
+    }
+
+    /// The parameters to use: `wanted`, with the last working values in place of rejected ones.
+    fn effective(&self, mut wanted: Parameters) -> Parameters {
+        for suspect in self.suspects(&wanted) {
+            match suspect.kept {
+                Some(value) => wanted.insert(suspect.name, value),
+                None => wanted.remove(&suspect.name),
+            };
+        }
+        wanted
     }
 
     /// Evaluates the previous start before another one with `wanted`. `startup_error` returns the
@@ -123,26 +148,12 @@ impl StartTrials {
         }
     }
 
-    /// The parameters that prevent a start, if `wanted` is the rejected set.
+    /// The parameters of `wanted` that prevent a start.
     fn refusal(&self, wanted: &Parameters) -> Option<ParameterRefusal> {
-        let refused = self.refused.as_ref()?;
-        let good = self.good.as_ref()?;
-        if !refused.is_proven || refused.parameters != *wanted {
-            return None;
-        }
-        let mut names: Vec<&String> = wanted.keys().chain(good.keys()).collect();
-        names.sort_unstable();
-        names.dedup();
-        let differs = names
-            .into_iter()
-            .filter(|name| wanted.get(*name) != good.get(*name));
-        let parameters = differs.map(|name| RefusedParameter {
-            name: name.clone(),
-            wanted: wanted.get(name).cloned(),
-            kept: good.get(name).cloned(),
-        });
-        Some(ParameterRefusal {
-            parameters: parameters.collect(),
+        let refused = self.refused.as_ref().filter(|refused| refused.is_proven)?;
+        let parameters = self.suspects(wanted);
+        (!parameters.is_empty()).then(|| ParameterRefusal {
+            parameters,
             why: refused.why.clone(),
         })
     }
@@ -163,6 +174,11 @@ impl ConfigFiles {
         let wanted = self.wanted_parameters(start);
         let refused = lock(&self.trials).refusal(&wanted);
         refused.or_else(|| self.access_refusal())
+    }
+
+    /// Makes the next start try the rejected parameters again, because the cause may be gone.
+    pub fn retry_refused(&self) {
+        lock(&self.trials).refused = None;
     }
 
     /// Records that PostgreSQL rejected these parameters in a single-user run.
@@ -268,9 +284,9 @@ impl ConfigFiles {
 }
 
 impl ServerLog {
-    /// Why the last start failed. `None` if recovery had begun: the parameters were accepted then.
+    /// Why the last start failed, if its parameters may be the cause.
     fn last_startup_error(&self) -> Option<String> {
-        let cause = self.failure_before_recovery()?;
+        let cause = self.parameter_failure()?;
         fatal_message(&cause).or(Some(cause))
     }
 }
@@ -350,7 +366,11 @@ mod tests {
             .map(|parameter| parameter.name.as_str())
             .collect();
         assert_eq!(blamed, ["shared_buffers"]);
-        assert_eq!(trials.effective(wanted)["work_mem"], "8MB");
+        assert_eq!(trials.effective(wanted.clone())["work_mem"], "8MB");
+        // A later change of another parameter applies, and does not end the fallback.
+        wanted.insert("work_mem".to_owned(), "9MB".to_owned());
+        assert_eq!(trials.refusal(&wanted), Some(refusal));
+        assert_eq!(trials.effective(wanted)["work_mem"], "9MB");
     }
 
     #[test]

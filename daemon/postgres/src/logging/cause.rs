@@ -31,6 +31,38 @@ const RECEIVER_ERRORS: &[&str] = &[
     "WAL segment",
 ];
 
+/// Parts of early errors about what clusterd or the host provides, whatever the user's parameters.
+const HOST_ERRORS: &[&str] = &[
+    "could not create any ",
+    "lock file",
+    "pre-existing shared memory",
+    "data directory",
+    "pg_hba.conf",
+    "error while loading shared libraries",
+    "could not fork",
+];
+
+/// Parts of the startup process's errors about parameters that do not suit the stored slots and
+/// replication origins.
+const SLOT_ERRORS: &[&str] = &[
+    "wal_level",
+    "too many replication slots",
+    "free replication state",
+];
+
+/// The error that ended a start, if the user's parameters may have caused it.
+pub(super) fn of_parameters(entries: &[Entry]) -> Option<String> {
+    let cause = find(entries)?;
+    let is_among = |parts: &[&str]| parts.iter().any(|part| cause.contains(part));
+    let began_recovery = |entry: &Entry| entry.message.starts_with("database system was ");
+    let is_suspect = if entries.iter().any(began_recovery) {
+        is_among(SLOT_ERRORS)
+    } else {
+        !is_among(HOST_ERRORS)
+    };
+    is_suspect.then_some(cause)
+}
+
 pub(super) fn of_receiver(entries: &[Entry]) -> Option<String> {
     entries
         .iter()
@@ -110,6 +142,21 @@ mod tests {
         let killed = "LOG:  database system is ready to accept connections\n\
                       FATAL:  role \"x\" does not exist\n";
         assert_eq!(cause_in_stderr(killed), None);
+    }
+
+    #[test]
+    fn parameters_are_suspected_only_of_errors_that_they_can_cause() {
+        let recovery = "LOG:  database system was shut down in recovery\n";
+        for (before, error, expected) in [
+            ("", "could not map anonymous shared memory", true),
+            ("", "could not create any TCP/IP sockets", false),
+            ("", "lock file \"postmaster.pid\" already exists", false),
+            (recovery, "slot \"s\" exists, but wal_level < logical", true),
+            (recovery, "requested timeline 3 is not a child", false),
+        ] {
+            let entries = Format::Stderr.entries(&format!("{before}FATAL:  {error}\n"));
+            assert_eq!(of_parameters(&entries).is_some(), expected, "{error}");
+        }
     }
 
     #[test]

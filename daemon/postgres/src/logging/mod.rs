@@ -87,11 +87,9 @@ impl ServerLog {
         cause::of_receiver(&self.latest_entries())
     }
 
-    /// Like [`ServerLog::failure_cause`], but only for a server that failed before recovery began.
-    pub(crate) fn failure_before_recovery(&self) -> Option<String> {
-        let entries = self.latest_entries();
-        let began_recovery = |entry: &Entry| entry.message.starts_with("database system was ");
-        cause::find(&entries).filter(|_| !entries.iter().any(began_recovery))
+    /// Like [`ServerLog::failure_cause`], but only if other parameters could avoid the error.
+    pub(crate) fn parameter_failure(&self) -> Option<String> {
+        cause::of_parameters(&self.latest_entries())
     }
 
     /// The file that holds the newest messages.

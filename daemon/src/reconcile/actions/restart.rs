@@ -33,7 +33,9 @@ impl ActionExecutor {
         if let Some(request) = open.into_iter().find(|request| request.kind == restart) {
             self.poolers.pause_for_restart(&request.id, epoch).await;
         }
-        self.stop_primary().await
+        self.stop_primary().await?;
+        self.postgres.config().retry_refused();
+        Ok(())
     }
 
     /// Shuts the primary down cleanly, unless the demotion was aborted during the checkpoint. In a

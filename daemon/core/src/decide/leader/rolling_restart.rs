@@ -1,5 +1,4 @@
-//! Leader rules for rolling restarts (`restart --pending`) and for reverting parameters that
-//! prevent startup.
+//! The leader rule for rolling restarts (`restart --pending`).
 //!
 //! A rolling restart issues one ordinary restart or switchover request at a time and re-evaluates
 //! when it has ended, so a new leader can continue it.
@@ -8,18 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::cluster::member::{
-    ParameterRefusal, PendingRestart, RefusedParameter, format_pending,
-};
+use crate::model::cluster::member::{PendingRestart, format_pending};
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
 use crate::model::replication::slots::{PermanentSlot, pending_name};
-use crate::model::settings::access;
-use crate::model::settings::access::AccessChange;
-use crate::model::settings::change::ParameterChange;
 use crate::model::{
     ClusterState, EpochState, MemberName, MemberReport, PostgresStatus, Request, RequestId,
-    Settings, SettingsChange,
 };
 
 use super::requests::{done, fail, switchover_target};
@@ -49,13 +42,19 @@ pub fn restart_pending(view: &ClusterView) -> Verdict {
 }
 
 fn advance(view: &ClusterView, request: &Request) -> Verdict {
-    // Check this before the parameters are reverted, which removes the evidence of the failure.
+    // The next member would probably fail in the same way.
     for (name, _) in view.state.databases() {
         if let Some(refusal) = view
             .fresh(name)
             .and_then(|report| report.health.refusal.as_ref())
         {
-            return fail(request, format!("{name} could not start with {refusal}"));
+            return fail(
+                request,
+                format!(
+                    "{name} could not start with {refusal}; it runs with its previous values. Correct \
+                     the settings, or remove the cause and run `clusterctl restart {name}`"
+                ),
+            );
         }
     }
     let asked = issued_requests(view.state, request);
@@ -409,79 +408,4 @@ fn was_restarted(asked: &[&Request], name: &MemberName) -> bool {
         RequestKind::Restart { member } => member == name,
         _ => false,
     })
-}
-
-/// Reverts parameters that prevented a member from starting, cluster-wide, because they would fail
-/// on the next member too.
-pub fn revert_parameters(view: &ClusterView) -> Verdict {
-    if view.state.pause.is_some() {
-        return Verdict::Pass;
-    }
-    for (name, _) in view.state.databases() {
-        let Some(refusal) = view
-            .fresh(name)
-            .and_then(|report| report.health.refusal.as_ref())
-        else {
-            continue;
-        };
-        let change = reverting_change(&view.state.settings, name, refusal);
-        if change.applied_to(&view.state.settings) == view.state.settings {
-            continue;
-        }
-        let message = format!(
-            "{name} could not start with the new parameters: {}",
-            refusal.why
-        );
-        return propose(
-            Command::ChangeSettings {
-                change: Box::new(change),
-                expected: Some(view.state.settings_revision()),
-                by: format!("clusterd: {message}"),
-            },
-            Reason::ParametersReverted(message),
-        );
-    }
-    Verdict::Pass
-}
-
-/// The settings change that replaces each rejected value with the one the member last ran with.
-fn reverting_change(
-    settings: &Settings,
-    name: &MemberName,
-    refusal: &ParameterRefusal,
-) -> SettingsChange {
-    let back = |set: &BTreeMap<String, String>| -> ParameterChange {
-        let refused = refusal.parameters.iter();
-        refused
-            .filter(|parameter| {
-                parameter.wanted.is_some() && set.get(&parameter.name) == parameter.wanted.as_ref()
-            })
-            .map(|parameter: &RefusedParameter| (parameter.name.clone(), parameter.kept.clone()))
-            .collect()
-    };
-    let mut change = SettingsChange {
-        parameters: back(&settings.parameters),
-        primary_parameters: back(&settings.primary_parameters),
-        standby_parameters: back(&settings.standby_parameters),
-        ..SettingsChange::default()
-    };
-    let rows: BTreeMap<String, String> = access::rows(&settings.access).into_iter().collect();
-    let lines = refusal.parameters.iter();
-    let lines = lines.filter(|parameter| {
-        parameter.wanted.is_some() && rows.get(&parameter.name) == parameter.wanted.as_ref()
-    });
-    change.access = lines
-        .filter_map(|parameter| {
-            AccessChange::read(
-                &parameter.name,
-                parameter.kept.as_deref().unwrap_or_default(),
-            )?
-            .ok()
-        })
-        .collect();
-    let own = back(&settings.parameters_of_member(name));
-    if !own.is_empty() {
-        change.member_parameters.insert(name.clone(), own);
-    }
-    change
 }
