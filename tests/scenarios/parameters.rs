@@ -135,6 +135,60 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
 }
 
 #[test]
+fn a_change_names_each_member_on_which_it_has_no_effect() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("effect").start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let standby = (primary + 1) % 3;
+    let name = cluster.members[standby].name.clone();
+    let set = |cluster: &Cluster, assignment: &str, expected: &str| -> Result<()> {
+        let output = cluster.ctl(&["settings", "set", assignment])?;
+        ensure!(output.contains(expected), "{assignment}: {output}");
+        Ok(())
+    };
+    let wait_doctor = |text: &str, is_expected: bool| {
+        wait_until(text, WAIT_TIMEOUT, || {
+            let output = cluster.ctl(&["doctor", "-o", "tsv"]);
+            let output = output.map_err(|error| format!("{error:#}"))?;
+            (output.contains(text) == is_expected)
+                .then_some(())
+                .ok_or(output)
+        })
+    };
+    set(&cluster, "work_mem=7MB", "- in effect on")?;
+    ensure!(cluster.sql(standby, "SHOW work_mem")? == ["7MB"]);
+    set(
+        &cluster,
+        "hba.10=host all nobody all reject",
+        "- in effect on",
+    )?;
+
+    let auto_conf = cluster.members[standby]
+        .data_dir()
+        .join("postgresql.auto.conf");
+    std::fs::write(&auto_conf, "work_mem = 8MB\njit = off\n")?;
+    wait_doctor("work_mem is overridden", true)?;
+    wait_doctor("in jit, work_mem", true)?;
+    let overridden = format!("NOT in effect on {name}: work_mem: ALTER SYSTEM sets it to 8MB");
+    set(&cluster, "work_mem=32MB", &overridden)?;
+    set(&cluster, "parameters.work_mem=", &overridden)?;
+    std::fs::write(&auto_conf, "")?;
+    cluster.ctl(&["reload", &name])?;
+    wait_doctor("parameter-overrides", false)?;
+
+    cluster.sql(primary, "ALTER DATABASE postgres SET work_mem = '9MB'")?;
+    set(&cluster, "work_mem=6MB", "ALTER DATABASE postgres")?;
+    set(&cluster, "shared_buffers=144MB", "restart --pending")?;
+    cluster.members[standby].kill_host()?;
+    wait_until("a change without the standby", WAIT_TIMEOUT, || {
+        set(&cluster, "jit=off", &format!("not confirmed on {name}"))
+            .map_err(|error| format!("{error:#}"))
+    })?;
+    cluster.members[standby].start()?;
+    wait_shown(&cluster, standby, "jit", "off")?;
+    cluster.finish()
+}
+
+#[test]
 fn pending_restart_is_applied_by_rolling_restart_under_writes() -> Result<()> {
     let cluster = ClusterBuilder::new("rolling").start()?;
     let drill = Drill::begin(&cluster)?;

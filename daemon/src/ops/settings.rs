@@ -17,6 +17,7 @@ use cluster_core::model::settings::{Mode, key, literal, secrets};
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
 use super::handle::{ClusterHandle, new_request_id};
+use super::settings_effect::ServerChange;
 use super::{OpError, site_roles, sites};
 use crate::status::model::{LeaseView, LocalStatus, ValidateSettings};
 use crate::status::topology;
@@ -32,10 +33,21 @@ pub enum SettingsUpdate {
     Restore(u64),
 }
 
+impl SettingsUpdate {
+    fn assignments(&self) -> &[Assignment] {
+        match self {
+            Self::Assign(all) | Self::Replace(all) => all,
+            Self::Restore(_) => &[],
+        }
+    }
+}
+
 /// A change that is valid for the local cluster state and for PostgreSQL on every reachable member.
 #[derive(Clone, Debug)]
 pub struct SettingsPlan {
     proposal: Proposal,
+    /// What to confirm once the change is applied.
+    pub(crate) server_change: ServerChange,
     /// The settings after the change.
     pub next: Settings,
     /// The differences, as `key old -> new`.
@@ -152,6 +164,7 @@ pub async fn plan(
     }
     Ok(SettingsPlan {
         proposal: Proposal::Settings(command),
+        server_change: ServerChange::new(&local_status, &next, update.assignments()),
         changes: before.differences(&next),
         durability_reductions,
         notes,
@@ -212,12 +225,7 @@ fn resolve_echoes(
 
 /// Whether the update names `standby_cluster` in order to remove it.
 fn removes_source(update: &SettingsUpdate) -> bool {
-    match update {
-        SettingsUpdate::Assign(assignments) | SettingsUpdate::Replace(assignments) => {
-            SettingsChange::read(assignments).0.standby_cluster == Some(None)
-        }
-        SettingsUpdate::Restore(_) => false,
-    }
+    SettingsChange::read(update.assignments()).0.standby_cluster == Some(None)
 }
 
 /// Keeps a full replacement from dropping or creating the slot for the paired site, which depends
@@ -282,6 +290,7 @@ fn plan_role_change(
         notes: role.notes.clone(),
         ambiguities: Vec::new(),
         proposal: Proposal::Role(Box::new(role)),
+        server_change: ServerChange::default(),
         next,
     })
 }
@@ -314,10 +323,11 @@ fn check_raft_timers(local_status: &LocalStatus, now: BootTime, preset: Preset) 
 }
 
 fn ambiguities(update: &SettingsUpdate) -> Vec<String> {
-    let (SettingsUpdate::Assign(all) | SettingsUpdate::Replace(all)) = update else {
-        return Vec::new();
-    };
-    all.iter().filter_map(Assignment::warning).collect()
+    update
+        .assignments()
+        .iter()
+        .filter_map(Assignment::warning)
+        .collect()
 }
 
 fn parse_update(state: &ClusterState, update: &SettingsUpdate) -> (SettingsChange, Vec<String>) {
@@ -427,11 +437,6 @@ fn notes(local_status: &LocalStatus, now: BootTime, next: &Settings) -> Vec<Stri
     if next.preset > before.preset {
         let text = "the lease duration and renewal interval change immediately; the Raft timers change \
          when each clusterd is next restarted";
-        notes.push(text.to_owned());
-    }
-    if next.parameter_maps() != before.parameter_maps() {
-        let text = "PostgreSQL reloads the parameters shortly; `clusterctl list` shows those that \
-         require a restart, and `clusterctl restart --pending` performs a rolling restart";
         notes.push(text.to_owned());
     }
     for name in before

@@ -1,6 +1,7 @@
 //! Validates parameters with PostgreSQL's own parser before they are applied.
 
 pub(crate) mod host;
+mod overrides;
 mod start_check;
 mod startable;
 
@@ -11,6 +12,7 @@ use crate::options::ConfigInputs;
 use crate::{Error, Postgres, Sessions, Tools, durable_file, limits, sql};
 
 pub use super::conf::config_files::unmanaged_auto_conf;
+pub use overrides::Overrides;
 pub use start_check::StartCheck;
 pub use startable::LastPassed;
 

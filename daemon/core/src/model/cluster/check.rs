@@ -52,6 +52,9 @@ pub const SUBSCRIPTION_DURABILITY: &str = "subscription-durability";
 /// Name of the check that resolves the host names of the paired site.
 pub const PAIRED_ADDRESSES: &str = "paired-addresses";
 
+/// Name of the check that finds overridden parameters, and `ALTER SYSTEM` on only some members.
+pub const PARAMETER_OVERRIDES: &str = "parameter-overrides";
+
 /// Name of the check that reports the latest pass of prewarming.
 pub const PREWARM: &str = "prewarm";
 
@@ -71,6 +74,7 @@ pub fn is_advisory(name: &str) -> bool {
         HBA_ORDER,
         PAIRED_ADDRESSES,
         super::host::POSTGRES_VERSION,
+        PARAMETER_OVERRIDES,
         PREWARM,
         REPLAY_BACKLOG,
         TABLE_STATISTICS,

@@ -177,6 +177,9 @@ pub struct Health {
     /// Set if PostgreSQL failed to start with new parameters and runs with the previous ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<ParameterRefusal>,
+    /// The effect of the settings. `None` if the member's version does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_effect: Option<Box<crate::model::settings::effect::SettingsEffect>>,
     /// WAL archiving progress, if this is a primary that archives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveReport>,
