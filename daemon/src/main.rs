@@ -8,10 +8,11 @@ use clap::{CommandFactory as _, Parser};
 use cluster_host::{error_chain, manual};
 use cluster_postgres::datadir::mounts;
 use clusterd::certificates::checks::Review;
+use clusterd::config::loaded::{FixedValues, LoadRecord};
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::runtime;
-use clusterd::runtime::{forget, pid1, startup};
-use clusterd::sys::reexec::Reexec;
+use clusterd::runtime::{forget, pid1, signals, startup};
+use clusterd::sys::reexec::{Reexec, is_reexecuted};
 use clusterd::sys::telemetry;
 use clusterd::sys::telemetry::{Style, Telemetry};
 use clusterd::sys::timers;
@@ -38,6 +39,9 @@ struct Flags {
     /// Validate the configuration, list every problem, and exit.
     #[arg(long)]
     check_config: bool,
+    /// Reload the daemon with this process ID, wait for it, and list what it could not apply.
+    #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
+    reload: Option<i32>,
     /// Print the effective configuration, with secrets masked, and exit.
     #[arg(long)]
     dump_config: bool,
@@ -124,6 +128,10 @@ fn main() -> ExitCode {
     }
     if flags.check_config {
         return check_config(&config, &flags.config);
+    }
+    if let Some(pid) = flags.reload {
+        let reloaded = as_postgres_user(&config, signals::reload(&config, pid));
+        return exit_code(reloaded.map(|text| println!("{text}")));
     }
     if flags.forget_cluster {
         return exit_code(forget_cluster(&config, &flags));
@@ -278,15 +286,19 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
         TakeoverRequest::None | TakeoverRequest::DryRun => Mode::Ordinary,
     };
     claim_fresh_mounts(&config);
+    let (sources, fixed) = (config.sources(path), FixedValues::read(&config, path));
     let prepared = startup::prepare(&config, mode)?;
     takeover::remove_rollback_note(&config);
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;
     }
-    for warning in &config.warnings {
+    let previous = LoadRecord::read(&config.state_dir).filter(|_| is_reexecuted());
+    let mut loaded = fixed.compare(previous.as_ref());
+    loaded.outcome.notes.extend_from_slice(&config.warnings);
+    for warning in loaded.outcome.unapplied.iter().chain(&loaded.outcome.notes) {
         tracing::warn!(%warning, "configuration problem");
     }
-    let reexec = Reexec::capture(config.sources(path))?;
+    let reexec = Reexec::capture(sources, loaded.outcome.clone())?;
     // One thread runs Raft, lease renewals and the APIs; another handles PostgreSQL and its files,
     // which may stall. A thread pool would wake a worker for every other message, which costs as
     // much as the work itself.
@@ -309,6 +321,7 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
             telemetry,
             take_over,
             reexec,
+            loaded,
         };
         Box::pin(runtime::run(inputs, io_runtime)).await
     });

@@ -1,6 +1,7 @@
 //! Reloading a member's files under load keeps the process and causes no outage. Invalid files
 //! change nothing.
 
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -70,7 +71,9 @@ fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
 
     // Reload by signal, as the unit's ExecReload does.
     cluster.edit_config(primary, "site = \"east\"", "site = \"west\"")?;
-    signal(cluster.members[primary].daemon_pid()?, Signal::SIGHUP)?;
+    let (is_reloaded, output) =
+        cluster.members[primary].run_daemon(&["--reload", &pid.to_string()])?;
+    ensure!(is_reloaded, "{output}");
     wait_site(&cluster, primary, "west")?;
 
     // An invalid file is reported and changes nothing.
@@ -116,6 +119,44 @@ fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
     ensure!(history.changes_of_primary() == 0);
     drop(session);
     cluster.expect_error("SIGHUP: invalid configuration");
+    cluster.finish()
+}
+
+#[test]
+fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("reload-secret")
+        .members(1, 0)
+        .preset("wan")
+        .make()?;
+    let folder = cluster.folder.join("secrets");
+    std::fs::DirBuilder::new().mode(0o700).create(&folder)?;
+    let (token, password) = (folder.join("token"), folder.join("password"));
+    let (old, new) = ("the-old-secret-0123456789", "the-new-secret-0123456789");
+    for (table, key, file) in [
+        ("[security]\n", "alternate_admin_token_file", &token),
+        ("[postgres]\n", "superuser_password_file", &password),
+    ] {
+        write_private(file, old)?;
+        cluster.edit_config(0, table, &format!("{table}{key} = {file:?}\n"))?;
+    }
+    cluster.start_all()?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
+    let is_accepted = |token: &str| -> Result<bool> {
+        let mut command = cluster.ctl_command(&["token", "list"])?;
+        Ok(command
+            .env("CLUSTERCTL_TOKEN", token)
+            .output()?
+            .status
+            .success())
+    };
+    ensure!(is_accepted(old)?);
+    std::fs::write(&token, new)?;
+    cluster.ctl(&["reload"])?;
+    ensure!(is_accepted(new)? && !is_accepted(old)?);
+
+    std::fs::write(&password, new)?;
+    let message = format!("{:#}", cluster.ctl(&["reload"]).expect_err("not applied"));
+    ensure!(message.contains("postgres.superuser_password"), "{message}");
     cluster.finish()
 }
 

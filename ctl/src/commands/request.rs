@@ -196,6 +196,15 @@ impl Submission<'_> {
                     self.was_sent = true;
                     return Ok(None);
                 }
+                // A reload may have replaced the token, which another member may still accept.
+                Err(status) if self.was_sent && status.code() == tonic::Code::Unauthenticated => {
+                    let text = format!(
+                        "request {} was sent, but {address} no longer accepts this token; see the outcome in `clusterctl history`",
+                        self.request.request_id
+                    );
+                    last_error = CliError::new(ExitKind::TimedOut, text);
+                    continue;
+                }
                 Err(status) => return Err(CliError::from_status(&status)),
             };
             self.was_sent = true;

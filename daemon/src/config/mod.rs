@@ -15,6 +15,7 @@ pub mod file;
 mod file_tables;
 pub mod inherited;
 mod integrations;
+pub mod loaded;
 pub mod masked;
 mod read;
 mod schema;
@@ -114,6 +115,8 @@ pub struct Config {
     secrets: Vec<Secret>,
     /// The files from which secrets and certificates were read.
     credential_files: Vec<PathBuf>,
+    /// The secrets in files that a different value in the environment overrides, by key.
+    shadowed_secrets: BTreeMap<String, Secret>,
 }
 
 /// How the control loops treat this member's PostgreSQL.

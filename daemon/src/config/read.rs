@@ -94,6 +94,11 @@ fn resolve_aliases(mut file: Table) -> Table {
     file
 }
 
+/// The `EnvironmentFile` of the packaged unit, if systemd has started this process.
+pub(super) fn environment_file(path: &Path) -> Option<PathBuf> {
+    std::env::var_os("INVOCATION_ID").map(|_| path.with_file_name("clusterd.env"))
+}
+
 impl Config {
     /// Returns all files that this configuration, loaded from `path`, depends on, including secrets
     /// and certificates.
@@ -101,6 +106,7 @@ impl Config {
         // A directory changes when a file is added to it or removed from it.
         let mut sources = config_files::list(path).unwrap_or_else(|_| vec![path.to_owned()]);
         sources.push(config_files::directory(path));
+        sources.extend(environment_file(path));
         sources.extend(self.credential_files.iter().cloned());
         sources
     }

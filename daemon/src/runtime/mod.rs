@@ -14,7 +14,7 @@ mod loops;
 pub mod pid1;
 mod publisher;
 mod quorum_recovery;
-mod signals;
+pub mod signals;
 pub mod startup;
 mod subsystems;
 
@@ -26,6 +26,7 @@ use tokio::sync::watch;
 
 use crate::backup::snapshot;
 use crate::config::Config;
+use crate::config::loaded::LoadRecord;
 use crate::raft::{self, Inbox};
 use crate::reconcile::durable::DurableRecord;
 use crate::runtime::startup::Prepared;
@@ -51,6 +52,8 @@ pub struct Inputs {
     pub take_over: Option<TakeOver>,
     /// Re-executes the daemon when its configuration files change.
     pub reexec: Reexec,
+    /// Stored once the daemon listens and can be reloaded again.
+    pub loaded: LoadRecord,
 }
 
 /// Runs this member until it is signalled to stop. With `take_over`, the control loops start only
@@ -61,6 +64,7 @@ pub struct Inputs {
 /// Startup failed, or an essential component has failed.
 pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     let take_over = inputs.take_over.take();
+    let loaded = std::mem::take(&mut inputs.loaded);
     let config = inputs.config.clone();
     // Disk. (`startup` has already checked the ports.)
     let (reserve, durable) = open_state(&config)?;
@@ -74,7 +78,9 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     let facade = server.as_ref().map(|server| server.0.clone());
     if quorum_recovery::stop_if_superseded(&config, facade.clone(), &io_runtime).await? {
         // Exiting would only make the service manager restart the daemon.
-        Signals::new(inputs.reexec)?.stop_or_reload().await;
+        let mut signals = Signals::new(inputs.reexec)?;
+        loaded.store(&config.state_dir);
+        signals.stop_or_reload().await;
         return Ok(());
     }
     let data_dir = match &take_over {
@@ -96,6 +102,7 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     let apis = listeners::start(&components, &inbox).await?;
     tokio::spawn(log_group_status(inbox.clone()));
     let mut signals = Signals::new(components.reexec.clone())?;
+    loaded.store(&config.state_dir);
 
     // Raft: wait until the group has formed or this member has been admitted.
     let raft_options = raft_options(&config, data_dir, &components.tls);

@@ -17,6 +17,40 @@ use clusterd_guard::sys;
 /// Timeout for validating the files. Short, so that a stalled disk does not delay SIGTERM for long.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Set for a re-executed daemon: the id of the reload request that it completes, or else empty.
+const REQUEST_VARIABLE: &str = "CLUSTERD_REEXECUTED_FOR";
+
+/// Whether this process has replaced an earlier one, whose environment it has inherited.
+pub fn is_reexecuted() -> bool {
+    std::env::var_os(REQUEST_VARIABLE).is_some()
+}
+
+/// What loading the configuration has left undone.
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct ReloadOutcome {
+    /// The changed secrets whose old values remain valid. They fail the reload.
+    pub unapplied: Vec<String>,
+    /// Warnings, and other changed keys that need a further step.
+    pub notes: Vec<String>,
+}
+
+impl ReloadOutcome {
+    /// The message for the operator.
+    ///
+    /// # Errors
+    /// A secret was not applied.
+    pub fn describe(&self, member: &str) -> Result<String, String> {
+        let details = self.unapplied.iter().chain(&self.notes);
+        let details: String = details.flat_map(|text| ["; ", text]).collect();
+        if self.unapplied.is_empty() {
+            Ok(format!("reload of {member} completed{details}"))
+        } else {
+            Err(format!("not every change was applied{details}"))
+        }
+    }
+}
+
 /// Why the configuration files were not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
@@ -42,46 +76,57 @@ pub struct Reexec {
     executable: PathBuf,
     arguments: Vec<OsString>,
     sources: Vec<PathBuf>,
-    fingerprints: Vec<Option<Fingerprint>>,
+    fingerprints: Option<Vec<Option<Fingerprint>>>,
+    outcome: ReloadOutcome,
 }
 
-/// Identifies a version of a file: device, inode, size, mtime seconds and nanoseconds.
+/// Identifies a version of a file: device, inode, size, ctime seconds and nanoseconds.
 type Fingerprint = (u64, u64, u64, i64, i64);
 
-fn fingerprints(sources: &[PathBuf]) -> Vec<Option<Fingerprint>> {
+/// `None` if a file cannot be examined, as in a directory that only root can enter.
+fn fingerprints(sources: &[PathBuf]) -> Option<Vec<Option<Fingerprint>>> {
     let fingerprint = |path: &PathBuf| {
-        let metadata = std::fs::metadata(path).ok()?;
-        let changed = (metadata.mtime(), metadata.mtime_nsec());
-        Some((
-            metadata.dev(),
-            metadata.ino(),
-            metadata.size(),
-            changed.0,
-            changed.1,
-        ))
+        let file = cluster_host::files::if_exists(std::fs::metadata(path)).ok()?;
+        Some(file.map(|it| (it.dev(), it.ino(), it.size(), it.ctime(), it.ctime_nsec())))
     };
     sources.iter().map(fingerprint).collect()
 }
 
 impl Reexec {
-    /// Records the command line and the current state of the configuration files. Call it after
-    /// dropping privileges: a file that this user cannot stat never counts as changed.
+    /// Records the command line and the current state of the configuration files.
     ///
     /// # Errors
     /// The path of the running executable is unknown.
-    pub fn capture(sources: Vec<PathBuf>) -> anyhow::Result<Reexec> {
+    pub fn capture(sources: Vec<PathBuf>, outcome: ReloadOutcome) -> anyhow::Result<Reexec> {
         Ok(Reexec {
             executable: cluster_host::executable::path()
                 .context("could not determine the path of the clusterd executable")?,
             arguments: std::env::args_os().skip(1).collect(),
             fingerprints: fingerprints(&sources),
             sources,
+            outcome,
         })
     }
 
-    /// Whether any of the files has changed since startup.
+    /// Whether any of the files may have changed since startup.
     pub fn files_changed(&self) -> bool {
-        fingerprints(&self.sources) != self.fingerprints
+        self.fingerprints.is_none() || fingerprints(&self.sources) != self.fingerprints
+    }
+
+    /// Carries out a reload request. If the files may have changed, this does not return: the daemon
+    /// re-executes itself, and the new process gets the outcome when it finds the request open.
+    ///
+    /// # Errors
+    /// The files are invalid; nothing has changed.
+    pub async fn reload(&self, request: &str) -> Result<ReloadOutcome, CheckError> {
+        if std::env::var_os(REQUEST_VARIABLE).is_some_and(|id| id == request) {
+            return Ok(self.outcome.clone());
+        }
+        if self.files_changed() || !self.outcome.unapplied.is_empty() {
+            self.check().await?;
+            self.exec_for(request);
+        }
+        Ok(ReloadOutcome::default())
     }
 
     /// Validates the files by running the executable with `--check-config`.
@@ -114,12 +159,16 @@ impl Reexec {
     /// `exec` fails the process exits, because it may have regained root, and the service manager
     /// restarts it.
     pub fn exec_or_exit(&self) -> ! {
+        self.exec_for("")
+    }
+
+    fn exec_for(&self, request: &str) -> ! {
         tracing::info!(
             "re-executing clusterd to reload the configuration; PostgreSQL keeps running \
              under the guard"
         );
         let mut command = std::process::Command::new(&self.executable);
-        command.args(&self.arguments);
+        command.args(&self.arguments).env(REQUEST_VARIABLE, request);
         sys::in_place_as_root(&mut command);
         let error = command.exec();
         super::telemetry::print_error(format_args!("could not re-execute: {error}"));
@@ -137,7 +186,8 @@ mod tests {
         let path = dir.path().join("clusterd.toml");
         std::fs::write(&path, "one").expect("written");
         let missing = dir.path().join("missing");
-        let reexec = Reexec::capture(vec![path.clone(), missing]).expect("executable path");
+        let reexec = Reexec::capture(vec![path.clone(), missing], ReloadOutcome::default())
+            .expect("executable path");
         assert!(!reexec.files_changed());
         let other = dir.path().join("other");
         std::fs::write(&other, "two").expect("written");

@@ -8,7 +8,7 @@ use crate::client::quorum::best_member;
 use crate::commands::Context;
 use crate::commands::request;
 use crate::commands::request::{OperatorRequest, requester};
-use crate::exit::CliError;
+use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
 use crate::output::{Report, text};
 use crate::units::{format_bytes, format_duration};
@@ -279,18 +279,42 @@ pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError
                     .is_some_and(|member| member.is_primary())
             };
             members.retain(|name| is_primary(name) == (role == "primary"));
+        } else {
+            for witness in status.members.iter().filter(|member| member.is_witness()) {
+                eprintln!(
+                    "warning: witness {} keeps its configuration and secrets; run `systemctl reload clusterd` there",
+                    witness.name
+                );
+            }
         }
     }
-    for member in &members {
+    let mut failures = Vec::new();
+    for (index, member) in members.iter().enumerate() {
         let kind = RequestKind::Reload(v1::OnMember {
             member: member.clone(),
         });
         let description = format!("reload on {member}");
-        context
-            .submit(kind, description, None, &args.change, args.waiting)
-            .await?;
+        let reloaded = context.submit(kind, description, None, &args.change, args.waiting);
+        let Err(error) = reloaded.await else { continue };
+        failures.push(error.message);
+        // Stopping would leave a rotation half done, but a reload that has cost one voter must not
+        // cost another.
+        let is_up = |status: v1::Status| {
+            status
+                .member(member)
+                .is_some_and(|it| it.state != "unknown")
+        };
+        if error.kind != ExitKind::Failed || !context.status().await.is_ok_and(is_up) {
+            let rest = members[index + 1..].iter();
+            failures.extend(rest.map(|name| format!("{name} was not reloaded")));
+            return Err(CliError::new(error.kind, failures.join("\n")));
+        }
     }
-    Ok(())
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::new(ExitKind::Failed, failures.join("\n")))
+    }
 }
 
 /// Runs `reinit`.

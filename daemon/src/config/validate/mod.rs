@@ -45,6 +45,7 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         warnings: Vec::new(),
         secrets: Vec::new(),
         credential_files: Vec::new(),
+        shadowed_secrets: BTreeMap::new(),
     };
     if environment("CLUSTERD_ACCEPT_NO_FAILOVER").is_some_and(|value| value == "1") {
         file.accept_no_failover = true;
@@ -120,6 +121,7 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         effective: file,
         secrets: validator.secrets,
         credential_files: validator.credential_files,
+        shadowed_secrets: validator.shadowed_secrets,
     })
 }
 
@@ -144,6 +146,7 @@ struct Validator<'a> {
     warnings: Vec<String>,
     secrets: Vec<Secret>,
     credential_files: Vec<PathBuf>,
+    shadowed_secrets: BTreeMap<String, Secret>,
 }
 
 impl Validator<'_> {

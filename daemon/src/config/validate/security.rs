@@ -42,10 +42,11 @@ impl Validator<'_> {
         if inline.is_some() && file.is_some() {
             self.problem(key, format!("also set as {file_key} (keep one)"));
         }
-        let text = if let Some(text) = (self.environment)(variable) {
-            Some(text)
-        } else if let Some(path) = file {
-            self.private_file(&file_key, path);
+        let overriding = (self.environment)(variable);
+        let configured = if let Some(path) = file {
+            if overriding.is_none() {
+                self.private_file(&file_key, path);
+            }
             std::fs::read_to_string(path).ok().map(|text| {
                 text.trim_start_matches(BYTE_ORDER_MARK)
                     .trim_end()
@@ -54,6 +55,13 @@ impl Validator<'_> {
         } else {
             inline.as_ref().map(|secret| secret.expose().to_owned())
         };
+        if let (Some(used), Some(ignored)) = (&overriding, &configured)
+            && used != ignored
+        {
+            self.shadowed_secrets
+                .insert(format!("{key} ({variable})"), Secret::new(ignored));
+        }
+        let text = overriding.or(configured);
         if text.as_ref().is_some_and(String::is_empty) {
             self.problem(key, "empty (remove the key or set a value)");
         }

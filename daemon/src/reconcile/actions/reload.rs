@@ -8,24 +8,36 @@ use cluster_postgres::ConfigInputs;
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
 use crate::reconcile::background::parameters;
 use crate::reconcile::other_members::member_addresses;
+use crate::sys::reexec::ReloadOutcome;
 
 impl ActionExecutor {
-    /// If a file has changed since startup, the daemon re-executes itself and the new process
-    /// completes the still open request.
+    /// Carries out the request, and ends it with what was not applied.
     pub(crate) async fn reload(
         &self,
         request: RequestId,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
-        if self.reexec.files_changed() {
-            let why = match self.reexec.check().await {
-                Ok(()) => self.reexec.exec_or_exit(),
-                Err(error) => error.to_string(),
-            };
-            let outcome = RequestOutcome::Failed { why };
-            let id = request;
-            return self.propose_command(Command::End { id, outcome }).await;
-        }
+        let result = match self.reexec.reload(&request.0).await {
+            Ok(mut outcome) => {
+                self.reload_postgres(context, &mut outcome).await?;
+                outcome.describe(self.me.as_str())
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        let outcome = match result {
+            Ok(text) => RequestOutcome::Done { text },
+            Err(why) => RequestOutcome::Failed { why },
+        };
+        let id = request.clone();
+        self.propose_command(Command::End { id, outcome }).await?;
+        Ok(ActionOutcome::RequestDone(request))
+    }
+
+    async fn reload_postgres(
+        &self,
+        context: &ActionContext,
+        outcome: &mut ReloadOutcome,
+    ) -> Result<(), Error> {
         let granted = context.state.granted();
         let role = if granted.is_some_and(|epoch_state| epoch_state.holder == self.me) {
             Role::Primary
@@ -43,12 +55,21 @@ impl ActionExecutor {
         if role == Role::Primary
             && let Err(error) = self.postgres.roles().apply().await
         {
-            // The standbys' login checks report it if the roles are now out of date.
-            tracing::warn!(
-                error = error.server_message(),
-                "could not apply the configured passwords"
-            );
+            let cause = error.server_message();
+            outcome.unapplied.push(format!(
+                "the replication and rewind passwords could not be set: {cause}"
+            ));
         }
-        Ok(ActionOutcome::RequestDone(request))
+        match self.postgres.pending_restart().await {
+            Ok(pending) => {
+                let describe = |change| format!("{change} needs `clusterctl restart --pending`");
+                outcome.notes.extend(pending.what.iter().map(describe));
+            }
+            Err(error) => outcome.notes.push(format!(
+                "could not query the pending restarts: {}",
+                error.server_message()
+            )),
+        }
+        Ok(())
     }
 }

@@ -1,5 +1,5 @@
 ---
-# A reload returns before the daemon re-executes. The next host must wait until this one has a new
+# A reload returns before the daemon has rejoined. The next host must wait until this one has a new
 # admin socket and sees the other voters, or the cluster could lose its quorum. A voter that stays
 # down only delays the run, and a daemon that is stopped is not started.
 - name: Reload clusterd

@@ -1,0 +1,181 @@
+//! Finds the changed keys that a reload cannot apply, by comparing with the previous process.
+//!
+//! Each process leaves a record in the state directory, which also gives `clusterd --reload` its
+//! result.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use cluster_host::atomic_file::{self, Options};
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{Config, read};
+use crate::sys::reexec::ReloadOutcome;
+
+const FILE: &str = "loaded-config.json";
+
+/// The keys that are read only at certain times, and how to apply a change.
+const FIXED_KEYS: &[(&[&str], &str)] = &[
+    (
+        &["guard", "postgres.data_dir", "postgres.os_user"],
+        "restart the guard, which stops PostgreSQL",
+    ),
+    (
+        &[
+            "postgres.bin_dir",
+            "postgres.listen_addresses",
+            "postgres.port",
+            "postgres.socket_dir",
+        ],
+        "restart PostgreSQL",
+    ),
+    (&["preset", "settings"], "use `clusterctl settings set`"),
+    (&["members"], "use `clusterctl members`"),
+];
+
+/// What a change of a value needs.
+#[derive(Clone, Copy)]
+enum Needs {
+    /// The step of [`FIXED_KEYS`].
+    Step(&'static str),
+    /// `ALTER ROLE`, because the password is set only at bootstrap.
+    AlterRole,
+    /// A new environment, which a re-executed process does not get.
+    DaemonRestart,
+}
+
+/// The values that a reload cannot apply, by key.
+pub struct FixedValues(Vec<(String, String, Needs)>);
+
+impl FixedValues {
+    /// Call this before dropping privileges. `path` is the one from which `config` was loaded.
+    pub fn read(config: &Config, path: &Path) -> FixedValues {
+        let (file, mut values) = (json!(config.effective), Vec::new());
+        for (keys, step) in FIXED_KEYS {
+            for key in *keys {
+                let value = key.split('.').fold(&file, |table, part| &table[part]);
+                values.push(((*key).to_owned(), value.to_string(), Needs::Step(step)));
+            }
+        }
+        if let Some(postgres) = &config.postgres {
+            let app = postgres.app.as_ref().map(|app| &app.owner.password);
+            for (role, password) in [
+                ("superuser", postgres.superuser_password.as_ref()),
+                ("app", app),
+            ] {
+                let key = format!("postgres.{role}_password");
+                values.extend(password.map(|it| (key, it.expose().to_owned(), Needs::AlterRole)));
+            }
+        }
+        for (key, secret) in &config.shadowed_secrets {
+            values.push((
+                key.clone(),
+                secret.expose().to_owned(),
+                Needs::DaemonRestart,
+            ));
+        }
+        if let Some(path) = read::environment_file(path) {
+            // The file is optional.
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            let lines = text.lines().map(str::trim);
+            let lines = lines.filter(|line| {
+                !line.starts_with(['#', ';']) && !line.starts_with("CLUSTERD_TAKE_OVER=")
+            });
+            values.push((
+                path.display().to_string(),
+                lines.collect(),
+                Needs::DaemonRestart,
+            ));
+        }
+        FixedValues(values)
+    }
+
+    /// The record of this process. `previous` is that of the one it has replaced in a reload.
+    pub fn compare(self, previous: Option<&LoadRecord>) -> LoadRecord {
+        let mut record = LoadRecord {
+            id: rand::random(),
+            salt: previous.map_or_else(rand::random, |previous| previous.salt),
+            ..LoadRecord::default()
+        };
+        let salt = hmac::Key::new(hmac::HMAC_SHA256, &record.salt.to_be_bytes());
+        let ReloadOutcome { unapplied, notes } = &mut record.outcome;
+        for (key, value, needs) in self.0 {
+            let mut digest = hex::encode(hmac::sign(&salt, value.as_bytes()));
+            let before = previous.map(|it| it.digests.get(&key).cloned().unwrap_or_default());
+            if let Some(before) = before.filter(|before| *before != digest) {
+                match needs {
+                    Needs::Step(step) => notes.push(format!("to apply `{key}`, {step}")),
+                    Needs::AlterRole => {
+                        unapplied.push(format!("{key} is set only at bootstrap (use ALTER ROLE)"))
+                    }
+                    Needs::DaemonRestart => {
+                        unapplied.push(format!("{key} differs from the daemon's environment, which changes only when clusterd is restarted"));
+                        // Every reload fails until then.
+                        digest = before;
+                    }
+                }
+            }
+            record.digests.insert(key, digest);
+        }
+        record
+    }
+}
+
+/// What a daemon process has loaded.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoadRecord {
+    /// Differs for each process.
+    pub id: u64,
+    /// What it could not apply.
+    pub outcome: ReloadOutcome,
+    salt: u64,
+    digests: BTreeMap<String, String>,
+}
+
+impl LoadRecord {
+    /// The latest record. Older versions leave none.
+    pub fn read(state_dir: &Path) -> Option<LoadRecord> {
+        serde_json::from_slice(&std::fs::read(state_dir.join(FILE)).ok()?).ok()
+    }
+
+    /// Stores the record. A full volume must not prevent a start, so a failure is only logged.
+    pub fn store(&self, state_dir: &Path) {
+        let options = Options {
+            is_durable: false,
+            ..Options::private()
+        };
+        let json = serde_json::to_vec(self).map_err(io::Error::from);
+        if let Err(error) =
+            json.and_then(|json| atomic_file::replace(&state_dir.join(FILE), &json, options))
+        {
+            tracing::warn!(%error, "could not record the loaded configuration");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_environment_fails_every_reload_until_a_restart() {
+        let load = |value: &str, previous: Option<&LoadRecord>| {
+            FixedValues(vec![(
+                "token".to_owned(),
+                value.to_owned(),
+                Needs::DaemonRestart,
+            )])
+            .compare(previous)
+        };
+        let mut record = load("old", None);
+        for (value, is_applied) in [("old", true), ("new", false), ("new", false), ("old", true)] {
+            record = load(value, Some(&record));
+            assert_eq!(record.outcome.describe("a").is_ok(), is_applied);
+        }
+        assert!(load("new", None).outcome.unapplied.is_empty());
+    }
+}
