@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::clients::{sql, writer};
+use cluster_tests::cluster::config::PASSWORD;
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::{POSTGRES_PORT, signal};
 use cluster_tests::cluster::write_private;
@@ -132,11 +133,12 @@ fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {
     std::fs::DirBuilder::new().mode(0o700).create(&folder)?;
     let (token, password) = (folder.join("token"), folder.join("password"));
     let (old, new) = ("the-old-secret-0123456789", "the-new-secret-0123456789");
+    cluster.edit_config(0, "superuser_password =", "# superuser_password =")?;
     for (table, key, file) in [
         ("[security]\n", "alternate_admin_token_file", &token),
         ("[postgres]\n", "superuser_password_file", &password),
     ] {
-        write_private(file, old)?;
+        write_private(file, if *file == token { old } else { PASSWORD })?;
         cluster.edit_config(0, table, &format!("{table}{key} = {file:?}\n"))?;
     }
     cluster.start_all()?;

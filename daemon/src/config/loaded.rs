@@ -26,7 +26,7 @@ const FIXED_KEYS: &[(&[&str], &str)] = &[
     (
         &[
             "postgres.bin_dir",
-            "postgres.listen_addresses",
+            "postgres.listen",
             "postgres.port",
             "postgres.socket_dir",
         ],

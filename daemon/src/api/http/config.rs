@@ -34,14 +34,21 @@ impl HttpState {
     /// the full document. With `If-Match`, the change is rejected if the revision has changed since
     /// it was read.
     pub(super) async fn configure(&self, request: Request) -> HttpReply {
-        let plan = match self.plan_config(request).await {
+        let mut plan = match self.plan_config(request).await {
             Ok(plan) => plan,
             Err(reply) => return reply,
         };
-        match apply(&self.cluster, self.lease.as_ref(), &plan).await {
-            Ok(()) => applied_reply(&self.cluster.local_status().state, &plan),
-            Err(reply) => reply,
+        let (cluster, lease) = (&self.cluster, self.lease.as_ref());
+        if let Err(reply) = apply(cluster, lease, &plan).await {
+            return reply;
         }
+        // The ETag must not cover a change that is made during the wait.
+        let state = Arc::clone(&cluster.local_status().state);
+        if let Some(planned) = &plan.settings {
+            let effect = planned.server_change.confirm(cluster, lease).await;
+            plan.warnings.extend(effect.obstacles);
+        }
+        applied_reply(&state, &plan)
     }
 
     async fn plan_config(&self, request: Request) -> Result<ConfigPlan, HttpReply> {
