@@ -13,7 +13,9 @@
 pub mod archiving;
 pub mod file;
 mod file_tables;
+pub mod inherited;
 mod integrations;
+pub mod loaded;
 pub mod masked;
 mod read;
 mod schema;
@@ -81,12 +83,16 @@ pub struct Config {
     pub reconcile: ReconcileOptions,
     /// Whether `[postgres.parameters]` has the operator's own `archive_command`.
     pub has_external_archiver: bool,
+    /// The operator's own `archive_command` and `restore_command`, by name.
+    pub external_commands: [(&'static str, Option<String>); 2],
     /// The path of `clusterd-backup`.
     pub backup_binary: PathBuf,
     /// The guard process, which fences PostgreSQL when the lease expires.
     pub guard: GuardConfig,
     /// Backups and archived WAL.
     pub backup: Option<BackupConfig>,
+    /// What `backup` is derived from.
+    pub backup_sources: Box<inherited::BackupSources>,
     /// The repository of the upstream cluster, for a standby cluster.
     pub upstream_repository: Option<ReadRepository>,
     /// The callback commands.
@@ -109,6 +115,8 @@ pub struct Config {
     secrets: Vec<Secret>,
     /// The files from which secrets and certificates were read.
     credential_files: Vec<PathBuf>,
+    /// The secrets in files that a different value in the environment overrides, by key.
+    shadowed_secrets: BTreeMap<String, Secret>,
 }
 
 /// How the control loops treat this member's PostgreSQL.
@@ -304,8 +312,13 @@ impl Config {
 
     /// Returns the configuration as TOML, with defaults filled in and secrets masked.
     pub fn dump(&self) -> String {
-        toml::to_string_pretty(&self.effective)
-            .unwrap_or_else(|error| format!("# could not serialize the configuration: {error}\n"))
+        let mut text = toml::to_string_pretty(&self.effective)
+            .unwrap_or_else(|error| format!("# could not serialize the configuration: {error}\n"));
+        let inherited = &self.backup_sources.inherited;
+        for (key, value) in inherited.settings.or(&inherited.members).rows() {
+            text += &format!("# Inherited from the cluster: {key} = {value}\n");
+        }
+        text
     }
 
     /// Returns all values to redact: secrets, and parameters that may contain one.

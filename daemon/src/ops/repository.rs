@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 
 use super::OpError;
 use super::handle::ClusterHandle;
+use super::repository_setup::RepositorySetup;
 use super::restore::no_repository;
 use crate::backup::cli::{BackupCli, verification};
 use crate::backup::control::{BackupControl, RestoreControl, RunningJob};
@@ -20,6 +21,7 @@ pub(crate) struct RepositoryOperations {
     pub lease: Arc<dyn LeaseView>,
     pub backups: Option<Arc<dyn BackupControl>>,
     pub restores: Option<Arc<dyn RestoreControl>>,
+    pub setup: Option<Arc<RepositorySetup>>,
     /// Held during a request. Two verifications would clear each other's copy.
     pub running: Mutex<()>,
 }
@@ -51,6 +53,7 @@ impl RepositoryOperations {
         // A scheduled verification may run at the same time, and clears its own directory.
         cli.scratch.set_file_name("manual");
         let by = format!("--by={}", request.by);
+        let is_named = request.backup.is_some();
         let backup = request.backup.map(|id| format!("--backup={id}"));
         let mut arguments = vec![by.as_str()];
         arguments.extend(backup.as_deref());
@@ -75,7 +78,19 @@ impl RepositoryOperations {
             verdict.as_str(),
             reply.problems.join("; ")
         );
-        job.keep_result((verdict != Verdict::Successful).then_some(&result));
+        // Passing a weaker check, or that of an older backup, says too little about the latest one.
+        let latest = status
+            .state
+            .catalogue
+            .iter()
+            .max_by_key(|it| it.ended_unix_ms);
+        let is_latest = !is_named || latest.is_some_and(|latest| latest.id == backup);
+        if verdict != Verdict::Successful {
+            job.keep_result(Some(&result));
+        } else if is_latest && settings.verify_level >= status.state.settings.recovery.verify_level
+        {
+            job.keep_result(None);
+        }
         reply.verdict = Some(verdict.as_str().to_owned());
         Ok(reply)
     }
@@ -115,12 +130,13 @@ impl RepositoryOperations {
             (reply.text, reply.would_delete) = (plan.text, plan.expired);
             return Ok(reply);
         }
-        let _job = RunningJob::begin(self.backups()?, RunKind::Prune, &request.by);
+        let job = RunningJob::begin(self.backups()?, RunKind::Prune, &request.by);
         let pruning = cli.prune(database, &status.state, &settings, &request.by);
         (reply.text, reply.has_failed) = match pruning.await {
             BackupOutcome::Pruned { what } => (what, false),
             other => (other.failure().unwrap_or_default(), true),
         };
+        job.keep_result(reply.has_failed.then_some(&reply.text));
         Ok(reply)
     }
 
@@ -153,6 +169,12 @@ impl RepositoryOperations {
     fn backups(&self) -> Result<&dyn BackupControl, OpError> {
         let backups = self.backups.as_deref();
         backups.ok_or_else(|| no_repository(&self.cluster))
+    }
+
+    pub fn setup(&self) -> Result<Arc<RepositorySetup>, OpError> {
+        self.setup
+            .clone()
+            .ok_or_else(|| self.refusal("a witness has no repository"))
     }
 
     fn busy(&self) -> OpError {

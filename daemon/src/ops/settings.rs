@@ -17,6 +17,7 @@ use cluster_core::model::settings::{Mode, key, literal, secrets};
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
 use super::handle::{ClusterHandle, new_request_id};
+use super::settings_effect::ServerChange;
 use super::{OpError, site_roles, sites};
 use crate::status::model::{LeaseView, LocalStatus, ValidateSettings};
 use crate::status::topology;
@@ -32,10 +33,21 @@ pub enum SettingsUpdate {
     Restore(u64),
 }
 
+impl SettingsUpdate {
+    fn assignments(&self) -> &[Assignment] {
+        match self {
+            Self::Assign(all) | Self::Replace(all) => all,
+            Self::Restore(_) => &[],
+        }
+    }
+}
+
 /// A change that is valid for the local cluster state and for PostgreSQL on every reachable member.
 #[derive(Clone, Debug)]
 pub struct SettingsPlan {
     proposal: Proposal,
+    /// What to confirm once the change is applied.
+    pub(crate) server_change: ServerChange,
     /// The settings after the change.
     pub next: Settings,
     /// The differences, as `key old -> new`.
@@ -92,6 +104,7 @@ pub async fn plan(
     let update = &resolve_echoes(before, update)?;
     let (mut change, mut problems) = parse_update(&local_status.state, update);
     let kept_slot = keep_pairing_slot(&local_status.state, &mut change);
+    let kept_repository = super::repository_setup::keep_repository(before, &mut change);
     let next = change.applied_to(before);
     let is_promotion = before.standby_cluster.is_some() && next.standby_cluster.is_none();
     if is_promotion && !removes_source(update) {
@@ -109,6 +122,8 @@ pub async fn plan(
         return planned.map_err(|error| vec![format!("standby_cluster: {error}")]);
     }
     problems.extend(before.remote_problems(&next));
+    let backups = crate::config::inherited::validate(&next.recovery.backup_setup());
+    problems.extend(backups.err().map(|error| error.to_string()));
     problems.extend(sites::lockout_problem(&local_status.state, &next));
     problems.extend(check_raft_timers(&local_status, now, next.preset));
     // A full replacement is derived from the current revision, and a preset and `standby_cluster`
@@ -130,7 +145,7 @@ pub async fn plan(
     }
     problems.dedup();
     let mut notes = notes(&local_status, now, &next);
-    notes.extend(kept_slot);
+    notes.extend(kept_slot.into_iter().chain(kept_repository));
     if problems.is_empty() && before.affects_postgres(&next) {
         let validation = validator.validate_settings(&next).await;
         problems.extend(validation.problems);
@@ -149,6 +164,7 @@ pub async fn plan(
     }
     Ok(SettingsPlan {
         proposal: Proposal::Settings(command),
+        server_change: ServerChange::new(&local_status, &next, update.assignments()),
         changes: before.differences(&next),
         durability_reductions,
         notes,
@@ -209,12 +225,7 @@ fn resolve_echoes(
 
 /// Whether the update names `standby_cluster` in order to remove it.
 fn removes_source(update: &SettingsUpdate) -> bool {
-    match update {
-        SettingsUpdate::Assign(assignments) | SettingsUpdate::Replace(assignments) => {
-            SettingsChange::read(assignments).0.standby_cluster == Some(None)
-        }
-        SettingsUpdate::Restore(_) => false,
-    }
+    SettingsChange::read(update.assignments()).0.standby_cluster == Some(None)
 }
 
 /// Keeps a full replacement from dropping or creating the slot for the paired site, which depends
@@ -279,6 +290,7 @@ fn plan_role_change(
         notes: role.notes.clone(),
         ambiguities: Vec::new(),
         proposal: Proposal::Role(Box::new(role)),
+        server_change: ServerChange::default(),
         next,
     })
 }
@@ -311,10 +323,11 @@ fn check_raft_timers(local_status: &LocalStatus, now: BootTime, preset: Preset) 
 }
 
 fn ambiguities(update: &SettingsUpdate) -> Vec<String> {
-    let (SettingsUpdate::Assign(all) | SettingsUpdate::Replace(all)) = update else {
-        return Vec::new();
-    };
-    all.iter().filter_map(Assignment::warning).collect()
+    update
+        .assignments()
+        .iter()
+        .filter_map(Assignment::warning)
+        .collect()
 }
 
 fn parse_update(state: &ClusterState, update: &SettingsUpdate) -> (SettingsChange, Vec<String>) {
@@ -424,11 +437,6 @@ fn notes(local_status: &LocalStatus, now: BootTime, next: &Settings) -> Vec<Stri
     if next.preset > before.preset {
         let text = "the lease duration and renewal interval change immediately; the Raft timers change \
          when each clusterd is next restarted";
-        notes.push(text.to_owned());
-    }
-    if next.parameter_maps() != before.parameter_maps() {
-        let text = "PostgreSQL reloads the parameters shortly; `clusterctl list` shows those that \
-         require a restart, and `clusterctl restart --pending` performs a rolling restart";
         notes.push(text.to_owned());
     }
     for name in before

@@ -9,6 +9,7 @@ use cluster_backup::Recipient;
 use cluster_core::change::Command;
 use cluster_core::change::command::SnapshotSpec;
 use cluster_core::decide::leader::snapshots::choose_member;
+use cluster_core::model::cluster::history::stored_text::CANCELLED_BY;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{MemberName, Snapshot, SnapshotId};
 use futures_util::Stream;
@@ -53,7 +54,7 @@ pub async fn begin(
     now: BootTime,
     request: CreateSnapshot,
 ) -> Result<(SnapshotId, Snapshot), OpError> {
-    let recipients = recipients(store, &request).map_err(OpError::Invalid)?;
+    let recipients = recipients(cluster, store, &request).map_err(OpError::Invalid)?;
     let wanted: Option<MemberName> = match request.member.as_deref() {
         None | Some("") => None,
         Some(name) => Some(name.parse().map_err(
@@ -96,13 +97,17 @@ pub(crate) async fn cancel(
     id: SnapshotId,
     by: &str,
 ) -> Result<(), OpError> {
-    let why = format!("cancelled by {by}");
+    let why = format!("{CANCELLED_BY}{by}");
     cluster
         .change(Command::FailSnapshot { id, why }, false)
         .await
 }
 
-fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<String>, Vec<String>> {
+fn recipients(
+    cluster: &ClusterHandle,
+    store: &SnapshotStore,
+    request: &CreateSnapshot,
+) -> Result<Vec<String>, Vec<String>> {
     if request.plain {
         return if request.recipients.is_empty() {
             Ok(Vec::new())
@@ -112,14 +117,23 @@ fn recipients(store: &SnapshotStore, request: &CreateSnapshot) -> Result<Vec<Str
             ])
         };
     }
+    // A witness knows only the setting.
+    let shared = cluster
+        .local_status()
+        .state
+        .settings
+        .recovery
+        .backup_recipients
+        .clone();
     let chosen = match request.recipients.as_slice() {
+        [] if !shared.is_empty() => shared,
         [] => store.recipients.clone(),
         named => named.to_vec(),
     };
     if chosen.is_empty() {
         return Err(vec![
             "a snapshot contains the whole database: give a public key to encrypt it with \
-             (--recipient age1…, or recipients in [backup]), or pass --plain"
+             (--recipient age1…, or the setting backup_recipients), or pass --plain"
                 .to_owned(),
         ]);
     }

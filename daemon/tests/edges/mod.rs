@@ -273,7 +273,10 @@ pub fn standby(is_streaming: bool, replayed: u64) -> PostgresStatus {
             latest_end: Lsn(0x400_0000),
         }),
         at_end_of_wal: true,
-        follows: None,
+        follows: Some(cluster_core::model::cluster::postgres::Follows {
+            member: name("a"),
+            epoch: Epoch(1),
+        }),
         started_unix_ms: 1_795_304_110_123,
     })
 }
@@ -370,7 +373,6 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> LocalStatus {
         not_granted: vec!["real-time priority".to_owned()],
         failovers: BTreeMap::from([("primary-silent".to_owned(), 1)]),
         callbacks: Vec::new(),
-        copies: Vec::new(),
         webhooks: Vec::new(),
         joiners: Vec::new(),
         leader_index: Some(applied_index),
@@ -701,6 +703,7 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         forecast: world.clone(),
         backups: None,
         restores: None,
+        repository_setup: None,
         upstream: None,
         replication_roles: None,
         snapshots: clusterd::ops::snapshots::SnapshotStore {

@@ -3,9 +3,9 @@
 //! A standby installs a copy of the primary's slot at startup, the only time PostgreSQL reads slot
 //! files, and then advances it.
 //!
-//! A copy may exist and still be incomplete. Decoding needs a serialized snapshot at its restart
-//! point, and catalog rows that the primary retains only once it knows about the copy. A consumer
-//! of an incomplete copy would silently miss changes.
+//! A copy may exist and still be incomplete. Decoding needs the WAL and, unless the slot is new, a
+//! serialized snapshot at its restart point, and catalog rows that the primary retains only once it
+//! knows about the copy. A consumer of an incomplete copy would silently miss changes.
 
 use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecord, SlotReport};
 
@@ -23,7 +23,7 @@ pub(crate) fn on_standby(
     known: &mut SlotRecord,
     plan: &mut SlotPlan,
 ) -> Option<String> {
-    let primary = view.primary.iter().find(|slot| slot.name == *name);
+    let primary = view.on_primary(name);
     let Some(found) = found else {
         if let Some(state) = primary.and_then(|slot| slot.state.as_ref()) {
             plan.install_at_start.insert(name.clone(), state.clone());
@@ -35,9 +35,22 @@ pub(crate) fn on_standby(
     if !found.matches_definition(wanted) {
         return Some("exists here with a different definition".to_owned());
     }
-    let primary = primary?;
+    let Some(primary) = primary else {
+        // A failover needs to know whether a copy is usable. The last primary has the original.
+        let mut entries = view.state.ledger.entries.iter();
+        let last = entries.rfind(|entry| entry.fork.is_some())?;
+        if last.member == *view.me {
+            return None;
+        }
+        return incompleteness(found, known, plan);
+    };
     track_catalog_xmin(view, primary, known);
-    let is_ahead = found.confirmed > primary.confirmed;
+    if primary.needs_no_snapshot {
+        known.created_at = primary.restart;
+    }
+    // A new primary's slot lags behind what the consumer had confirmed to its predecessor.
+    let inherited = view.state.granted().map(|epoch_state| epoch_state.start);
+    let is_ahead = found.confirmed > primary.confirmed.max(inherited);
     known.is_ahead_for = if is_ahead { known.is_ahead_for + 1 } else { 0 };
     let is_useless = found.is_lost || known.is_ahead_for >= STALE_AFTER_CHECKS;
     if is_useless && !found.is_active {
@@ -50,6 +63,11 @@ pub(crate) fn on_standby(
         let step = SlotStep::Decode(name.clone(), database.clone(), to);
         plan.steps.push(step);
     }
+    incompleteness(found, known, plan)
+}
+
+/// Why a consumer could not resume from the copy, which is then listed as unfinished.
+fn incompleteness(found: &ObservedSlot, known: &SlotRecord, plan: &mut SlotPlan) -> Option<String> {
     let problem = match is_complete(found, known) {
         _ if found.is_lost => "has been invalidated: required WAL was removed",
         // The copy is complete and may only seem ahead because the primary's report lags.
@@ -57,7 +75,7 @@ pub(crate) fn on_standby(
         true => "is left over from when this server was the primary",
         false => "is not ready for failover until its consumer has advanced further",
     };
-    plan.unfinished.push(name.clone());
+    plan.unfinished.push(found.name.clone());
     Some(problem.to_owned())
 }
 
@@ -77,7 +95,10 @@ fn track_catalog_xmin(view: &SlotsView, primary: &SlotReport, known: &mut SlotRe
 
 fn is_complete(found: &ObservedSlot, known: &SlotRecord) -> bool {
     let is_kept = known.kept_from.zip(found.catalog_xmin);
-    found.has_snapshot && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
+    let is_new = known.created_at.is_some() && known.created_at == found.restart;
+    (found.has_snapshot || is_new)
+        && !found.lacks_wal
+        && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
 }
 
 /// Compares transaction ids modulo 2^32, as PostgreSQL does.

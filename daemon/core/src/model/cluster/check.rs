@@ -49,8 +49,23 @@ pub const DATA_LAYOUT: &str = "data-layout";
 /// Name of the check that finds `pg_hba.conf` lines that can never match.
 pub const HBA_ORDER: &str = "hba-order";
 
+/// Name of the check that fails while a slot that must survive a failover is lost, or would be.
+pub const SLOT_UNUSABLE: &str = "slot-unusable";
+
+/// Name of the check that finds slots that a change of primary leaves, or has left, behind.
+pub const UNMANAGED_SLOTS: &str = "unmanaged-slots";
+
+/// Name of the check that fails while too few slots or WAL senders are free for the members.
+pub const REPLICATION_CAPACITY: &str = "replication-capacity";
+
+/// Name of the check that fails while a failover could lose rows that a subscription has confirmed.
+pub const SUBSCRIPTION_DURABILITY: &str = "subscription-durability";
+
 /// Name of the check that resolves the host names of the paired site.
 pub const PAIRED_ADDRESSES: &str = "paired-addresses";
+
+/// Name of the check that finds overridden parameters, and `ALTER SYSTEM` on only some members.
+pub const PARAMETER_OVERRIDES: &str = "parameter-overrides";
 
 /// Name of the check that reports the latest pass of prewarming.
 pub const PREWARM: &str = "prewarm";
@@ -70,9 +85,12 @@ pub fn is_advisory(name: &str) -> bool {
         DATA_LAYOUT,
         HBA_ORDER,
         PAIRED_ADDRESSES,
+        super::host::POSTGRES_VERSION,
+        PARAMETER_OVERRIDES,
         PREWARM,
         REPLAY_BACKLOG,
         TABLE_STATISTICS,
+        UNMANAGED_SLOTS,
     ]
     .contains(&name)
 }
@@ -117,6 +135,15 @@ impl CheckResult {
             message,
             remedy: remedy.into(),
         })
+    }
+
+    /// A failure that lists the problems, or a pass if there are none.
+    pub fn of(problems: &[String], remedy: &str) -> CheckResult {
+        if problems.is_empty() {
+            CheckResult::Passed
+        } else {
+            CheckResult::failed(problems.join("; "), remedy)
+        }
     }
 
     /// The problem, if the check failed.
