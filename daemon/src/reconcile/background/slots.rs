@@ -165,6 +165,8 @@ impl BackgroundTasks {
             })
             .ok();
         let mut tick = interval(CHECK_INTERVAL);
+        // A pass may wait this long for a checkpoint, or for the creation of a slot.
+        self.findings.require_check(SLOT_UNUSABLE, CHECKPOINT_LIMIT);
         let (mut seen, mut quick_checks, mut awaited) = (None, 0, Vec::new());
         loop {
             let role = role_of(&self.postgres_status.borrow());
