@@ -122,8 +122,9 @@ impl Reexec {
         if std::env::var_os(REQUEST_VARIABLE).is_some_and(|id| id == request) {
             return Ok(self.outcome.clone());
         }
+        // Even if no file of ours has changed: PostgreSQL is about to reread its certificate.
+        self.check().await?;
         if self.files_changed() || !self.outcome.unapplied.is_empty() {
-            self.check().await?;
             self.exec_for(request);
         }
         Ok(ReloadOutcome::default())
