@@ -29,6 +29,7 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
     let (config, findings) = (subsystems.config.clone(), Arc::clone(&subsystems.findings));
     let (configured, units) = (configured_items(&config, secret), own_units(&config));
     findings.edit_host(|host| host.items.clone_from(&configured));
+    findings.require_check(COMMANDS, CHECK_INTERVAL);
     let postgres = subsystems
         .server
         .as_ref()
@@ -134,16 +135,6 @@ fn configured_items(config: &Config, secret: &ClusterSecret) -> Items {
             "postgres.hba",
             &spellings(config, &postgres.hba_lines.join(" ")),
         );
-    }
-    if let Some(backup) = &config.backup {
-        // One key that opens the files of both members is enough.
-        add(
-            "backup.recipients",
-            &Vec::from_iter(backup.options.recipients.iter().map(ToString::to_string)),
-        );
-        let mut copies = Vec::from_iter(backup.copies.iter().map(|copy| copy.repository.as_str()));
-        copies.sort_unstable();
-        add("backup.copies", &spellings(config, &copies.join(" ")));
     }
     if config.upstream_repository.is_some() {
         add("standby_cluster.repository", &[]);

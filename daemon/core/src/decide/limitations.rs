@@ -57,16 +57,6 @@ impl Limitations {
                 .collect(),
         };
         let mut found = Limitations::default();
-        if !is_witness
-            && !own.health.has_repository
-            && !own.health.fails(BACKUP_CONFIGURATION)
-            && let Some(other) = others.iter().find(|other| other.health.has_repository)
-        {
-            found.archiving.push(format!(
-                "no backup repository is configured, unlike on {}",
-                other.member
-            ));
-        }
         if let Some(primary) = primary.filter(|_| !view.state.settings.accept_other_collations) {
             found.databases.extend(other_collation(own, primary));
         }
@@ -95,7 +85,7 @@ impl Limitations {
 
     fn kind_of(&mut self, item: &str) -> &mut Vec<String> {
         match item.split('.').next() {
-            Some("archive_command" | "backup") => &mut self.archiving,
+            Some("archive_command") => &mut self.archiving,
             _ => &mut self.configuration,
         }
     }

@@ -32,6 +32,8 @@ impl BackgroundTasks {
     pub(super) async fn check_dependencies(mut self) {
         let mut found = Dependencies::new(self.postgres.sessions());
         let mut tested = None;
+        self.findings
+            .require_check(DATABASE_DEPENDENCIES, CHECK_INTERVAL);
         loop {
             let running = server(&self.postgres_status.borrow());
             let mut pause = RETRY_INTERVAL;

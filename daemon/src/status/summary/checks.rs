@@ -5,6 +5,7 @@ use cluster_core::model::cluster::check::{
     REPLICATION_CAPACITY, SLOT_UNUSABLE, STATE_VOLUME, SUBSCRIPTION_DURABILITY, TABLE_STATISTICS,
     UNMANAGED_SLOTS, is_advisory,
 };
+use cluster_core::model::cluster::host::{DATABASE_DEPENDENCIES, HOST_DIFFERENCES};
 use cluster_proto::v1;
 
 use super::{Findings, has_quorum, problem};
@@ -68,6 +69,8 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         DATA_VOLUME => format!("The data or WAL volume of {member} is not writable"),
         "replaced-data" => format!("{member} keeps a replaced data directory"),
         "last-action" => format!("An operation on {member} keeps failing"),
+        DATABASE_DEPENDENCIES => format!("{member} cannot serve every database"),
+        HOST_DIFFERENCES => format!("The host of {member} differs from another"),
         STATE_VOLUME => format!("The state volume of {member} has a problem"),
         DATA_INTEGRITY => format!("{member} shows signs of data corruption"),
         REPLAY_BACKLOG => format!("A failover to {member} would be delayed by WAL replay"),

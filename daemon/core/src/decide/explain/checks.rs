@@ -7,7 +7,7 @@ use crate::decide::limitations::Limitations;
 use crate::model::cluster::check::{
     DATA_INTEGRITY, DATA_VOLUME, PROMOTABLE, Problem, STATE_VOLUME, is_advisory,
 };
-use crate::model::cluster::host::{DATABASE_DEPENDENCIES, HOST_DIFFERENCES, POSTGRES_VERSION};
+use crate::model::cluster::host::{HOST_DIFFERENCES, POSTGRES_VERSION};
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
@@ -383,19 +383,6 @@ fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outc
         ));
     } else if report.health.host.is_some() {
         found.push((HOST_DIFFERENCES, Outcome::Passed));
-    }
-    if !matches!(
-        report.postgres,
-        PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
-    ) {
-        return found;
-    }
-    if report.health.host.is_some() && !report.health.checks.contains_key(DATABASE_DEPENDENCIES) {
-        let unknown = problem(
-            "the member has not inspected all databases yet",
-            "retry in a few seconds",
-        );
-        found.push((DATABASE_DEPENDENCIES, Outcome::Unknown(unknown)));
     }
     let others = view
         .state

@@ -40,13 +40,8 @@ pub struct HostFacts {
 impl HostFacts {
     /// The items of `other` that this host needs and does not have.
     pub fn lacks<'a>(&self, other: &'a HostFacts, is_witness: bool) -> Vec<&'a str> {
-        let is_needed = |item: &&str| match item.split('.').next() {
-            // The Raft leader delivers them, and is often a witness.
-            Some("webhooks") => true,
-            // The cluster settings can take the place of these.
-            Some("backup") => false,
-            _ => !is_witness,
-        };
+        // The Raft leader delivers webhooks, and is often a witness.
+        let is_needed = |item: &&str| !is_witness || item.starts_with("webhooks.");
         let items = other.items.keys().map(String::as_str).filter(is_needed);
         items
             .filter(|item| !self.items.contains_key(*item))
