@@ -171,6 +171,10 @@ impl Fixture {
     fn program(&self, arguments: &[&str], identity: Option<&Path>) -> (bool, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_clusterd-backup"));
         command.args(arguments);
+        // A plain-HTTP store must work on a host without CA certificates.
+        command
+            .env("SSL_CERT_FILE", "/dev/null")
+            .env_remove("SSL_CERT_DIR");
         command.env("CLUSTERD_REPOSITORY", repository_url());
         command.env("CLUSTERD_REPOSITORY_CREDENTIALS", self.path("restorer"));
         if let Some(identity) = identity {
