@@ -46,6 +46,7 @@ pub struct Inheritance {
 impl Inheritance {
     /// Runs until the runtime ends.
     pub async fn run(mut self) {
+        self.findings.require_check(BACKUP_CONFIGURATION, INTERVAL);
         self.report(false);
         // A state that is still being replayed could name an earlier repository.
         let is_current = |status: &Arc<LocalStatus>| {

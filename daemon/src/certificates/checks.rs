@@ -24,6 +24,7 @@ use crate::reconcile::background::Findings;
 use crate::sys::timers::interval;
 use crate::sys::tls::{Chain, Defect, Offer, Tls, Usage};
 
+const CERTIFICATES: &str = "certificates";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REMEDY: &str = "correct the file, then run `clusterctl reload`";
 const ROTATION: &str =
@@ -199,7 +200,7 @@ impl Review {
         self.expiries.sort_by_key(|(_, end)| *end);
         let earliest = expiring(&self.expiries, now_unix_ms()).into_iter().next();
         [
-            ("certificates", failed(&self.problems)),
+            (CERTIFICATES, failed(&self.problems)),
             (CERTIFICATE_CHAIN, failed(&self.warnings)),
             (CERTIFICATE_EXPIRY, earliest.map(CheckResult::Failed)),
         ]
@@ -229,6 +230,7 @@ fn member_defect(config: &Config, tls: &Tls, chain: &Chain, members: usize) -> O
 
 /// Maintains the certificate checks until the runtime ends.
 pub async fn watch(config: Arc<Config>, tls: Tls, store: ClusterStore, findings: Arc<Findings>) {
+    findings.require_check(CERTIFICATES, CHECK_INTERVAL);
     let mut tick = interval(CHECK_INTERVAL);
     loop {
         tick.tick().await;

@@ -37,8 +37,31 @@ pub async fn status(context: &Context) -> Result<Report, CliError> {
     let (now, paint) = (now_unix_ms(), context.paint);
     let mut report = report(&records.status, now, paint);
     add_rehearsals(&mut report, &records, now, paint);
+    add_verdict(&mut report, &records.status, paint);
     report.human += &jobs::render(&records.status.jobs, true, now, paint);
     Ok(report)
+}
+
+/// A problem of a member, such as one that could not archive, also limits what can be restored.
+fn add_verdict(report: &mut Report, status: &v1::Status, paint: Paint) {
+    let Some(summary) = &status.summary else {
+        return;
+    };
+    let _ = writeln!(
+        report.human,
+        "{:<13}{}",
+        "Cluster",
+        summary.verdict.to_uppercase()
+    );
+    for problem in &summary.problems {
+        let _ = writeln!(
+            report.human,
+            "{:<13}{}",
+            "Problem",
+            paint.bad(&problem.summary)
+        );
+    }
+    report.data["cluster_verdict"] = json!(summary.verdict);
 }
 
 fn add_rehearsals(report: &mut Report, records: &Records, now: u64, paint: Paint) {

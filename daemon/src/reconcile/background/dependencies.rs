@@ -28,8 +28,10 @@ fn server(status: &PostgresStatus) -> Option<(bool, u64)> {
 }
 
 impl BackgroundTasks {
-    /// Runs until the runtime ends. The last result stays while the server is down.
+    /// Runs until the runtime ends. A failure stays while the server is down.
     pub(super) async fn check_dependencies(mut self) {
+        self.findings
+            .require_check(DATABASE_DEPENDENCIES, CHECK_INTERVAL);
         let mut found = Dependencies::new(self.postgres.sessions());
         let mut tested = None;
         self.findings

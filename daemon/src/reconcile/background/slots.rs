@@ -153,6 +153,8 @@ impl BackgroundTasks {
 
     /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
     pub(crate) async fn maintain_permanent_slots(mut self) {
+        self.findings
+            .require_check(REPLICATION_CAPACITY, CHECK_INTERVAL);
         let file = self.records_file();
         let mut stored = read(&file)
             .inspect_err(|error| {
@@ -188,7 +190,7 @@ impl BackgroundTasks {
                     SUBSCRIPTION_DURABILITY,
                     UNMANAGED_SLOTS,
                 ] {
-                    self.findings.set_check(check, None);
+                    self.findings.forget_check(check);
                 }
                 continue;
             };

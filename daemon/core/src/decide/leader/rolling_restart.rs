@@ -360,7 +360,7 @@ fn pending<'a>(
         }
         other => return Err(not_ready(&format!("is {}", other.as_str()))),
     };
-    if let Some(slot) = unprepared_slot(view, epoch_state, report) {
+    if let Some(slot) = unprepared_slot(view, report) {
         return Err(not_ready(&format!("is still preparing slot {slot}")));
     }
     let known = report.health.pending_restart.as_ref();
@@ -371,12 +371,14 @@ fn pending<'a>(
 }
 
 /// A new logical slot that may yet give the member a pending restart. The primary creates it first.
-fn unprepared_slot<'a>(
-    view: &'a ClusterView,
-    epoch_state: &EpochState,
-    report: &MemberReport,
-) -> Option<&'a String> {
-    let primary = &view.fresh(&epoch_state.holder)?.health.slots;
+fn unprepared_slot<'a>(view: &'a ClusterView, report: &MemberReport) -> Option<&'a String> {
+    // A delayed standby may not even have the slot's database yet.
+    if standby(view, &report.member)
+        .is_some_and(|it| it.is_archive_only || view.state.waits_to_replay(&report.member, it))
+    {
+        return None;
+    }
+    let primary = &view.fresh(&view.state.granted()?.holder)?.health.slots;
     let slots = view.state.settings.slots.iter();
     let logical = slots.filter(|(_, slot)| **slot != PermanentSlot::Physical);
     logical.map(|(name, _)| name).find(|name| {
