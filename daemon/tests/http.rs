@@ -8,7 +8,8 @@ use std::time::Duration;
 use crate::edges::*;
 use cluster_core::change::Command;
 use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
-use cluster_core::model::cluster::member::{ArchiveReport, PendingRestart, PendingRestartReport};
+use cluster_core::model::cluster::member::ArchiveReport;
+use cluster_core::model::cluster::parameters::{PendingRestart, PendingRestartReport};
 use cluster_core::model::operations::schedule::ScheduledAction;
 use cluster_core::model::{
     Addresses, Lsn, MemberKind, NodeId, PostgresStatus, RequestKind, TimelineId,

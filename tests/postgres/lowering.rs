@@ -2,7 +2,7 @@
 //! new values in WAL.
 
 use anyhow::{Context, Result};
-use cluster_core::model::cluster::member::PendingRestart;
+use cluster_core::model::cluster::parameters::PendingRestart;
 use cluster_core::model::{Lsn, TimelineId};
 use cluster_postgres::ConfigInputs;
 

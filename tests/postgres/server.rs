@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cluster_core::model::cluster::member::SERVER_VERSION;
+use cluster_core::model::cluster::parameters::SERVER_VERSION;
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use cluster_postgres::{DataDirKind, Error, Gate, StopMode};
 use nix::sys::signal::{Signal, kill};

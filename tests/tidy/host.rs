@@ -32,7 +32,13 @@ const COPIES: &[(&str, &str)] = &[
     ("#[path=", "a module of its own"),
 ];
 
-const EXEMPT: [&str; 3] = ["daemon/host", "daemon/guard", "xtask"];
+/// The core cannot depend on the host library, so the library takes shell quoting from it.
+const EXEMPT: [&str; 4] = [
+    "daemon/core/src/model/text.rs",
+    "daemon/host",
+    "daemon/guard",
+    "xtask",
+];
 
 fn copies_in(source: &str) -> Vec<(&'static str, &'static str)> {
     let code: String = source

@@ -1,22 +1,20 @@
 //! Quotes words for a POSIX shell.
 
+use cluster_core::model::text::single_quoted;
+
 /// Quotes `word` if necessary, for a command that people read and paste.
 pub fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,+@%".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
-    in_quotes(word)
+    single_quoted(word)
 }
 
 /// Quotes an argument of `archive_command` or `restore_command`, which pass through PostgreSQL's
 /// `%` expansion and then a shell.
 pub fn quote_for_postgres(word: &str) -> String {
-    in_quotes(&word.replace('%', "%%"))
-}
-
-fn in_quotes(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
+    single_quoted(&word.replace('%', "%%"))
 }
 
 #[cfg(test)]

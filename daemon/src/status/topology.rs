@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::member::{Member, PendingRestart};
+use cluster_core::model::cluster::member::Member;
+use cluster_core::model::cluster::parameters::PendingRestart;
 use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberKind, MemberName, MemberReport, PostgresStatus,
     TimelineId,

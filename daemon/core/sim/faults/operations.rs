@@ -8,8 +8,9 @@ use cluster_core::change::command::{MaintenanceSpec, ScheduleSpec, SnapshotSpec}
 use cluster_core::model::backup::run::{BackupOutcome, RunKind};
 use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
 use cluster_core::model::cluster::check::{CheckResult, STATE_VOLUME};
-use cluster_core::model::cluster::member::{
-    Health, ParameterRefusal, PendingRestart, RefusedParameter,
+use cluster_core::model::cluster::member::Health;
+use cluster_core::model::cluster::parameters::{
+    ParameterRefusal, PendingRestart, RefusedParameter,
 };
 use cluster_core::model::operations::schedule::{Conditions, DueTime, Role, ScheduledAction};
 use cluster_core::model::{

@@ -1,7 +1,7 @@
 //! Restarts that lower parameters: a clean stop, then a run without clients that writes its WAL
 //! records after the granted LSN.
 
-use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport};
+use cluster_core::model::cluster::parameters::{PendingRestart, PendingRestartReport};
 use cluster_core::model::cluster::view::{LoweringRun, ParameterLowering};
 use cluster_core::model::{Cause, Epoch, Lsn, RequestKind};
 

@@ -18,6 +18,11 @@ pub fn shortened(text: &str) -> String {
     format!("{head}{OMISSION}{tail}")
 }
 
+/// Quotes `word` for a POSIX shell.
+pub fn single_quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

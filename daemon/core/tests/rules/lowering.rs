@@ -9,9 +9,8 @@ use cluster_core::change::Command;
 use cluster_core::change::feature::CLEAN_RESTART;
 use cluster_core::decide::{Action, Verdict, decide_member};
 use cluster_core::model::cluster::lease::{BootTime, Holder};
-use cluster_core::model::cluster::member::{
-    Health, PendingRestart, PendingRestartReport, SealReport,
-};
+use cluster_core::model::cluster::member::{Health, SealReport};
+use cluster_core::model::cluster::parameters::{PendingRestart, PendingRestartReport};
 use cluster_core::model::cluster::postgres::Stopped;
 use cluster_core::model::cluster::view::{
     DurableState, LoweringRun, MemberView, ParameterLowering, ProcessSet,

@@ -3,7 +3,7 @@
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
 use cluster_core::decide::leader::rolling_restart::restart_pending;
-use cluster_core::model::cluster::member::{
+use cluster_core::model::cluster::parameters::{
     ParameterRefusal, PendingRestart, PendingRestartReport, RefusedParameter,
 };
 use cluster_core::model::cluster::postgres::Follows;

@@ -6,7 +6,9 @@ use cluster_core::change::command::{Rejected, ScheduleSpec};
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::leader::schedules::{MAX_START_DELAY, due};
 use cluster_core::decide::{Verdict, decide_cluster};
-use cluster_core::model::cluster::member::{PendingRestart, PendingRestartReport, SERVER_VERSION};
+use cluster_core::model::cluster::parameters::{
+    PendingRestart, PendingRestartReport, SERVER_VERSION,
+};
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::schedule::{
     Conditions, DueTime, Role, ScheduleSlot, ScheduledAction,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::cluster::member::{ParameterRefusal, RefusedParameter};
+use cluster_core::model::cluster::parameters::{ParameterRefusal, RefusedParameter};
 use cluster_core::model::settings::access::words;
 use serde::{Deserialize, Serialize};
 

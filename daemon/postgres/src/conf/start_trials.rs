@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::model::cluster::member::{ParameterRefusal, RefusedParameter};
+use cluster_core::model::cluster::parameters::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 
 use crate::datadir::control_data::RecoveryParameters;

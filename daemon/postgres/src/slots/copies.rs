@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_core::model::cluster::member::PendingRestart;
+use cluster_core::model::cluster::parameters::PendingRestart;
 use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, name_problem, pending_name};
 use cluster_host::files;
 use tokio::time::{Instant, sleep};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_core::decide;
 use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::member::PendingRestart;
+use cluster_core::model::cluster::parameters::PendingRestart;
 use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::operations::schedule::{ScheduleSlot, ScheduledAction, version_text};
 use cluster_core::model::replication::archive_only;

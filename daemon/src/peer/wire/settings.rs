@@ -1,6 +1,6 @@
 //! Encodes the cluster settings and their revisions.
 
-use cluster_core::model::cluster::member::PendingRestart;
+use cluster_core::model::cluster::parameters::PendingRestart;
 use cluster_core::model::cluster::state::SettingsRevision;
 use cluster_core::model::replication::slots::SlotReport;
 use cluster_core::model::settings::MemberSettings;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::cluster::member::{PendingRestart, format_pending};
+use crate::model::cluster::parameters::{PendingRestart, format_pending};
 use crate::model::cluster::postgres::Standby;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::cluster::member::SERVER_VERSION;
+use crate::model::cluster::parameters::SERVER_VERSION;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::schedule::{
     Conditions, Role, ScheduledAction, version_number, version_text,

@@ -19,7 +19,7 @@
 use std::time::Duration;
 
 use crate::change::feature::CLEAN_RESTART;
-use crate::model::cluster::member::format_pending;
+use crate::model::cluster::parameters::format_pending;
 use crate::model::cluster::postgres::{Primary, Stopped};
 use crate::model::cluster::view::{ClusterView, LoweringRun, MemberView, ParameterLowering};
 use crate::model::operations::request::Step;

@@ -218,8 +218,8 @@ fn left_behind(view: &SlotsView, slot: &ObservedSlot) -> Option<(String, String)
 }
 
 fn declare(name: &str, definition: &PermanentSlot) -> String {
-    let definition = definition.to_string().replace('\'', r"'\''");
-    format!("`clusterctl settings set 'slots.{name}={definition}'`")
+    let assignment = crate::model::text::single_quoted(&format!("slots.{name}={definition}"));
+    format!("`clusterctl settings set {assignment}`")
 }
 
 /// Slot names consist of lower-case letters, digits and underscores, and need no escaping.
