@@ -73,7 +73,7 @@ fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
         &cluster,
         name,
         "host-differences",
-        "failed",
+        "warning",
         "callbacks.on_start is missing",
     )?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
@@ -87,7 +87,7 @@ fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
         &cluster,
         name,
         "host-differences",
-        "failed",
+        "warning",
         "callbacks.on_start is missing",
     )?;
     cluster.finish()

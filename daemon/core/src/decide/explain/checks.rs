@@ -377,9 +377,10 @@ fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outc
         let remedy = format!(
             "give both hosts the same configuration and packages, then run `clusterctl reload {name}`"
         );
+        // Not a failure, which would stop a rollout that waits for health after each host.
         found.push((
             HOST_DIFFERENCES,
-            Outcome::Failed(problem(differences.join("; "), remedy)),
+            Outcome::Warning(problem(differences.join("; "), remedy)),
         ));
     } else if report.health.host.is_some() {
         found.push((HOST_DIFFERENCES, Outcome::Passed));
