@@ -7,8 +7,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::chown_to_postgres;
-use cluster_tests::{Cluster, ClusterBuilder, Host, WAIT_TIMEOUT, orphans, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
 use serde_json::Value;
 
 use crate::hosts::eventually;
