@@ -33,8 +33,7 @@ pub struct Inheritance {
     pub sources: BackupSources,
     /// Whether this member had no data when the daemon started.
     pub is_empty: bool,
-    /// Whether its first clone should come from the repository.
-    pub clones_from_backup: bool,
+
     /// The latest status.
     pub status: watch::Receiver<Arc<LocalStatus>>,
     /// Receives the report and the check.
@@ -59,8 +58,9 @@ impl Inheritance {
         }
         let has_joined = self.is_empty && self.status.borrow().state.system_identifier.is_some();
         let (running, mut saved) = (self.sources.running(), self.sources.inherited.clone());
-        // Interrupting the first clone loses nothing while it has only just begun.
-        let mut restarts_clone = has_joined && self.clones_from_backup;
+        // A new host reloads at once, while its clone has only just begun. It can then clone from
+        // the repository, and is never promoted without it.
+        let mut skips_queue = has_joined;
         let mut announced = None;
         loop {
             let status = Arc::clone(&self.status.borrow());
@@ -69,14 +69,13 @@ impl Inheritance {
                 members: self.of_members(&status, &saved.members, has_joined),
             };
             let is_outdated = self.sources.setup(&wanted) != running;
-            restarts_clone &= is_outdated;
-            let obstacle = is_outdated
-                .then(|| obstacle(&status, restarts_clone))
-                .flatten();
+
+            let obstacle = is_outdated.then(|| obstacle(&status)).flatten();
             announced =
                 (is_outdated && obstacle.is_none()).then(|| announced.unwrap_or_else(Instant::now));
             self.report(announced.is_some());
-            let reloads = announced.is_some_and(|since| is_my_turn(&status, since.elapsed()));
+            let reloads = std::mem::take(&mut skips_queue) && is_outdated
+                || announced.is_some_and(|since| is_my_turn(&status, since.elapsed()));
             if let Err(error) = self.apply(wanted, &mut saved, reloads).await {
                 let message =
                     format!("could not apply the cluster's backup configuration: {error:#}");
@@ -201,7 +200,7 @@ fn precedence<'a>(status: &LocalStatus, name: &'a MemberName) -> (bool, &'a Memb
 }
 
 /// The work that a reload would interrupt.
-fn obstacle(status: &LocalStatus, restarts_clone: bool) -> Option<String> {
+fn obstacle(status: &LocalStatus) -> Option<String> {
     use OperationKind::*;
     let own = &status.own;
     let has_job = own
@@ -209,7 +208,7 @@ fn obstacle(status: &LocalStatus, restarts_clone: bool) -> Option<String> {
         .jobs
         .iter()
         .any(|job| job.ended_unix_ms.is_none());
-    if own.health.is_leaving || has_job || own.busy.is_some() && !restarts_clone {
+    if own.health.is_leaving || has_job || own.busy.is_some() {
         return Some("its current operation".to_owned());
     }
     let open = status

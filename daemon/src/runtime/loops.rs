@@ -177,7 +177,7 @@ fn start_inheritance(parts: &Subsystems, hold: &RuntimeHold) {
     let task = Inheritance {
         sources: (*parts.config.backup_sources).clone(),
         is_empty: parts.durable.get().incarnation.is_none(),
-        clones_from_backup: parts.config.reconcile.clone_from_backup,
+
         status: parts.status.subscribe(),
         findings: Arc::clone(&parts.findings),
         reexec: parts.reexec.clone(),
