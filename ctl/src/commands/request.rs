@@ -197,7 +197,10 @@ impl Submission<'_> {
                     return Ok(None);
                 }
                 // A reload may have replaced the token, which another member may still accept.
-                Err(status) if self.was_sent && status.code() == tonic::Code::Unauthenticated => {
+                Err(status)
+                    if self.was_sent
+                        && CliError::from_status(&status).kind == ExitKind::NotAllowed =>
+                {
                     let text = format!(
                         "request {} was sent, but {address} no longer accepts this token; see the outcome in `clusterctl history`",
                         self.request.request_id
