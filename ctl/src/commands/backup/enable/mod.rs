@@ -27,7 +27,7 @@ const BACKUP: &str = "backup_schedule";
 const VERIFY: &str = "verify_schedule";
 const PRUNE: &str = "prune_schedule";
 
-/// How long the leader may take to start a scheduled backup that is due.
+/// How long the leader may take to start a scheduled backup that is due, and members to reload.
 const START_LIMIT: std::time::Duration = std::time::Duration::from_secs(15);
 
 pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<(), CliError> {
@@ -150,10 +150,27 @@ async fn current_setup(
     rollout: &Rollout,
 ) -> Result<BackupSetup, CliError> {
     let rows = settings.rows.iter().map(|row| (&row.key, &row.value));
-    let mut setup = BackupSetup::from_rows(rows).map_err(CliError::unexpected)?;
+    let shared = BackupSetup::from_rows(rows).map_err(CliError::unexpected)?;
+    let (mut setup, began) = (shared.clone(), Instant::now());
     for member in members {
-        let reply = members::confirm(context, member, confirmation(rollout, 0, true)).await?;
-        setup = setup.or(&BackupSetup::from_rows(&reply.settings).map_err(CliError::unexpected)?);
+        let running = loop {
+            let reply = members::confirm(context, member, confirmation(rollout, 0, true)).await;
+            let running = reply.and_then(|reply| {
+                BackupSetup::from_rows(&reply.settings).map_err(CliError::unexpected)
+            });
+            // After an interrupted run, the members may still be reloading.
+            let is_settled = match &running {
+                Ok(running) => shared.or(running) == *running,
+                Err(error) => {
+                    shared == BackupSetup::default() || matches!(error.kind, ExitKind::NotAllowed)
+                }
+            };
+            if is_settled || began.elapsed() > START_LIMIT {
+                break running?;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        setup = setup.or(&running);
     }
     Ok(setup)
 }
@@ -174,17 +191,14 @@ fn schedules(settings: &v1::SettingsReply, access: &Access) -> (Rows, Vec<String
         (VERIFY, "weekly sun 04:00", access.can_read),
         (PRUNE, "daily 05:00", access.can_prune),
     ] {
-        if value(&settings.rows, key).is_some_and(|schedule| schedule != "off") {
-            continue;
-        }
-        if is_possible {
-            rows.push((key.to_owned(), default.to_owned()));
-        } else {
+        if !is_possible {
             notes.push(format!(
-                "{key} stays off, because no member has the private key or the permission for it; \
+                "{key} cannot run, because no member has the private key or the permission for it; \
                  set identity, read_credentials or prune_credentials in [backup] on one member, \
                  reload, and repeat this command"
             ));
+        } else if value(&settings.rows, key).is_none_or(|schedule| schedule == "off") {
+            rows.push((key.to_owned(), default.to_owned()));
         }
     }
     (rows, notes)
