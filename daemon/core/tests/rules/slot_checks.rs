@@ -46,6 +46,7 @@ impl Server {
             members: &self.members,
             known: &self.known,
             cannot_decode: None,
+            oldest_wal: None,
             has_native_sync: true,
         }
     }

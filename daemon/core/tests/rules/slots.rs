@@ -77,6 +77,7 @@ fn plan_slots(
         members: &BTreeMap::new(),
         known,
         cannot_decode: None,
+        oldest_wal: None,
     });
     known.clone_from(&plan.known);
     plan
@@ -191,6 +192,7 @@ fn logical_slot_is_created_only_if_no_earlier_primary_can_have_created_it() {
             members: &BTreeMap::from([(name("a"), reports_of_a)]),
             known: &SlotRecords::new(),
             cannot_decode: None,
+            oldest_wal: None,
         });
         let is_reported = problem(&plan).contains("while a was the primary");
         assert_eq!(is_reported, plan.steps.is_empty(), "{plan:?}");
@@ -342,6 +344,7 @@ impl Copying {
             members: &BTreeMap::new(),
             known: &self.known,
             cannot_decode: None,
+            oldest_wal: Some(Lsn(10)),
         });
         self.known.clone_from(&plan.known);
         plan
@@ -369,6 +372,15 @@ fn standby_copies_and_advances_logical_slot_before_17() {
     assert_eq!(plan.steps, [SlotStep::Decode(slot, database, Lsn(20))]);
     assert_eq!((problem(&plan), plan.unfinished.len()), ("", 0));
     assert!(plan.install_at_start.is_empty());
+}
+
+#[test]
+fn new_clone_asks_for_no_restart_while_it_lacks_the_slots_wal() {
+    let mut copying = Copying::new();
+    copying.primary[0].restart = Some(Lsn(9));
+    let plan = copying.plan_slots(&[]);
+    assert!(plan.install_at_start.is_empty() && !plan.reports[0].needs_restart);
+    assert!(problem(&plan).contains("until its consumer has reached"));
 }
 
 #[test]

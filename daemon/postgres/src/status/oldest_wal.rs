@@ -25,13 +25,20 @@ impl Postgres {
             None => self.control().read().await?.wal_segment_bytes,
         };
         observer.segment_bytes = Some(segment_bytes);
-        let oldest = self
-            .on_disk(move |postgres| {
-                let names = segments_in(&postgres.wal().path()).ok()?.into_iter();
-                names.filter_map(|name| name.start(segment_bytes)).min()
-            })
-            .await?;
+        let oldest = self.start_of_wal(segment_bytes).await?;
         observer.oldest_wal = oldest.map(|oldest| (oldest, Instant::now()));
         Ok(oldest)
+    }
+
+    /// The start of the oldest segment in `pg_wal`, if any can be listed.
+    ///
+    /// # Errors
+    /// The volume does not respond.
+    pub async fn start_of_wal(&self, segment_bytes: u64) -> Result<Option<Lsn>, Error> {
+        self.on_disk(move |postgres| {
+            let names = segments_in(&postgres.wal().path()).ok()?.into_iter();
+            names.filter_map(|name| name.start(segment_bytes)).min()
+        })
+        .await
     }
 }

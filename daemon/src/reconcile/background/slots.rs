@@ -244,7 +244,21 @@ impl BackgroundTasks {
             .await?;
         let mut wanted = ConfigInputs::default();
         parameters::for_member(&self.me, &state.settings, role).apply_to(&mut wanted);
+        let awaits_copy = |slot: &SlotReport| {
+            slot.is_permanent
+                && slot.state.is_some()
+                && found.iter().all(|own| own.name != slot.name)
+        };
+        let oldest_wal = if primary.iter().any(awaits_copy) {
+            let control = self.postgres.control().read().await?;
+            self.postgres
+                .start_of_wal(control.wal_segment_bytes)
+                .await?
+        } else {
+            None
+        };
         let view = SlotsView {
+            oldest_wal,
             me: &self.me,
             has_native_sync: self.postgres.major().has_failover_slots(),
             state,

@@ -25,6 +25,13 @@ pub(crate) fn on_standby(
 ) -> Option<String> {
     let primary = view.on_primary(name);
     let Some(found) = found else {
+        // Such a copy could never advance, so the restart would be in vain.
+        if view.lacks_wal_for(name) {
+            return Some(
+                "cannot be copied until its consumer has reached this standby's oldest WAL"
+                    .to_owned(),
+            );
+        }
         if let Some(state) = primary.and_then(|slot| slot.state.as_ref()) {
             plan.install_at_start.insert(name.clone(), state.clone());
         }

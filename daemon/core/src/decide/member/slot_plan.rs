@@ -27,6 +27,8 @@ pub struct SlotsView<'a> {
     pub cannot_decode: Option<String>,
     /// PostgreSQL synchronizes logical slots to standbys itself (version 17 and later).
     pub has_native_sync: bool,
+    /// The start of this server's WAL, if it was looked up.
+    pub oldest_wal: Option<Lsn>,
 }
 
 impl SlotsView<'_> {
@@ -38,6 +40,14 @@ impl SlotsView<'_> {
     /// The primary's report of the slot.
     pub(super) fn on_primary(&self, name: &str) -> Option<&SlotReport> {
         self.primary.iter().find(|slot| slot.name == name)
+    }
+
+    /// Whether the primary's slot needs WAL that this server lacks, as after a clone.
+    pub(super) fn lacks_wal_for(&self, name: &str) -> bool {
+        let restart = self.on_primary(name).and_then(|slot| slot.restart);
+        restart
+            .zip(self.oldest_wal)
+            .is_some_and(|(restart, oldest)| restart < oldest)
     }
 
     /// The other members that may be promoted.

@@ -78,7 +78,10 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         let is_unknown = is_logical && !known.was_made && found.is_none();
         plan.reports.push(SlotReport {
             is_permanent: true,
-            needs_restart: is_ours && view.role == Role::Standby && found.is_none(),
+            needs_restart: is_ours
+                && view.role == Role::Standby
+                && found.is_none()
+                && !view.lacks_wal_for(name),
             not_created_before: (is_unknown && view.role == Role::Standby)
                 .then(|| view.state.epoch()),
             trouble,
