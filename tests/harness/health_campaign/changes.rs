@@ -12,8 +12,6 @@ use crate::Cut;
 use crate::cluster::member::{GRPC_PORT, POSTGRES_PORT};
 
 const DROP_INS: &str = "/etc/clusterd/clusterd.toml.d";
-/// A public key whose private key no host has.
-const RECIPIENT: &str = "age1lggyhqrw2nlhcxprm67z43rta597azn8gknawjehu9d9dl0jq3yqqvfafg";
 /// Extensions with a type of the same name, which accepts the value `1`.
 const EXTENSIONS: [&str; 3] = ["cube", "ltree", "seg"];
 
@@ -38,7 +36,10 @@ impl Change<'_> {
         match kind {
             Kind::Setting => {
                 self.site.work_mem_kb = 5000 + number;
-                self.ctl(&format!("settings set parameters.work_mem={}kB", self.site.work_mem_kb))
+                self.ctl(&format!(
+                    "settings set parameters.work_mem={}kB",
+                    self.site.work_mem_kb
+                ))
             }
             Kind::RollingRestart => self.rolling_restart(),
             Kind::Restart => self.ctl(&format!("restart {name} --timeout 1min")),
@@ -80,30 +81,37 @@ impl Change<'_> {
                 ),
                 &format!("umount -l {REPOSITORY}; mount {REPOSITORY}"),
             ),
-            Kind::UnmountedRepository => {
-                self.shell(&format!("umount -l {REPOSITORY}"), &format!("mount {REPOSITORY}"))
-            }
+            Kind::UnmountedRepository => self.shell(
+                &format!("umount -l {REPOSITORY}"),
+                &format!("mount {REPOSITORY}"),
+            ),
             Kind::DifferentKey => self.drop_in(&format!(
-                "[backup]\nrepository = \"{REPOSITORY}\"\nrecipients = [\"{RECIPIENT}\"]"
+                "[backup]\nrepository = \"{REPOSITORY}\"\nrecipients = [\"{}\"]",
+                self.site.recipient
             )),
-            Kind::DifferentPassword => {
-                self.drop_in("postgres.replication_password_file = \"/etc/clusterd/rewind-password\"")
-            }
+            Kind::DifferentPassword => self
+                .drop_in("postgres.replication_password_file = \"/etc/clusterd/rewind-password\""),
             Kind::BlockedDaemon => self.block(GRPC_PORT),
             Kind::BlockedPostgres => self.block(POSTGRES_PORT),
-            Kind::StoppedDaemon => self.shell("systemctl stop clusterd", "systemctl start clusterd"),
+            Kind::StoppedDaemon => {
+                self.shell("systemctl stop clusterd", "systemctl start clusterd")
+            }
             Kind::DisabledUnit => self.shell(
                 "systemctl disable clusterd clusterd-guard",
                 "systemctl enable clusterd clusterd-guard",
             ),
-            Kind::DifferentHook => self.drop_in("callbacks.on_role_change.command = [\"/bin/true\"]"),
+            Kind::DifferentHook => {
+                self.drop_in("callbacks.on_role_change.command = [\"/bin/true\"]")
+            }
             Kind::AlterSystem => self.local_sql(
                 "ALTER SYSTEM SET work_mem = '1MB'; SELECT pg_reload_conf();",
                 "ALTER SYSTEM RESET work_mem; SELECT pg_reload_conf();",
             ),
+            Kind::UnsafeSubscription => self.subscribe_unsafely(),
             Kind::UndeclaredSlot => self.local_sql(
                 "SELECT pg_create_logical_replication_slot('own', 'test_decoding');",
-                "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = 'own';",
+                "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+                 WHERE slot_name = 'own';",
             ),
         }
     }
@@ -262,6 +270,19 @@ impl Change<'_> {
         wait_for_answer("the slot is created", "1", || {
             self.site.admin_sql(self.primary, &created)
         })
+    }
+
+    fn subscribe_unsafely(&mut self) -> Result<()> {
+        let set = |value| format!("ALTER SUBSCRIPTION feed SET (synchronous_commit = {value});");
+        if !self.site.is_subscribed {
+            self.subscribe()?;
+        }
+        let member = self.member;
+        self.removals.push(Box::new(move |site| {
+            site.admin_sql(Status::read(site, member)?.primary()?, &set("on"))
+                .map(drop)
+        }));
+        self.sql(&set("off"))
     }
 
     fn subscribe(&mut self) -> Result<()> {

@@ -16,6 +16,7 @@ use self::changes::{Change, Removal};
 use self::plan::Class;
 use self::site::{MEMBERS, Site};
 use self::verdict::{LIMIT, Status, Watched, watch};
+use crate::clients::sql::SWITCH_WAL;
 use crate::programs::target_folder;
 
 pub use self::plan::{Kind, Role, Step, plan};
@@ -27,7 +28,7 @@ const STEADY_HEALTH: Duration = Duration::from_millis(800);
 /// How long an expected state is watched. It also lasts through the oracle and the next step.
 const EXPECTED_WATCH: Duration = Duration::from_secs(5);
 /// A backup after this many runs of the oracle bounds the WAL that a restore replays.
-const BACKUP_EVERY: usize = 8;
+const BACKUP_EVERY: usize = 4;
 
 /// The results of a run.
 #[derive(Debug, Default)]
@@ -144,7 +145,13 @@ impl Run {
             started.elapsed().as_secs_f64()
         ));
         let status = if self.has_difference() {
-            self.wait_reported(&before)?
+            let status = self.wait_reported(&before)?;
+            // WAL that is due for archiving during a fault must be restorable afterwards. Two faults
+            // can stop the primary.
+            if self.site.admin_sql(primary, SWITCH_WAL).is_err() {
+                self.log.push("no WAL switch".to_owned());
+            }
+            status
         } else if changes
             .iter()
             .all(|(kind, _)| kind.class() == Class::Expected)

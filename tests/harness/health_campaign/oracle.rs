@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
-use super::site::{AS_POSTGRES, BIN, MEMBERS, REPOSITORY, Site, psql};
+use super::site::{AS_POSTGRES, BIN, IDENTITY, MEMBERS, REPOSITORY, Site, psql};
 use super::verdict::LIMIT;
 use crate::clients::sql::SWITCH_WAL;
 use crate::wait_until;
@@ -119,7 +119,8 @@ fn restore(site: &Site, primary: usize) -> Result<Vec<String>> {
         site.admin_sql(primary, &waiting)
     })?;
     let restored = site.outside.sh(&format!(
-        "timeout 120 {AS_POSTGRES} clusterd-backup restore --repository {REPOSITORY} --into {COPY} --latest --start --bin-dir {BIN}"
+        "timeout 120 {AS_POSTGRES} clusterd-backup restore --repository {REPOSITORY} \
+         --identity {IDENTITY} --into {COPY} --latest --start --bin-dir {BIN}"
     ));
     let contents = restored.and_then(|_| {
         each_database(site, |database| {

@@ -54,7 +54,7 @@ pub enum Kind {
     UnwritableRepository,
     /// Unmount the repository on a host, which leaves a writable, empty directory.
     UnmountedRepository,
-    /// Have one member encrypt to a key that nobody holds.
+    /// Have one member encrypt to a key that the other members do not use.
     DifferentKey,
     /// Give a standby a wrong replication password.
     DifferentPassword,
@@ -72,6 +72,8 @@ pub enum Kind {
     AlterSystem,
     /// Create a logical slot with SQL, as a consumer would.
     UndeclaredSlot,
+    /// Give the subscription PostgreSQL's default, `synchronous_commit = off`.
+    UnsafeSubscription,
 }
 
 /// What the verdict must do after a change.
@@ -98,7 +100,9 @@ impl Kind {
             MissingLocale | MissingLibrary | UnwritableRepository | UnmountedRepository
             | DifferentKey | DifferentPassword | BlockedDaemon | BlockedPostgres
             | StoppedDaemon => Class::Fault,
-            DisabledUnit | DifferentHook | AlterSystem | UndeclaredSlot => Class::Drift,
+            DisabledUnit | DifferentHook | AlterSystem | UndeclaredSlot | UnsafeSubscription => {
+                Class::Drift
+            }
         }
     }
 
@@ -113,7 +117,7 @@ impl Kind {
             | BlockedDaemon | BlockedPostgres | StoppedDaemon => {
                 &[Role::FirstStandby, Role::SecondStandby]
             }
-            UndeclaredSlot => &[Role::Primary],
+            UndeclaredSlot | UnsafeSubscription => &[Role::Primary],
             _ => &[Role::Primary, Role::FirstStandby, Role::SecondStandby],
         }
     }

@@ -13,6 +13,8 @@ pub const REPOSITORY: &str = "/srv/repository";
 /// A shell pattern. Debian's wrappers in `PATH` would start Perl for every query.
 pub const BIN: &str = "/usr/lib/postgresql/*/bin";
 pub const AS_POSTGRES: &str = "setpriv --reuid postgres --regid postgres --init-groups";
+/// A private key, on the host outside the cluster.
+pub const IDENTITY: &str = "/var/lib/postgresql/backup.key";
 /// The locale of the database `shop`.
 pub const LOCALE: &str = "eo_XX.utf8";
 
@@ -22,6 +24,8 @@ pub struct Site {
     pub hosts: Vec<Machine>,
     /// Runs the application, the restores and the publisher.
     pub outside: Machine,
+    /// The public key of [`IDENTITY`].
+    pub recipient: String,
     pub app_password: String,
     pub databases: BTreeSet<&'static str>,
     /// The locales that a new host needs.
@@ -47,8 +51,13 @@ impl Site {
         let hosts = MEMBERS.iter().map(|name| machines.add(name));
         let hosts = hosts.collect::<Result<Vec<_>>>()?;
         hosts[0].sh("clusterctl init --yes --timeout 2min")?;
+        let outside = machines.add("outside")?;
+        let recipient = outside.sh(&format!(
+            "{AS_POSTGRES} clusterd-backup key generate {IDENTITY}"
+        ))?;
         let mut site = Self {
-            outside: machines.add("outside")?,
+            outside,
+            recipient: recipient.trim().to_owned(),
             app_password: hosts[0]
                 .sh("cat /etc/clusterd/app-password")?
                 .trim()
@@ -126,6 +135,15 @@ impl Site {
     /// Runs SQL as the superuser, in the database `app`.
     pub fn admin_sql(&self, member: usize, sql: &str) -> Result<String> {
         psql(&self.hosts[member], "dbname=app", sql)
+    }
+
+    /// Does the work of the slots' consumers, without which a new copy of a slot stays unusable.
+    /// A slot advances at a record of running transactions; the checkpoint saves waiting 15 s for one.
+    pub fn consume_slots(&self, primary: usize) -> Result<()> {
+        let read = |slot| format!("SELECT FROM pg_logical_slot_get_changes('{slot}', NULL, NULL);");
+        let reads: String = self.slots.iter().map(read).collect();
+        self.admin_sql(primary, &format!("CHECKPOINT; {reads}"))
+            .map(drop)
     }
 
     /// Saves each member's view of the cluster and its logs.

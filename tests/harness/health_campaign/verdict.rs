@@ -90,16 +90,11 @@ pub fn watch(
         let holds = status.as_ref().is_ok_and(&condition);
         if let Ok(status) = &status
             && !holds
-            && !status.is_healthy()
+            && items(&status.0["summary"]["problems"]).any(|it| it["code"] == "slot-unusable")
             && let Ok(primary) = status.primary()
         {
-            // A new copy of a slot becomes usable only if the consumer runs. It retries after an error.
-            for slot in &site.slots {
-                let consume = format!(
-                    "SELECT count(*) FROM pg_logical_slot_get_changes('{slot}', NULL, NULL);"
-                );
-                let _ = site.admin_sql(primary, &consume);
-            }
+            // A consumer retries after an error.
+            let _ = site.consume_slots(primary);
         }
         after = holds
             .then(|| after.unwrap_or(now))
