@@ -1,10 +1,10 @@
 //! The status of this cluster as one of two sites, for gRPC, HTTP and the metrics.
 
 use cluster_core::decide::leader::site::remote_probe;
-use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::site::{Contact, Lag, Pairing, RemoteProbe, SiteState};
+use cluster_core::model::{ClusterState, MemberReport, PostgresStatus};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use serde_json::{Value, json};
@@ -91,25 +91,39 @@ fn unknown(since_unix_ms: Option<u64>, cause: &str) -> v1::SiteLag {
 fn own_lag(view: &ClusterView) -> v1::SiteLag {
     match remote_probe(view) {
         Some(RemoteProbe { lag: Some(lag), .. }) => known(*lag),
-        Some(probe) => archive_lag(view, probe)
+        Some(probe) => archive_lag(view)
             .unwrap_or_else(|| unknown(probe.last_contact_unix_ms, probe_failure(view, probe))),
         None => unknown(None, "no standby leader has measured it"),
     }
 }
 
-/// The lag of a warm site, or `None` for any other. A pairing, a slot or an answer of the source
-/// shows that the site is meant to stream, so that its use of the archive is a fault.
-fn archive_lag(view: &ClusterView, probe: &RemoteProbe) -> Option<v1::SiteLag> {
+/// Whether the member leads a warm site. A pairing, a slot or an answer of the source shows that the
+/// site is meant to stream, so that its use of the archive is a fault.
+pub fn is_warm_leader(state: &ClusterState, report: &MemberReport) -> bool {
+    let (Some(source), Some(probe), PostgresStatus::Standby(standby)) = (
+        &state.settings.standby_cluster,
+        &report.health.remote,
+        &report.postgres,
+    ) else {
+        return false;
+    };
+    let is_hot = state.site.pairing.is_some()
+        || source.slot.is_some()
+        || probe.server.is_some()
+        || probe.last_contact_unix_ms.is_some();
+    !is_hot
+        && state.standby_leader.as_ref() == Some(&report.member)
+        && standby.archive_silent_for_ms.is_some()
+}
+
+/// The lag of a warm site, or `None` for any other.
+fn archive_lag(view: &ClusterView) -> Option<v1::SiteLag> {
     let state = view.state;
     let report = view.fresh(state.standby_leader.as_ref()?)?;
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
-    let is_hot = state.site.pairing.is_some()
-        || state.settings.standby_cluster.as_ref()?.slot.is_some()
-        || probe.server.is_some()
-        || probe.last_contact_unix_ms.is_some();
-    if is_hot || standby.archive_silent_for_ms.is_none() {
+    if !is_warm_leader(state, report) {
         return None;
     }
     let Some(commit) = standby.replayed_at_unix_ms else {

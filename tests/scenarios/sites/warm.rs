@@ -34,6 +34,14 @@ fn a_warm_site_is_healthy_while_it_replays_recent_commits() -> Result<()> {
     first.wait_archived()?;
     second.start_all()?;
 
+    wait_until(
+        "repeated failures to reach the source",
+        WAIT_TIMEOUT,
+        || {
+            let log = fs::read_to_string(second.members[0].log()).unwrap_or_default();
+            log.contains("check=last-action").then_some(()).ok_or(log)
+        },
+    )?;
     let wait = ["wait", "--healthy", "--timeout", "3min"];
     second.ctl(&wait).context("start the warm site")?;
     second.ctl(&["settings", "set", "--yes", "rpo=1h", "backup_age=1h"])?;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::check::{CheckResult, REPLICATION_LOGIN};
 use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::{Epoch, PostgresStatus};
 use cluster_host::error_chain;
@@ -17,7 +17,6 @@ use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
 
-const REPLICATION_LOGIN: &str = "replication-login";
 const REWIND_LOGIN: &str = "rewind-login";
 const REMEDY: &str = "make sure that the upstream is reachable and that all members have the same \
                       password in their configuration, then run `clusterctl reload`";

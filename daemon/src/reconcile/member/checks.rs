@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use cluster_core::decide::Reason;
 use cluster_core::decide::member::rejoin::REJOIN_CHECK;
-use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::{CALLBACK_FAILED, CheckResult, LAST_ACTION};
+use cluster_core::model::cluster::check::{
+    CALLBACK_FAILED, CheckResult, LAST_ACTION, REPLICATION_LOGIN, STREAMING,
+};
+use cluster_core::model::{ClusterState, MemberReport, PostgresStatus};
 use cluster_postgres::Postgres;
 
 use crate::fencing::lease::now;
+use crate::status::site::is_warm_leader;
 
 use super::MemberLoop;
 use super::memory::MemberMemory;
@@ -21,6 +24,16 @@ const STARTUP_LIMIT_MS: u64 = 20_000;
 
 /// How often the server log is searched for the reason why a standby cannot stream.
 const LOG_READ_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A warm site keeps trying a source that it is not meant to reach. It is judged by the age of its last
+/// replayed commit instead.
+pub(super) fn omit_expected_failures(state: &ClusterState, report: &mut MemberReport) {
+    if is_warm_leader(state, report) {
+        for name in [STREAMING, REPLICATION_LOGIN, LAST_ACTION] {
+            report.health.checks.remove(name);
+        }
+    }
+}
 
 impl MemberLoop {
     pub(crate) fn update_checks(
@@ -58,7 +71,7 @@ impl MemberLoop {
                 && standby.unattached_for_ms > Some(DISCONNECTED_LIMIT_MS));
         if !is_disconnected {
             memory.log_read_at = None;
-            self.findings.set_check("streaming", None);
+            self.findings.set_check(STREAMING, None);
         } else if memory
             .log_read_at
             .is_none_or(|at| now().since(at) > LOG_READ_INTERVAL)
@@ -73,7 +86,7 @@ impl MemberLoop {
                 format!("the standby cannot stream WAL: {error}"),
                 "check the connection to its upstream server; PostgreSQL keeps retrying",
             );
-            self.findings.set_check("streaming", Some(failed));
+            self.findings.set_check(STREAMING, Some(failed));
         }
     }
 

@@ -17,6 +17,7 @@ use crate::notify::callbacks::{ServerObservation, ServerState};
 use crate::raft::AppliedState;
 use crate::status::model::LeaseView;
 
+use super::checks::omit_expected_failures;
 use super::memory::MemberMemory;
 use super::running::{ATTACHING, RESTARTING, is_long};
 use super::{LoopStatus, MemberLoop};
@@ -115,6 +116,7 @@ impl MemberLoop {
             checkpointed: self.findings.checkpointed(),
             verdict: verdict.reason.to_string(),
         };
+        omit_expected_failures(&applied.state, &mut report);
         report.health.flush_marks = self.update_flush_marks(&report, applied);
         self.outputs.postgres.send_if_modified(|seen| {
             let is_new = *seen != observation.postgres;

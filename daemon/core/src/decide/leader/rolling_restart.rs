@@ -135,9 +135,7 @@ fn summary(view: &ClusterView, asked: &[&Request]) -> String {
         .collect();
     for (name, _) in view.state.databases() {
         let left = pending(view, name).unwrap_or_default();
-        let is_late = standby(view, name).is_some_and(|standby| {
-            view.state.granted().is_none() || view.state.waits_to_replay(name, standby)
-        });
+        let is_late = view.state.granted().is_none() || replays_late(view, name);
         if is_late && !left.is_empty() {
             texts.push(format!(
                 "restart {name} once it has replayed {}",
@@ -288,7 +286,7 @@ fn since_lowered<'a, 'b>(asked: &'a [&'b Request], holder: &MemberName) -> &'a [
 
 /// Waits for standbys to replay the primary's lowered parameters, after which they need a restart.
 /// A standby configured below the primary's value is not waited for, because it keeps the primary's
-/// value. Nor is a delayed one.
+/// value. Nor is one that replays late.
 fn all_recorded(
     view: &ClusterView,
     epoch_state: &EpochState,
@@ -297,7 +295,7 @@ fn all_recorded(
     let known = view.fresh(&epoch_state.holder).map(|report| &report.health);
     let known = known.and_then(|health| health.pending_restart.as_ref());
     for (name, parameters) in pending_changes {
-        if standby(view, name).is_some_and(|standby| view.state.waits_to_replay(name, standby)) {
+        if replays_late(view, name) {
             continue;
         }
         for parameter in parameters.iter().filter(|parameter| parameter.is_held) {
@@ -318,6 +316,11 @@ fn standby<'a>(view: &'a ClusterView, name: &MemberName) -> Option<&'a Standby> 
         PostgresStatus::Standby(standby) => Some(standby),
         _ => None,
     }
+}
+
+/// Whether the member is a delayed or archive-only standby.
+fn replays_late(view: &ClusterView, name: &MemberName) -> bool {
+    standby(view, name).is_some_and(|it| it.is_archive_only || view.state.waits_to_replay(name, it))
 }
 
 /// Whether tags exclude every other member from a switchover.
@@ -373,9 +376,7 @@ fn pending<'a>(
 /// A new logical slot that may yet give the member a pending restart. The primary creates it first.
 fn unprepared_slot<'a>(view: &'a ClusterView, report: &MemberReport) -> Option<&'a String> {
     // A delayed standby may not even have the slot's database yet.
-    if standby(view, &report.member)
-        .is_some_and(|it| it.is_archive_only || view.state.waits_to_replay(&report.member, it))
-    {
+    if replays_late(view, &report.member) {
         return None;
     }
     let primary = &view.fresh(&view.state.granted()?.holder)?.health.slots;

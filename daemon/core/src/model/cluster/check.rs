@@ -12,6 +12,12 @@ pub const STATE_VOLUME: &str = "state-volume";
 /// Name of the check of the write probes on the data and WAL volumes.
 pub const DATA_VOLUME: &str = "data-volume";
 
+/// Name of the check that fails while a standby cannot connect to its upstream.
+pub const STREAMING: &str = "streaming";
+
+/// Name of the check that opens a replication connection to the upstream.
+pub const REPLICATION_LOGIN: &str = "replication-login";
+
 /// Name of the check that connects to the ports of the other members.
 pub const MEMBER_LINKS: &str = "member-links";
 
