@@ -1442,7 +1442,13 @@ async fn a_snapshot_is_404_until_it_is_complete_and_its_file_needs_the_token() {
         get(http, "/snapshot").await.json(),
         Value::Array(Vec::new())
     );
-    let begun = post(http, "/snapshot", Some(TOKEN), r#"{"plain": true, "member": "a"}"#).await;
+    let begun = post(
+        http,
+        "/snapshot",
+        Some(TOKEN),
+        r#"{"plain": true, "member": "a"}"#,
+    )
+    .await;
     assert_eq!(
         (begun.code, &begun.json()["status"]),
         (200, &"processing".into())
