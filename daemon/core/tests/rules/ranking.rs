@@ -117,7 +117,7 @@ fn the_better_candidate_has_a_limited_time_to_fetch_its_missing_wal() {
     };
     must_apply(&mut fixture.state, *command);
     assert!(matches!(fixture.verdict().0, Verdict::Wait(_)));
-    fixture.ended_age = Duration::from_secs(10);
+    fixture.ended_age = Duration::from_secs(2);
     assert_eq!(chosen(&fixture), "b");
     fixture.sealed("c", 210);
     assert_eq!(chosen(&fixture), "c");
@@ -125,7 +125,8 @@ fn the_better_candidate_has_a_limited_time_to_fetch_its_missing_wal() {
 
 #[test]
 fn wal_that_would_not_be_fetched_outranks_every_limitation() {
-    let causes: [fn(&mut Fixture); 4] = [
+    let causes: [fn(&mut Fixture); 5] = [
+        |fixture| fixture.ended_age = Duration::from_millis(1500),
         |fixture| fixture.state.settings.mode = Mode::Async,
         |fixture| fixture.report("b").health.feature_version = None,
         |fixture| fixture.sealed("b", 1 << 30),
@@ -136,6 +137,7 @@ fn wal_that_would_not_be_fetched_outranks_every_limitation() {
         let mut fixture = Fixture::new();
         fail(&mut fixture, "b", "database-dependencies");
         lose_primary(&mut fixture, 210, 200);
+        fixture.ended_age = Duration::from_secs(1);
         cause(&mut fixture);
         assert_eq!(
             fixture.with_view(&[], assess).candidates[0].seal.member,

@@ -4,6 +4,7 @@
 //! not. A candidate's WAL must be a prefix of the most advanced member's.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use crate::change::feature::WAL_COPY;
 use crate::decide::rank::Rank;
@@ -13,7 +14,7 @@ use crate::model::replication::sync_quorum::missing_seals;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Position, Relation};
 use crate::model::wal::tail::WalTail;
-use crate::model::{Cause, Epoch, MemberName, PostgresStatus, TimelineId};
+use crate::model::{Cause, Epoch, MemberName, Phase, PostgresStatus, TimelineId};
 
 pub use super::lag::known_lag;
 use super::rollback;
@@ -21,6 +22,10 @@ use super::rollback;
 /// Why a member is excluded after a cluster restore.
 const WRONG_GENERATION: &str =
     "has data from before the restore, or from a restore that was undone";
+
+/// How long after the end of an epoch an optional copy of WAL may begin, and how long it is waited
+/// for. It usually takes tens of milliseconds, and must not make a crash cost more than a lost host.
+const COPY_WITHIN: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_secs(2));
 
 /// A member that could be granted the next epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,13 +172,20 @@ fn offered_wal(view: &ClusterView, assessment: &Assessment) -> Option<Position> 
         .fast_forward
         .as_ref()
         .is_some_and(|begun| begun.target == state.epoch().next());
-    let is_late = has_begun && view.ended_age >= view.times.lease + state.settings.seal_patience();
+    let phase = state.latest_epoch.as_ref().map(|epoch| &epoch.phase);
+    let awaits_lease = !view.lease_waited_out && phase.is_some_and(|it| *it != Phase::Released);
     assessment.best.filter(|_| {
         state.settings.mode != Mode::Async
-            && !is_late
+            && (awaits_lease || !is_late_for_copy(view, has_begun))
             && state.moving_request().is_none()
             && missing_seals(state, &assessment.sealed).is_empty()
     })
+}
+
+/// Whether a failover continues without a copy of WAL that no acknowledged commit depends on.
+pub(super) fn is_late_for_copy(view: &ClusterView, has_begun: bool) -> bool {
+    let (begin_within, end_within) = COPY_WITHIN;
+    view.ended_age >= if has_begun { end_within } else { begin_within }
 }
 
 /// Whether a candidate has fewer limitations than all that have more WAL.

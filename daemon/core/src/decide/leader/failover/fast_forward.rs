@@ -1,7 +1,5 @@
 //! Brings a candidate up to the WAL of another sealed member before its grant.
 
-use std::time::Duration;
-
 use crate::change::Command;
 
 use crate::model::cluster::member::SealReport;
@@ -11,14 +9,9 @@ use crate::model::settings::Mode;
 use crate::model::wal::ledger::Position;
 use crate::model::{ClusterState, MemberReport, PostgresStatus};
 
-use super::candidate::{Assessment, Candidate, can_copy, collect_seals};
+use super::candidate::{Assessment, Candidate, can_copy, collect_seals, is_late_for_copy};
 use crate::decide::reason::Reason;
 use crate::decide::verdict::{Verdict, propose};
-
-/// How long after the end of an epoch a hand-over may begin, and how long it is waited for. It
-/// usually takes tens of milliseconds, and must not make a crash cost more than a lost host.
-const HAND_OVER_WITHIN: (Duration, Duration) =
-    (Duration::from_millis(1500), Duration::from_secs(2));
 
 /// A sealed member at `position` from which `candidate` can get WAL, by streaming or from its files.
 pub(super) fn source_at<'a>(
@@ -79,8 +72,7 @@ pub(super) fn hand_over(view: &ClusterView, candidate: &Candidate) -> Option<Ver
         .fast_forward
         .as_ref()
         .is_some_and(|begun| begun.from == former.holder);
-    let (begin_within, end_within) = HAND_OVER_WITHIN;
-    let is_late = view.ended_age >= if has_begun { end_within } else { begin_within };
+    let is_late = is_late_for_copy(view, has_begun);
     if is_late || view.state.settings.mode == Mode::Async || view.is_corrupt(&former.holder) {
         return None;
     }
