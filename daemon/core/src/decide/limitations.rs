@@ -44,8 +44,6 @@ impl Limitations {
     /// Those that only a comparison shows. A standby is compared with the primary, whose values
     /// count as correct. The primary only needs the items that another member has.
     pub(super) fn differences(view: &ClusterView, own: &MemberReport) -> Limitations {
-        let member = view.state.members.get(&own.member);
-        let is_witness = member.is_some_and(|member| member.kind == MemberKind::Witness);
         let primary = last_primary(view).filter(|primary| primary.member != own.member);
         let others: Vec<&MemberReport> = match primary {
             Some(primary) => vec![primary],
@@ -65,12 +63,14 @@ impl Limitations {
             let (Some(ours), Some(theirs)) = (&own.health.host, &other.health.host) else {
                 continue;
             };
-            let missing = ours.lacks(theirs, is_witness).into_iter();
+            // Any member may deliver the webhooks as the Raft leader, or answer an administrator.
+            let both_may_serve = may_serve(view, &own.member) && may_serve(view, &other.member);
+            let is_shared = |item: &&str| both_may_serve || item.starts_with("webhooks.");
+            let missing = ours.lacks(theirs).into_iter().filter(is_shared);
             let missing = missing.map(|item| (item, "is missing, unlike on"));
-            let conflicts = ours
-                .conflicts(theirs)
-                .into_iter()
-                .filter(|_| primary.is_some());
+            let conflicts = ours.conflicts(theirs).into_iter().filter(|item| {
+                primary.is_some() && (is_shared(item) || item.starts_with("security."))
+            });
             for (item, how) in missing.chain(conflicts.map(|item| (item, "differs from that of"))) {
                 if !listed.contains(&item) {
                     listed.push(item);
@@ -110,6 +110,14 @@ impl Limitations {
         ]
         .concat()
     }
+}
+
+/// Whether the member is the primary or may become it.
+fn may_serve(view: &ClusterView, name: &MemberName) -> bool {
+    let member = view.state.members.get(name);
+    member.is_some_and(|member| member.kind == MemberKind::Database)
+        && (view.state.never_promoted(name).is_none()
+            || last_primary(view).is_some_and(|primary| primary.member == *name))
 }
 
 /// The latest report of the standby leader, or of the current or last primary, however old.

@@ -161,3 +161,24 @@ fn rotations_and_older_releases_are_not_differences() {
         assert!(limitations(&fixture, member).is_empty(), "{member}");
     }
 }
+
+#[test]
+fn a_standby_that_is_never_promoted_needs_only_the_webhooks() {
+    let mut fixture = Fixture::new();
+    configure(&mut fixture, "a", "callbacks.on_start", &[]);
+    configure(&mut fixture, "a", "webhooks.pager", &[1]);
+    configure(&mut fixture, "a", "postgres.hba", &[1]);
+    configure(&mut fixture, "b", "postgres.hba", &[2]);
+    configure(&mut fixture, "b", "preload_libraries.auto_explain", &[]);
+    assert_eq!(limitations(&fixture, "b").len(), 3);
+    let tags = Tags {
+        nofailover: true,
+        ..Tags::default()
+    };
+    fixture.tag("b", tags);
+    assert!(limitations(&fixture, "a").is_empty());
+    assert_eq!(
+        limitations(&fixture, "b"),
+        ["webhooks.pager is missing, unlike on a"]
+    );
+}

@@ -119,12 +119,14 @@ fn unchecked_faults(member: &v1::MemberStatus, findings: &mut Findings) {
             "reset synchronous_commit for these roles and databases, unless this is intended",
         ));
     }
-    // The check does not cover older releases, passive sites and members that are never promoted.
+    // The check does not cover older releases and passive sites.
     let is_checked = findings
         .problems
         .iter()
         .any(|found| found.code == SLOT_UNUSABLE);
-    let slots = member.slots.iter().filter(|_| !is_checked);
+    let tags = member.tags.as_ref();
+    let is_excluded = tags.is_some_and(|tags| tags.nofailover || tags.failover_priority == Some(0));
+    let slots = member.slots.iter().filter(|_| !is_checked && !is_excluded);
     for slot in slots.filter(|slot| slot.is_permanent && !slot.trouble.is_empty()) {
         findings.warnings.push(problem(
             SLOT_UNUSABLE,

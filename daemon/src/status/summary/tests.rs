@@ -235,3 +235,16 @@ fn site_problems_are_listed_once_with_their_remedies() {
     let summary = assert_verdict(&status, "unavailable", &["site-unconfirmed"]);
     assert!(summary.problems[0].remedy.contains("site confirm-active"));
 }
+
+#[test]
+fn a_standby_that_is_never_promoted_needs_no_slots() {
+    let mut status = cluster(&[]);
+    status.members[2].slots.push(v1::ReplicationSlot {
+        is_permanent: true,
+        trouble: "the cause".to_owned(),
+        ..Default::default()
+    });
+    assert_eq!(summarize(&status).warnings.len(), 1);
+    status.members[2].tags.get_or_insert_default().nofailover = true;
+    assert!(summarize(&status).warnings.is_empty());
+}

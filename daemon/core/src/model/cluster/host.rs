@@ -38,11 +38,9 @@ pub struct HostFacts {
 }
 
 impl HostFacts {
-    /// The items of `other` that this host needs and does not have.
-    pub fn lacks<'a>(&self, other: &'a HostFacts, is_witness: bool) -> Vec<&'a str> {
-        // The Raft leader delivers webhooks, and is often a witness.
-        let is_needed = |item: &&str| !is_witness || item.starts_with("webhooks.");
-        let items = other.items.keys().map(String::as_str).filter(is_needed);
+    /// The items of `other` that this host does not have.
+    pub fn lacks<'a>(&self, other: &'a HostFacts) -> Vec<&'a str> {
+        let items = other.items.keys().map(String::as_str);
         items
             .filter(|item| !self.items.contains_key(*item))
             .collect()
