@@ -159,7 +159,7 @@ fn failed_clones_back_off_until_the_standby_streams() {
     };
     let mut retries = Retries::default();
     let clone = review(&mut retries, &PostgresStatus::Empty).action;
-    for seconds in [1, 2, 4, 8, 16, 32, 64, 120, 120] {
+    for seconds in [1, 2, 4, 8, 16, 20, 20] {
         retries.failed(&clone, BootTime::default(), "cause".to_owned());
         assert_eq!(
             review(&mut retries, &following(false)).reason.code(),

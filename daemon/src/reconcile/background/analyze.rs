@@ -11,10 +11,10 @@ use tokio::time::sleep;
 
 use super::BackgroundTasks;
 
-/// The wait after an interrupted or incomplete pass. It doubles with each incomplete one.
-const FIRST_RETRY: Duration = Duration::from_secs(15);
-/// The longest wait, and the interval for checking whether autovacuum was turned on.
-const LONGEST_RETRY: Duration = Duration::from_secs(600);
+/// The wait after an interrupted or incomplete pass. The next one covers only the remaining tables.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval for checking whether autovacuum was turned on.
+const AUTOVACUUM_INTERVAL: Duration = Duration::from_secs(600);
 /// A table is often locked for a moment, so only this many incomplete passes are reported.
 const REPORT_AFTER_PASSES: u32 = 3;
 
@@ -48,12 +48,12 @@ impl BackgroundTasks {
             let problem = match result {
                 None => {
                     self.interrupt_analyze().await;
-                    wait = FIRST_RETRY;
+                    wait = RETRY_INTERVAL;
                     continue;
                 }
                 Some(Ok(None)) => {
                     self.findings.set_check(TABLE_STATISTICS, None);
-                    wait = LONGEST_RETRY;
+                    wait = AUTOVACUUM_INTERVAL;
                     continue;
                 }
                 Some(Ok(Some(pass))) => match summarize(pass) {
@@ -62,7 +62,7 @@ impl BackgroundTasks {
                 },
                 Some(Err(error)) => format!("could not analyze tables: {}", error.short_message()),
             };
-            wait = LONGEST_RETRY.min(FIRST_RETRY.saturating_mul(2_u32.saturating_pow(incomplete)));
+            wait = RETRY_INTERVAL;
             incomplete = incomplete.saturating_add(1);
             tracing::debug!(problem, "ANALYZE after the promotion is incomplete");
             if incomplete >= REPORT_AFTER_PASSES {

@@ -23,8 +23,11 @@ impl BackgroundTasks {
                 Some(obstacle) => CheckResult::failed(obstacle.to_string(), REMEDY),
                 None => CheckResult::Passed,
             });
+            // A warning must clear soon after the repair.
+            let has_failed = result.as_ref().and_then(CheckResult::problem).is_some();
+            let longest = MIN_INTERVAL * if has_failed { 2 } else { 30 };
             self.findings.set_check(DATA_LAYOUT, result);
-            sleep((began.elapsed() * REST_FACTOR).clamp(MIN_INTERVAL, MIN_INTERVAL * 30)).await;
+            sleep((began.elapsed() * REST_FACTOR).clamp(MIN_INTERVAL, longest)).await;
         }
     }
 }

@@ -60,13 +60,6 @@ impl MemberLoop {
                 if !matches!(error, Error::WalCopy(_)) {
                     memory.retries.failed(action, now(), text.clone());
                 }
-                if let Error::Postgres {
-                    source: cluster_postgres::Error::SourceUnreachable { .. },
-                    ..
-                } = &error
-                {
-                    memory.retries.source_was_unreachable(action);
-                }
                 memory.failure = Some(text);
                 if matches!(action, Action::Attach { .. } | Action::Clone { .. }) {
                     memory.forget_refusal();

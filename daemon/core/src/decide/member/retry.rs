@@ -23,9 +23,6 @@ const PROMPT_NOTIFICATIONS: u32 = 64;
 /// How long other candidates are preferred after a failed promotion or fast-forward.
 const FAILURE_PENALTY: Duration = Duration::from_secs(10);
 
-/// The longest backoff after an attempt that did not reach its source, and so cost it nothing.
-const UNREACHABLE_SOURCE_DELAY: Duration = Duration::from_secs(10);
-
 /// Actions whose failures are counted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Operation {
@@ -55,7 +52,8 @@ impl Operation {
         }
     }
 
-    /// Every clone forces a checkpoint on its source, so copies back off furthest.
+    /// Every clone forces a checkpoint on its source, so copies back off furthest, but a repair must
+    /// still take effect within 30 s.
     fn delay(self, failures: u32) -> Duration {
         let failures = match self {
             Operation::Notify if failures <= PROMPT_NOTIFICATIONS => return Duration::ZERO,
@@ -64,7 +62,7 @@ impl Operation {
         };
         let (first_ms, longest_ms) = match self {
             Operation::Initdb | Operation::Clone | Operation::Rewind | Operation::Keep => {
-                (1000, 120_000)
+                (1000, 20_000)
             }
             Operation::Start => (100, 10_000),
             Operation::Notify => (100, 1000),
@@ -104,13 +102,6 @@ impl Retries {
             delay: Operation::of(action).delay(count),
             error,
         };
-    }
-
-    /// Shortens the backoff of an action that has just failed because its source was unreachable.
-    pub fn source_was_unreachable(&mut self, action: &Action) {
-        if let Some(failures) = self.failures.get_mut(&Operation::of(action)) {
-            failures.delay = failures.delay.min(UNREACHABLE_SOURCE_DELAY);
-        }
     }
 
     /// Records a completed action. A start succeeds only when recovery does.
