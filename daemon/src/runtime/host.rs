@@ -30,7 +30,6 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
     let (configured, units) = (configured_items(&config, secret), own_units(&config));
     findings.edit_host(|host| host.items.clone_from(&configured));
     findings.require_check(COMMANDS, CHECK_INTERVAL);
-    findings.require_check(COMMANDS, CHECK_INTERVAL);
     let postgres = subsystems
         .server
         .as_ref()

@@ -23,12 +23,12 @@ use files::{LibraryPath, Stamps};
 
 /// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
 const SESSION_LIMIT: Duration = Duration::from_secs(3);
-/// The most databases that one pass inspects only because they were written to.
-const WRITTEN_PER_PASS: usize = 10;
+/// One pass inspects a third of the databases if they may have changed, but within these limits.
+const CHANGED_PER_PASS: (usize, usize) = (10, 50);
 /// How often all tests are repeated, for changes that the watched files do not show.
 const RETEST_INTERVAL: Duration = Duration::from_secs(120);
-/// How often a standby without the primary's index inspects the next database.
-const ROTATION_INTERVAL: Duration = Duration::from_secs(15);
+/// A standby has no statistics of writes. Without an index, it trusts an inspection for this long.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(15);
 /// A database that cannot be inspected for this long is reported.
 const ERROR_GRACE: Duration = Duration::from_secs(15);
 /// A damaged library can crash the server. After this many loads that ended their session, it is
@@ -302,20 +302,18 @@ impl Dependencies {
             .filter(|(_, database)| database.inspected_at.is_some())
             .collect();
         all.sort_by_key(|(_, database)| database.inspected_at);
-        let interval = if self.is_primary || has_index {
-            RETEST_INTERVAL
-        } else {
-            ROTATION_INTERVAL
-        };
-        let next = all.first().filter(|_| self.rotated_at.elapsed() > interval);
+        let next = all.first().filter(|_| self.rotated_at.elapsed() > RETEST_INTERVAL);
         if next.is_some() {
             self.rotated_at = Instant::now();
         }
-        let written = all
-            .iter()
-            .filter(|(_, database)| database.writes.0 != database.writes.1);
-        written
-            .take(WRITTEN_PER_PASS)
+        let is_blind = !self.is_primary && !has_index;
+        let changed = all.iter().filter(|(_, database)| {
+            let age = database.inspected_at.map(|at| at.elapsed());
+            database.writes.0 != database.writes.1 || is_blind && age > Some(STANDBY_INTERVAL)
+        });
+        let (least, most) = CHANGED_PER_PASS;
+        changed
+            .take(all.len().div_ceil(3).clamp(least, most))
             .chain(next)
             .map(|(oid, _)| **oid)
             .collect()

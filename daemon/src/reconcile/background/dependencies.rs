@@ -1,6 +1,7 @@
 //! Reports the locales, collations and libraries that the databases use and this host lacks.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
@@ -34,8 +35,6 @@ impl BackgroundTasks {
             .require_check(DATABASE_DEPENDENCIES, CHECK_INTERVAL);
         let mut found = Dependencies::new(self.postgres.sessions());
         let mut tested = None;
-        self.findings
-            .require_check(DATABASE_DEPENDENCIES, CHECK_INTERVAL);
         loop {
             let running = server(&self.postgres_status.borrow());
             let mut pause = RETRY_INTERVAL;
@@ -52,7 +51,7 @@ impl BackgroundTasks {
                         if let Some(problems) = found.problems() {
                             self.findings.edit_host(|host| {
                                 host.collations = found.collations();
-                                host.dependencies = is_primary.then(|| found.index());
+                                host.dependencies = index.is_none().then(|| found.index());
                             });
                             self.report_dependencies(&problems);
                             pause = CHECK_INTERVAL;
@@ -93,10 +92,13 @@ impl BackgroundTasks {
         libraries
     }
 
+    /// On a passive site, the standby leader takes the primary's place.
     fn index_of_primary(&self) -> Option<DependencyIndex> {
-        let primary = self.state.borrow().state.granted()?.holder.clone();
+        let state = Arc::clone(&self.state.borrow().state);
+        let holder = state.granted().map(|epoch| &epoch.holder);
+        let primary = holder.or(state.current_standby_leader())?;
         let merged = self.merged.borrow();
-        let seen = merged.get(&primary).filter(|_| primary != self.me)?;
+        let seen = merged.get(primary).filter(|_| *primary != self.me)?;
         seen.report.health.host.as_ref()?.dependencies.clone()
     }
 }

@@ -32,7 +32,7 @@ pub struct HostFacts {
     /// The versions of the collations that columns, indexes and other objects use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub collations: Option<Collations>,
-    /// Set on a primary.
+    /// Set on a member that follows no other's index, such as the primary or the standby leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dependencies: Option<DependencyIndex>,
 }
