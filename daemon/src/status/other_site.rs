@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::model::ClusterState;
+use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::site::{Contact, Pairing, SiteReport};
 
@@ -49,6 +50,13 @@ impl OtherSite {
             (Some(_), None) if self.error.is_some() => Contact::Unreachable,
             _ => Contact::Unknown,
         }
+    }
+
+    /// The result of the check `site-link`.
+    pub fn check(&self, state: &ClusterState, now: BootTime) -> Option<CheckResult> {
+        let error = self.error.as_ref()?;
+        (self.contact(state, now) == Contact::Unreachable)
+            .then(|| CheckResult::failed(error.to_string(), error.remedy()))
     }
 
     /// The latest report, if it is recent enough for decisions.

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{CheckResult, MEMBER_LINKS};
+use cluster_core::model::cluster::check::{CheckResult, MEMBER_LINKS, SITE_LINK};
 use cluster_core::model::{MemberName, PostgresStatus};
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
@@ -44,7 +44,9 @@ pub async fn watch_links(status: watch::Receiver<Arc<LocalStatus>>, findings: Ar
     loop {
         tick.tick().await;
         working.retain(|_, at| at.elapsed() < RECHECK);
-        let mut due = needed_links(&status.borrow());
+        let local = Arc::clone(&status.borrow());
+        findings.set_check(SITE_LINK, local.other_site.check(&local.state, now()));
+        let mut due = needed_links(&local);
         due.retain(|link| !working.contains_key(link));
         let outcomes = join_all(due.iter().map(probe)).await;
         let mut failures = Vec::new();

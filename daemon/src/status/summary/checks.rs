@@ -2,7 +2,7 @@
 
 use cluster_core::model::cluster::check::{
     CALLBACK_FAILED, DATA_INTEGRITY, DATA_VOLUME, MEMBER_LINKS, PROMOTABLE, REPLAY_BACKLOG,
-    REPLICATION_CAPACITY, SLOT_UNUSABLE, STATE_VOLUME, SUBSCRIPTION_DURABILITY, TABLE_STATISTICS,
+    REPLICATION_CAPACITY, SITE_LINK, SLOT_UNUSABLE, STATE_VOLUME, SUBSCRIPTION_DURABILITY, TABLE_STATISTICS,
     UNMANAGED_SLOTS, is_advisory,
 };
 use cluster_core::model::cluster::host::{DATABASE_DEPENDENCIES, HOST_DIFFERENCES};
@@ -22,7 +22,7 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
         let is_recorded = check.name == "primary" && status.primary.is_empty();
         let list = match check.result() {
             v1::CheckResult::Passed => continue,
-            _ if is_recorded => continue,
+            _ if is_recorded || check.name == SITE_LINK => continue,
             _ if is_advisory(&check.name) => &mut findings.warnings,
             // A member that is down is a problem even during maintenance or a clone.
             v1::CheckResult::Warning if check.member.is_empty() => &mut findings.warnings,

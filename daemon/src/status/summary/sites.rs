@@ -1,5 +1,6 @@
 //! Problems of a standby cluster's link, of the paired site, and of changes of the site's role.
 
+use cluster_core::model::cluster::check::SITE_LINK;
 use cluster_proto::v1;
 
 use super::{Findings, problem};
@@ -74,6 +75,16 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
                 time("last report", other.reported_unix_ms)
             ),
             other.remedy(),
+        ));
+    } else if site.other.is_some()
+        && let Some(link) = status.checks.iter().find(|it| it.name == SITE_LINK && it.member != status.answered_by)
+    {
+        problems.push(problem(
+            "site-unreachable",
+            &link.member,
+            format!("{} cannot reach the paired site", link.member),
+            &link.message,
+            &link.remedy,
         ));
     }
     let replayed_age_ms = site.lag.as_ref().and_then(|lag| lag.at_most_ms);

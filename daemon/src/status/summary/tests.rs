@@ -226,6 +226,13 @@ fn site_problems_are_listed_once_with_their_remedies() {
     let codes = ["site-unreachable", "site-unprotected", "site-diverged-copy"];
     assert_verdict(&status, "degraded", &codes);
 
+    // The verdict is the same if only another member has lost the link.
+    status.checks.push(check("n3", "site-link", Warning));
+    assert_verdict(&status, "degraded", &codes);
+    let site = status.site.as_mut().unwrap();
+    (site.other, site.lag) = (Some(v1::PairedSite::default()), None);
+    assert_verdict(&status, "degraded", &codes);
+
     status.site = None;
     status.primary.clear();
     status.verdicts = vec![v1::VerdictLine {

@@ -70,6 +70,10 @@ pub const SUBSCRIPTION_DURABILITY: &str = "subscription-durability";
 /// Name of the check that resolves the host names of the paired site.
 pub const PAIRED_ADDRESSES: &str = "paired-addresses";
 
+/// Name of the check that exists while a member cannot reach the paired site. It is advisory, because
+/// it must not hold up a handoff. The verdict counts it as `site-unreachable`.
+pub const SITE_LINK: &str = "site-link";
+
 /// Name of the check that finds overridden parameters, and `ALTER SYSTEM` on only some members.
 pub const PARAMETER_OVERRIDES: &str = "parameter-overrides";
 
@@ -95,6 +99,7 @@ pub fn is_advisory(name: &str) -> bool {
         PARAMETER_OVERRIDES,
         PREWARM,
         REPLAY_BACKLOG,
+        SITE_LINK,
         TABLE_STATISTICS,
         UNMANAGED_SLOTS,
     ]
