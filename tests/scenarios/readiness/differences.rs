@@ -3,7 +3,8 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
+use cluster_tests::cluster::member::POSTGRES_PORT;
+use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT};
 
 use super::{ctl, wait_check};
 
@@ -90,5 +91,27 @@ fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
         "warning",
         "callbacks.on_start is missing",
     )?;
+    cluster.finish()
+}
+
+#[test]
+fn the_better_candidate_gets_the_commits_that_only_a_limited_standby_has() -> Result<()> {
+    let builder = ClusterBuilder::new("better-behind").mode("sync");
+    let mut cluster = builder.config(HOOK).start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let (limited, better) = ((primary + 1) % 3, (primary + 2) % 3);
+    let name = cluster.members[limited].name.clone();
+    cluster.edit_config(limited, HOOK, "")?;
+    cluster.ctl(&["reload", &name])?;
+    wait_check(&cluster, &name, "host-differences", "warning", "on_start")?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+
+    let address = cluster.members[primary].host.address.clone();
+    cluster.members[better].cut(&Cut::PeersPort(vec![address], POSTGRES_PORT))?;
+    cluster.sql(primary, "CREATE TABLE late AS SELECT 42 AS i")?;
+    cluster.members[primary].kill_host()?;
+    let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
+    ensure!(new == better, "{}", cluster.status()?);
+    ensure!(cluster.sql(new, "SELECT i FROM late")? == ["42"]);
     cluster.finish()
 }

@@ -125,8 +125,7 @@ fn the_better_candidate_has_a_limited_time_to_fetch_its_missing_wal() {
 
 #[test]
 fn wal_that_would_not_be_fetched_outranks_every_limitation() {
-    let causes: [fn(&mut Fixture); 5] = [
-        |fixture| fixture.ended_age = Duration::from_millis(1500),
+    let causes: [fn(&mut Fixture); 4] = [
         |fixture| fixture.state.settings.mode = Mode::Async,
         |fixture| fixture.report("b").health.feature_version = None,
         |fixture| fixture.sealed("b", 1 << 30),
@@ -137,7 +136,6 @@ fn wal_that_would_not_be_fetched_outranks_every_limitation() {
         let mut fixture = Fixture::new();
         fail(&mut fixture, "b", "database-dependencies");
         lose_primary(&mut fixture, 210, 200);
-        fixture.ended_age = Duration::from_secs(1);
         cause(&mut fixture);
         assert_eq!(
             fixture.with_view(&[], assess).candidates[0].seal.member,

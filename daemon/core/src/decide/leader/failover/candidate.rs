@@ -174,9 +174,11 @@ fn offered_wal(view: &ClusterView, assessment: &Assessment) -> Option<Position> 
         .is_some_and(|begun| begun.target == state.epoch().next());
     let phase = state.latest_epoch.as_ref().map(|epoch| &epoch.phase);
     let awaits_lease = !view.lease_waited_out && phase.is_some_and(|it| *it != Phase::Released);
+    // One attempt is always made, so that `explain` predicts the same member.
+    let is_late = has_begun && !awaits_lease && is_late_for_copy(view, has_begun);
     assessment.best.filter(|_| {
         state.settings.mode != Mode::Async
-            && (awaits_lease || !is_late_for_copy(view, has_begun))
+            && !is_late
             && state.moving_request().is_none()
             && missing_seals(state, &assessment.sealed).is_empty()
     })
