@@ -302,7 +302,9 @@ impl Dependencies {
             .filter(|(_, database)| database.inspected_at.is_some())
             .collect();
         all.sort_by_key(|(_, database)| database.inspected_at);
-        let next = all.first().filter(|_| self.rotated_at.elapsed() > RETEST_INTERVAL);
+        let next = all
+            .first()
+            .filter(|_| self.rotated_at.elapsed() > RETEST_INTERVAL);
         if next.is_some() {
             self.rotated_at = Instant::now();
         }

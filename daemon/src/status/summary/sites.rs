@@ -77,7 +77,10 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
             other.remedy(),
         ));
     } else if site.other.is_some()
-        && let Some(link) = status.checks.iter().find(|it| it.name == SITE_LINK && it.member != status.answered_by)
+        && let Some(link) = status
+            .checks
+            .iter()
+            .find(|it| it.name == SITE_LINK && it.member != status.answered_by)
     {
         problems.push(problem(
             "site-unreachable",
