@@ -2,12 +2,13 @@
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use tokio::net::TcpSocket;
 use tokio::time::Instant;
 
 /// The only bucket.
@@ -37,6 +38,9 @@ fn program() -> PathBuf {
 pub struct Server {
     child: Child,
     address: SocketAddr,
+    /// Bound but not listening, so the kernel gives the port to nobody else, even while the server
+    /// is down. The server can bind it, because both set `SO_REUSEADDR`.
+    _reservation: TcpSocket,
 }
 
 impl Drop for Server {
@@ -48,12 +52,14 @@ impl Drop for Server {
 impl Server {
     /// Starts the server with one bucket. Every request is allowed until [`Server::enforce`].
     pub fn start() -> Server {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = free.local_addr().expect("a local address");
-        drop(free);
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.set_reuseaddr(true).expect("set");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        let address = socket.local_addr().expect("a local address");
         let mut server = Server {
             child: spawn(address),
             address,
+            _reservation: socket,
         };
         server.wait();
         server
