@@ -16,8 +16,9 @@ use super::BackgroundTasks;
 
 const CHECK: &str = "archive-command";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// A segment of 16 MB takes this long at 2 Mbit/s.
-const STALLED_AFTER: Duration = Duration::from_secs(60);
+/// Between two checks, so that the fourth finds it, after 20 s. In that time, a link of 7 Mbit/s
+/// carries an uncompressed segment of 16 MB.
+const STALLED_AFTER: Duration = Duration::from_secs(18);
 
 impl BackgroundTasks {
     /// Runs until the runtime ends. `external` is the job of the operator's own command, which runs
@@ -79,5 +80,22 @@ fn failure(archiver: &ArchiverStatus, waited: Duration) -> Option<String> {
     if archiver.has_failed || archiver.pid.is_none() && waited > CHECK_EVERY {
         return Some(format!("archive_command fails for {file}"));
     }
-    (waited > STALLED_AFTER).then(|| format!("archive_command hangs for {file}"))
+    (waited > STALLED_AFTER).then(|| format!("archive_command hangs or is slow for {file}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hanging_command_is_found_by_the_fourth_check() {
+        let archiver = ArchiverStatus {
+            archived_unix_ms: None,
+            has_failed: false,
+            waiting: Some("00000002.history".to_owned()),
+            pid: Some(7),
+        };
+        assert_eq!(failure(&archiver, CHECK_EVERY * 3), None);
+        assert!(failure(&archiver, CHECK_EVERY * 4).is_some());
+    }
 }
