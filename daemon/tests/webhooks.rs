@@ -217,7 +217,7 @@ async fn only_the_leader_sends_and_it_continues_where_it_stopped() {
 }
 
 #[tokio::test]
-async fn rejected_events_are_not_retried_and_low_severity_is_skipped() {
+async fn rejected_events_delay_no_others_and_low_severity_is_skipped() {
     let (endpoint, url) = Endpoint::open(&[StatusCode::BAD_REQUEST]).await;
     let (severe, severe_url) = Endpoint::open(&[]).await;
     let world = World::new(board("a", primary()));
@@ -239,6 +239,22 @@ async fn rejected_events_are_not_retried_and_low_severity_is_skipped() {
     let lost = apply_command(&world, Command::Revoke { epoch, reason });
     assert_eq!(indexes(&severe.arrived(1).await), [lost]);
     assert_eq!(severe.arrived(1).await[0].1["severity"], "critical");
+}
+
+#[tokio::test]
+async fn the_last_rejected_event_finds_out_that_the_endpoint_works_again() {
+    let (endpoint, url) = Endpoint::open(&[StatusCode::BAD_REQUEST, StatusCode::OK]).await;
+    let world = World::new(board("a", primary()));
+    set_leader(&world, true);
+    let stats = start(&world, &[hook(url, Severity::Info)]);
+    let index = apply_command(&world, pause());
+    eventually("the delivery", || {
+        // A daemon publishes its status continually.
+        set_leader(&world, true);
+        stats.borrow()[0].delivered == 1
+    })
+    .await;
+    assert_eq!(indexes(&endpoint.arrived(2).await), [index, index]);
 }
 
 #[tokio::test]

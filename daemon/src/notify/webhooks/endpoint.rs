@@ -22,10 +22,10 @@ const ERROR_BODY_BYTES: usize = 4096;
 #[derive(Debug)]
 pub(super) enum Outcome {
     Delivered,
-    /// The endpoint will never accept this event, but may accept others.
+    /// The endpoint does not accept this event, but may accept others.
     Rejected {
         error: String,
-        /// False if the event closes an alert that was never opened.
+        /// False if the event is a duplicate, or closes an alert that was never opened.
         is_fault: bool,
     },
     /// The event must be sent again.
@@ -146,7 +146,8 @@ impl Endpoint {
         };
         let error = match status.as_u16() {
             400 if is_wrong_key => format!("{status}: invalid routing key"),
-            400 | 409 | 413 | 422 => return rejected(true),
+            400 | 413 | 422 => return rejected(true),
+            409 => return rejected(false),
             404 if closes_alert => return rejected(false),
             300..=399 => format!("{status}: redirect not followed; set url to the final address"),
             _ => status.to_string(),

@@ -9,7 +9,7 @@ use cluster_core::model::{ClusterState, Estimate, RequestKind};
 use cluster_host::clock::now_unix_ms;
 use cluster_host::error_chain;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoint::{Endpoint, Failure, Outcome};
 use super::payload::{Source, resolves_outage};
@@ -75,6 +75,9 @@ impl Worker {
         let mut queue = Queue::after(position, self.endpoint.hook.min_severity);
         let mut backoff = Backoff::default();
         let mut attempt: Option<Attempt> = None;
+        // The last event, if it was rejected, and when. It delays no other event, but until there
+        // is one, only sending it again can show that the endpoint works.
+        let mut rejected: Option<(Notification, Instant)> = None;
         loop {
             let latest = Arc::clone(&self.status.borrow_and_update());
             if !latest.raft.is_ready_leader {
@@ -82,11 +85,16 @@ impl Worker {
             }
             self.refill(&mut queue, &latest.state);
             if attempt.is_none() {
-                let next = queue.front().cloned();
-                attempt = next.map(|next| self.attempt(identity, next, backoff.wait));
-            }
-            if attempt.is_none() {
-                self.dismiss_after_reload(&latest.state);
+                rejected.take_if(|_| queue.front().is_some() || self.was_reloaded(&latest.state));
+                attempt = match (queue.front(), &rejected) {
+                    (Some(next), _) => Some(self.attempt(identity, next.clone(), backoff.wait)),
+                    (None, Some((last, at))) => (at.elapsed() >= MAX_RETRY_DELAY)
+                        .then(|| self.attempt(identity, last.clone(), Duration::ZERO)),
+                    (None, None) => {
+                        self.job.dismiss();
+                        None
+                    }
+                };
             }
             let finished = tokio::select! {
                 changed = self.status.changed() => match changed {
@@ -97,7 +105,10 @@ impl Worker {
             };
             if let Some((notification, outcome)) = finished {
                 attempt = None;
-                if self.settle(notification.event.index, outcome, &mut backoff) {
+                let is_repeated = rejected.is_some() && !matches!(outcome, Outcome::Delivered);
+                let is_rejected = matches!(outcome, Outcome::Rejected { is_fault: true, .. });
+                rejected = (is_repeated || is_rejected).then(|| (notification.clone(), Instant::now()));
+                if !is_repeated && self.settle(notification.event.index, outcome, &mut backoff) {
                     queue.remove(&notification);
                     backoff = Backoff::default();
                 }
@@ -105,16 +116,14 @@ impl Worker {
         }
     }
 
-    /// A rejected event is not sent again, so no retry can end its failure.
-    fn dismiss_after_reload(&self, state: &ClusterState) {
+    /// Whether a reload has followed the failure, which gives up on a rejected event.
+    fn was_reloaded(&self, state: &ClusterState) -> bool {
         let failed_at = self.job.record().at;
         let mut later = state
             .requests
             .values()
             .filter(|request| request.at_unix_ms > failed_at);
-        if later.any(|request| matches!(request.kind, RequestKind::Reload { .. })) {
-            self.job.dismiss();
-        }
+        later.any(|request| matches!(request.kind, RequestKind::Reload { .. }))
     }
 
     /// Queues new events, and publishes the queue's position and length.
