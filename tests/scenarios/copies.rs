@@ -194,7 +194,18 @@ fn jobs_of_an_encrypted_repository_are_reported_across_restarts() -> Result<()> 
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     ensure!(wait_job(&cluster, "copy", "failing")? == Some(copied));
     std::fs::set_permissions(far.path(), Permissions::from_mode(0o700))?;
-    ensure!(wait_job(&cluster, "copy", "ok")? > Some(copied));
+    eventually("another copy", || {
+        ensure!(wait_job(&cluster, "copy", "ok")? > Some(copied));
+        Ok(())
+    })?;
+
+    // Runs still succeed, because they have no backup to write.
+    let database = cluster.sql(0, "SELECT system_identifier::text FROM pg_control_system()")?;
+    let backups = Path::new(&database.concat()).join("backup");
+    for (mode, state) in [(0o500, "failing"), (0o700, "ok")] {
+        std::fs::set_permissions(far.path().join(&backups), Permissions::from_mode(mode))?;
+        wait_job(&cluster, "copy", state)?;
+    }
     eventually("doctor passes", || cluster.ctl(&["doctor"]))?;
     cluster.finish()
 }
