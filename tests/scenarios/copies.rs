@@ -206,6 +206,12 @@ fn jobs_of_an_encrypted_repository_are_reported_across_restarts() -> Result<()> 
         std::fs::set_permissions(far.path().join(&backups), Permissions::from_mode(mode))?;
         wait_job(&cluster, "copy", state)?;
     }
+
+    let (stored, lost) = (cluster.repository().join(backups), cluster.folder.join("lost"));
+    std::fs::rename(&stored, &lost)?;
+    wait_job(&cluster, "backup", "overdue")?;
+    std::fs::rename(&lost, &stored)?;
+    wait_job(&cluster, "backup", "ok")?;
     eventually("doctor passes", || cluster.ctl(&["doctor"]))?;
     cluster.finish()
 }

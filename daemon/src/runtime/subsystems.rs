@@ -183,6 +183,7 @@ impl Subsystems<'_> {
                 cli: programs.clone(),
                 status: self.status.subscribe(),
                 clock: now,
+                verifier: Arc::clone(&backups.verifier),
                 interval: config.audit_interval,
                 result: self.audited.clone(),
                 catalog_updates: Arc::clone(&backups.catalog_updates),

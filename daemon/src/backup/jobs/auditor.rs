@@ -6,11 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_backup::format::names::WalName;
+use cluster_backup::format::manifest::Manifest;
+use cluster_backup::format::names::{self, WalName};
+use cluster_backup::storage::pgbackrest;
+use cluster_backup::wal::gaps;
 use cluster_core::decide::leader::backups;
 use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::{ArchiveAudit, AuditFindings, MemberName};
-use cluster_host::clock::{millis, now_unix_ms};
+use cluster_core::model::{ArchiveAudit, AuditFindings, CataloguedBackup, MemberName};
+use cluster_host::clock::now_unix_ms;
 use tokio::sync::watch;
 
 use crate::backup::cli::CliError;
@@ -18,7 +21,8 @@ use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::cli::BackupCli;
-use crate::backup::require_own_repository;
+use crate::backup::error::BackupError;
+use crate::backup::identity::RepositoryVerifier;
 
 /// Interval for checking whether an audit is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,6 +38,8 @@ pub struct Auditor {
     pub me: MemberName,
     /// Runs the audit.
     pub cli: BackupCli,
+    /// Opens the repository between audits.
+    pub verifier: Arc<RepositoryVerifier>,
     /// The latest status, including other members' audits.
     pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This host's boot clock.
@@ -63,7 +69,23 @@ impl Auditor {
         loop {
             tokio::time::sleep(POLL_INTERVAL.min(self.interval)).await;
             let status = Arc::clone(&self.status.borrow());
-            if let Some(database) = self.due(&status, retry) {
+            let checker = status.with_view((self.clock)(), backups::archive_checker);
+            let database = self.cli.database(&status.state).ok();
+            let Some(database) = database.filter(|_| checker.as_ref() == Some(&self.me)) else {
+                continue;
+            };
+            // The check `repository` reports an error, and put-only credentials always cause one.
+            let changed = || Box::pin(self.changed_backups(&status, database));
+            if !status.own.health.reads_repository {
+                if let Ok(Some(backups)) = changed().await {
+                    self.catalog_updates.found(&status.state.catalogue, backups);
+                }
+                continue;
+            }
+            let (age, is_clean) = self.last_audit(&status);
+            if age >= self.interval
+                || age >= retry && (!is_clean || matches!(changed().await, Ok(Some(_))))
+            {
                 let newest = status.newest_archived().filter(|name| is_segment(name));
                 archived = archived.max(newest.map(str::to_owned));
                 let began = tokio::time::Instant::now();
@@ -82,40 +104,49 @@ impl Auditor {
         }
     }
 
-    /// The system identifier to audit, if an audit is due and this member is responsible.
-    fn due(&self, status: &LocalStatus, retry: Duration) -> Option<u64> {
-        let database = status.state.system_identifier?;
-        let now = now_unix_ms();
+    /// The restorable backups, if the catalog's newest one is gone, or the catalog is wrongly empty.
+    /// This normally takes one or two requests, but pgBackRest would need a process.
+    async fn changed_backups(
+        &self,
+        status: &LocalStatus,
+        database: u64,
+    ) -> Result<Option<Vec<CataloguedBackup>>, BackupError> {
+        if pgbackrest::is_stanza_location(&self.cli.repository) || !status.all_support_catalog() {
+            return Ok(None);
+        }
+        let (repository, known) = (self.verifier.reader().await?, &status.state.catalogue);
+        if let Some(newest) = known.iter().max_by_key(|backup| backup.ended_unix_ms) {
+            let mut exists = true;
+            for id in newest.builds_on.iter().take(1).chain([&newest.id]) {
+                let manifest = names::of_backup(database, id, names::MANIFEST);
+                exists &= repository.size(&manifest).await?.is_some();
+            }
+            if exists {
+                return Ok(None);
+            }
+        }
+        let all = gaps::backups(&repository, database).await?;
+        let exists = |id: &String| all.iter().any(|backup| backup.id == *id);
+        let mut found: Vec<_> = all.iter().map(Manifest::entry).collect();
+        found.retain(|backup| backup.builds_on.iter().all(exists));
+        Ok((found != *known).then_some(found))
+    }
 
-        let last_audit = [self.last_result(), status.audit().map(|(_, audit)| audit)];
-        let last_audit = last_audit
-            .iter()
-            .flatten()
-            .max_by_key(|audit| audit.looked_unix_ms);
-        let is_clean = |found: &AuditFindings| {
+    /// The age of the latest audit by any member, and whether it found nothing wrong.
+    fn last_audit(&self, status: &LocalStatus) -> (Duration, bool) {
+        let all = [self.last_result(), status.audit().map(|(_, audit)| audit)];
+        let Some(audit) = all.iter().flatten().max_by_key(|audit| audit.looked_unix_ms) else {
+            return (Duration::MAX, false);
+        };
+        let is_clean = audit.found.as_ref().is_some_and(|found| {
             found.missing == 0
                 && found.problems.is_empty()
                 && (found.backups > 0 || status.state.catalogue.is_empty())
-        };
-        let is_settled = last_audit.is_some_and(|audit| {
-            audit.failure.is_none() && audit.found.as_ref().is_some_and(is_clean)
-        });
-        let interval = millis(if is_settled {
-            self.interval
-        } else {
-            self.interval.min(retry)
         });
         // Clocks differ between hosts, so an audit time in the future counts by its distance from
         // now.
-        let is_due = last_audit.is_none_or(|audit| now.abs_diff(audit.looked_unix_ms) >= interval);
-        let is_own = require_own_repository(&status.state, &self.cli.repository).is_ok();
-        let is_mine = || {
-            status
-                .with_view((self.clock)(), backups::archive_checker)
-                .as_ref()
-                == Some(&self.me)
-        };
-        (is_due && is_own && is_mine()).then_some(database)
+        let age = Duration::from_millis(now_unix_ms().abs_diff(audit.looked_unix_ms));
+        (age, is_clean && audit.failure.is_none())
     }
 
     fn last_result(&self) -> Option<ArchiveAudit> {

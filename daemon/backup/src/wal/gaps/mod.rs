@@ -190,7 +190,11 @@ fn ids(backups: &[Manifest]) -> BTreeSet<&str> {
     backups.iter().map(|backup| backup.id.as_str()).collect()
 }
 
-async fn backups(repository: &Repository, database: u64) -> Result<Vec<Manifest>, Error> {
+/// The complete backups of a database. Reading them needs no private key.
+///
+/// # Errors
+/// Fails on a store error or an unreadable manifest.
+pub async fn backups(repository: &Repository, database: u64) -> Result<Vec<Manifest>, Error> {
     let mut found = Vec::new();
     for id in repository.folders(&names::backups(database)).await? {
         found.extend(manifest::read(repository, database, &id).await?);

@@ -111,10 +111,12 @@ fn due_time(view: &ClusterView, kind: RunKind) -> Option<u64> {
     may_retry.then_some(newest.due_unix_ms)
 }
 
-/// The member that checks the WAL archive for gaps: the one that would run a verification. Members
-/// with the same reports agree on the result.
+/// The member that checks the WAL archive for gaps: the one that would run a verification. If none
+/// has the private key, another checks that the backups exist. Members with the same reports agree
+/// on the result.
 pub fn archive_checker(view: &ClusterView) -> Option<MemberName> {
     choose_runner(view, RunKind::Verify)
+        .or_else(|_| choose_runner(view, RunKind::Backup))
         .ok()
         .map(|(name, _)| name)
 }
