@@ -207,7 +207,10 @@ fn jobs_of_an_encrypted_repository_are_reported_across_restarts() -> Result<()> 
         wait_job(&cluster, "copy", state)?;
     }
 
-    let (stored, lost) = (cluster.repository().join(backups), cluster.folder.join("lost"));
+    let (stored, lost) = (
+        cluster.repository().join(backups),
+        cluster.folder.join("lost"),
+    );
     std::fs::rename(&stored, &lost)?;
     wait_job(&cluster, "backup", "overdue")?;
     std::fs::rename(&lost, &stored)?;

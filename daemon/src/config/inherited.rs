@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use cluster_backup::Recipient;
 use cluster_backup::storage::pgbackrest;
-use cluster_core::model::settings::repository::{BackupSetup, Destination, Store};
+use cluster_core::model::settings::repository::{BackupSetup, Destination, SECRETS_FILE, Store};
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::clock::millis;
 use cluster_host::files::if_exists;
@@ -28,6 +28,9 @@ pub(super) const STREAM_INTERVALS: RangeInclusive<Duration> =
 
 /// The interval of a copy that the config file does not list.
 const COPY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The secret options of object stores, by their location without a trailing slash.
+pub type Secrets = BTreeMap<String, BTreeMap<String, String>>;
 
 /// What a member has taken from the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +130,7 @@ impl BackupSources {
     /// # Errors
     /// The state directory cannot be written.
     pub fn save(&self, inherited: &Inherited) -> io::Result<()> {
-        self.write_credentials(&self.setup(inherited), &self.directory)?;
+        self.write_credentials(&self.setup(inherited), &self.secrets()?)?;
         write(
             &self.directory.join(FILE),
             &serde_json::to_string(inherited)?,
@@ -215,55 +218,57 @@ impl BackupSources {
     fn credentials(&self, store: &Store) -> Option<PathBuf> {
         let needs_none =
             !store.is_object_store() || store.uses_host_role && store.options.is_empty();
-        (!needs_none).then(|| {
-            self.directory
-                .join(file_name("credentials", &store.to_string()))
-        })
+        let hash = ring::digest::digest(&ring::digest::SHA256, store.to_string().as_bytes());
+        let name = format!(
+            "backup-credentials-{}.toml",
+            hex::encode(&hash.as_ref()[..8])
+        );
+        (!needs_none).then(|| self.directory.join(name))
     }
 
-    /// Keeps the secret options of the store at `location`.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub fn save_secrets(&self, location: &str, secrets: &impl Serialize) -> io::Result<()> {
+    /// The secrets that `backup enable` or `join` gave to this member.
+    pub(crate) fn secrets(&self) -> io::Result<Secrets> {
+        let text = if_exists(fs::read_to_string(self.directory.join(SECRETS_FILE)))?;
+        // The parser's message would quote a secret.
+        toml::from_str(&text.unwrap_or_default())
+            .map_err(|_| io::Error::other(format!("{SECRETS_FILE} is not valid TOML")))
+    }
+
+    pub(crate) fn save_secrets(&self, secrets: &Secrets) -> io::Result<()> {
         let text = toml::to_string(secrets).map_err(io::Error::other)?;
-        write(&self.directory.join(file_name("secrets", location)), &text)
+        write(&self.directory.join(SECRETS_FILE), &text)
     }
 
-    /// Generates the credentials files of `setup`. Secrets that were not saved here are taken from
-    /// the directory `fallback`.
-    ///
-    /// # Errors
-    /// A file cannot be read or written.
-    pub fn write_credentials(&self, setup: &BackupSetup, fallback: &Path) -> io::Result<()> {
-        for store in setup.store().into_iter().chain(&setup.copies) {
-            let Some(path) = self.credentials(store) else {
-                continue;
+    /// The secrets file of a new host, which has only the stores of `setup`.
+    pub(crate) fn export_secrets(&self, setup: &BackupSetup) -> io::Result<String> {
+        let mut secrets = self.secrets()?;
+        secrets.retain(|location, _| {
+            setup
+                .stores()
+                .any(|store| store.is_at(location) && !store.uses_host_role)
+        });
+        toml::to_string(&secrets).map_err(io::Error::other)
+    }
+
+    /// Generates the credentials files of `setup`.
+    pub(crate) fn write_credentials(
+        &self,
+        setup: &BackupSetup,
+        secrets: &Secrets,
+    ) -> io::Result<()> {
+        for store in setup.stores() {
+            let options = if store.uses_host_role {
+                Some(BTreeMap::new())
+            } else {
+                secrets.get(store.location.trim_end_matches('/')).cloned()
             };
-            let mut options = BTreeMap::<String, String>::new();
-            if !store.uses_host_role {
-                let name = file_name("secrets", &store.location);
-                let read = |directory: &Path| if_exists(fs::read_to_string(directory.join(&name)));
-                let Some(text) = read(&self.directory)?.or(read(fallback)?) else {
-                    continue;
-                };
-                // The parser's message would quote a secret.
-                options = toml::from_str(&text)
-                    .map_err(|_| io::Error::other(format!("{name} is not valid TOML")))?;
+            if let Some((path, mut options)) = self.credentials(store).zip(options) {
+                options.extend(store.options.clone());
+                write(&path, &toml::to_string(&options).map_err(io::Error::other)?)?;
             }
-            options.extend(store.options.clone());
-            write(&path, &toml::to_string(&options).map_err(io::Error::other)?)?;
         }
         Ok(())
     }
-}
-
-fn file_name(kind: &str, store: &str) -> String {
-    let hash = ring::digest::digest(
-        &ring::digest::SHA256,
-        store.trim_end_matches('/').as_bytes(),
-    );
-    format!("backup-{kind}-{}.toml", hex::encode(&hash.as_ref()[..8]))
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {

@@ -1203,3 +1203,29 @@ fn an_external_archiver_is_wrapped_and_redacted_and_runs_after_the_repository() 
     assert!(own.contains("archive.sock"), "{own}");
     assert!(external.ends_with("='send --key hush' %f"), "{external}");
 }
+
+#[test]
+fn a_new_host_gets_the_keys_of_the_current_stores_only() {
+    use cluster_core::model::settings::repository::{Destination, SECRETS_FILE};
+
+    let fixture = Fixture::new();
+    let config = fixture.load(&fixture.good(), NO_ENVIRONMENT);
+    let mut sources = config.expect("valid").backup_sources;
+    sources.directory = fixture.path("");
+    let keys = "['s3://b/new']\ntoken = 'current'\n['s3://b/old']\ntoken = 'former'\n";
+    fixture.write_private(SECRETS_FILE, keys);
+    let mut inherited = super::inherited::Inherited::default();
+    let store = "s3://b/new/ aws_region=x".parse().expect("a store");
+    inherited.settings.repository = Destination::Store(store);
+    let exported = sources.export_secrets(&inherited.settings).expect("read");
+    assert!(!exported.contains("former"), "{exported}");
+
+    fixture.write_private(SECRETS_FILE, &exported);
+    sources.save(&inherited).expect("saved");
+    let backup = sources.load().expect("loads").expect("a repository");
+    let text = fs::read_to_string(backup.options.credentials.expect("a file"));
+    assert_eq!(
+        text.expect("read"),
+        "aws_region = \"x\"\ntoken = \"current\"\n"
+    );
+}

@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 
 use super::OpError;
 use super::handle::ClusterHandle;
+use crate::config::inherited::BackupSources;
 use crate::config::{Config, Secret};
 
 /// Timeout for connecting back to the new host.
@@ -29,6 +30,8 @@ pub struct Enrollment {
     pub write_allowlist: Vec<String>,
     /// `None` on a witness.
     pub postgres: Option<PostgresOptions>,
+    /// Has the keys of the object stores.
+    pub backup: Option<Box<BackupSources>>,
 }
 
 impl Enrollment {
@@ -47,6 +50,7 @@ impl Enrollment {
             require_viewer: security.require_viewer,
             write_allowlist: networks.map(ToString::to_string).collect(),
             postgres: config.postgres.clone(),
+            backup: Some(config.backup_sources.clone()),
         })
     }
 }
@@ -86,6 +90,14 @@ pub(crate) async fn enroll(
             )));
         }
     };
+    let backup_secrets = match &enrollment.backup {
+        Some(sources) if !request.is_witness && !request.dry_run => sources
+            .export_secrets(&status.state.settings.recovery.backup_setup())
+            .map_err(|error| {
+                OpError::Unavailable(format!("{me} could not read the backup keys: {error}"))
+            })?,
+        Some(_) | None => String::new(),
+    };
     let mut peer_problem = String::new();
     if !request.peer.is_empty() {
         if request.peer.parse::<Address>().is_err() {
@@ -106,6 +118,7 @@ pub(crate) async fn enroll(
         write_allowlist: enrollment.write_allowlist.clone(),
         authority: authority.certificate.clone(),
         peer_problem,
+        backup_secrets,
     })
 }
 

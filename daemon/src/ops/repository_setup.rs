@@ -70,10 +70,13 @@ impl RepositorySetup {
             .context("no repository was given")?;
         let status = Arc::clone(&self.status.borrow());
         require_own_repository(&status.state, &config.repository)?;
-        for secrets in &request.secrets {
-            sources.save_secrets(&secrets.location, &secrets.options)?;
+        let mut secrets = self.sources.secrets()?;
+        for given in &request.secrets {
+            let location = given.location.trim_end_matches('/').to_owned();
+            secrets.insert(location, given.options.clone().into_iter().collect());
         }
-        sources.write_credentials(&setup, &self.sources.directory)?;
+        sources.save_secrets(&secrets)?;
+        sources.write_credentials(&setup, &secrets)?;
 
         let copies = config
             .copies

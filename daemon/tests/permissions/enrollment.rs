@@ -27,6 +27,7 @@ fn enrollment() -> Enrollment {
         require_viewer: false,
         write_allowlist: Vec::new(),
         postgres: None,
+        backup: None,
     }
 }
 

@@ -135,7 +135,11 @@ impl Auditor {
     /// The age of the latest audit by any member, and whether it found nothing wrong.
     fn last_audit(&self, status: &LocalStatus) -> (Duration, bool) {
         let all = [self.last_result(), status.audit().map(|(_, audit)| audit)];
-        let Some(audit) = all.iter().flatten().max_by_key(|audit| audit.looked_unix_ms) else {
+        let Some(audit) = all
+            .iter()
+            .flatten()
+            .max_by_key(|audit| audit.looked_unix_ms)
+        else {
             return (Duration::MAX, false);
         };
         let is_clean = audit.found.as_ref().is_some_and(|found| {

@@ -87,7 +87,8 @@ impl MirrorTask {
         loop {
             sleep(PROBE_INTERVAL).await;
             let state = Arc::clone(&self.status.borrow().state);
-            let (Ok(database), None) = (self.cli.database(&state), &state.settings.standby_cluster) else {
+            let (Ok(database), None) = (self.cli.database(&state), &state.settings.standby_cluster)
+            else {
                 job.set_obstacle(None);
                 continue;
             };

@@ -107,7 +107,8 @@ impl Worker {
                 attempt = None;
                 let is_repeated = rejected.is_some() && !matches!(outcome, Outcome::Delivered);
                 let is_rejected = matches!(outcome, Outcome::Rejected { is_fault: true, .. });
-                rejected = (is_repeated || is_rejected).then(|| (notification.clone(), Instant::now()));
+                rejected =
+                    (is_repeated || is_rejected).then(|| (notification.clone(), Instant::now()));
                 if !is_repeated && self.settle(notification.event.index, outcome, &mut backoff) {
                     queue.remove(&notification);
                     backoff = Backoff::default();

@@ -16,7 +16,7 @@ pub(super) fn read(
     let (mut setup, mut secrets) = (current.clone(), Vec::new());
     let mut store = |text: &str, credentials: Option<&Path>, uses_host_role: bool| {
         let mut store: Store = text.parse().map_err(usage)?;
-        let mut known = current.store().into_iter().chain(&current.copies);
+        let mut known = current.stores();
         let is_bare = store.options.is_empty() && !store.uses_host_role;
         if let Some(known) = known.find(|known| is_bare && known.is_at(&store.location)) {
             store = known.clone();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::files::{self, if_exists, if_resolves};
 use clusterd_guard::links;
+use clusterd_guard::privileges::Account;
 
 use crate::exit::CliError;
 
@@ -46,6 +47,23 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
         atomic_file::replace(links::pin(path)?.path(), text.as_bytes(), options)
     };
     attempt().map_err(|cause| error("write", path, cause))
+}
+
+/// Replaces a private file in the state directory, which the daemon reads as `owner`.
+pub fn write_state(
+    directory: &Path,
+    name: &str,
+    text: &str,
+    owner: &Account,
+) -> Result<(), CliError> {
+    let path = directory.join(name);
+    let options = Options {
+        owner: Some((owner.uid.as_raw(), owner.gid.as_raw())),
+        ..Options::private()
+    };
+    links::create_directory(directory, 0o700, Some(owner))
+        .and_then(|()| atomic_file::replace(links::pin(&path)?.path(), text.as_bytes(), options))
+        .map_err(|cause| error("write", &path, cause))
 }
 
 /// Removes a file if it exists.

@@ -20,6 +20,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cluster_core::model::settings::repository::SECRETS_FILE;
 use cluster_proto::v1;
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
@@ -169,6 +170,21 @@ impl Host {
         })?;
         let text = config::render(member, secrets, Path::new(CONFIG_DIR))?;
         self.write(&config_path(config::FILE), &text)
+    }
+
+    /// Gives the configured member the keys of the cluster's object stores, if there are any.
+    pub fn store_backup_secrets(&self, text: &str) -> Result<(), CliError> {
+        let Some(existing) = Existing::read()?.filter(|_| !text.is_empty()) else {
+            return Ok(());
+        };
+        let config = existing.config;
+        let postgres = config
+            .postgres
+            .ok_or_else(|| refused("a witness takes no backups"))?;
+        let owner = Account::by_name(postgres.user()).map_err(CliError::unexpected)?;
+        self.step("write the keys of the backup repository", || {
+            files::write_state(&config.state_dir, SECRETS_FILE, text, &owner)
+        })
     }
 
     /// Records that the cluster exists, so that this member never forms another.

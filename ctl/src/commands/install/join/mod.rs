@@ -47,7 +47,7 @@ pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
     let status = Box::pin(wait_until_ready(&host, &client, &name)).await?;
     let joined = Box::pin(report::joined(&client, &status, &name, host.changed())).await?;
     joined.write(global.output)?;
-    for warning in report::warnings(&status) {
+    for warning in report::warnings(&status, &name) {
         eprintln!("clusterctl: warning: {warning}");
     }
     Ok(())
@@ -95,9 +95,10 @@ async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<St
     let secrets = if dry_run {
         Secrets::generate()
     } else {
-        member::secrets(reply)
+        member::secrets(reply.clone())
     };
     host.configure(&configuration, &secrets)?;
+    host.store_backup_secrets(&reply.backup_secrets)?;
     host.start()?;
     if !dry_run {
         eprintln!("Adding {} to cluster {}", own.name, status.cluster);
@@ -158,6 +159,7 @@ async fn resume(
         );
     }
     host.mark_changed();
+    host.store_backup_secrets(&reply.backup_secrets)?;
     host.start()?;
     if listed.is_none() && !dry_run {
         Box::pin(enroll::add(&client, &own)).await?;

@@ -1,6 +1,7 @@
 //! What `join` prints at the end.
 
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::check::REPOSITORY;
 use cluster_proto::v1;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
 use serde_json::json;
@@ -84,7 +85,7 @@ async fn application_login(client: &Client) -> Option<String> {
 }
 
 /// The reasons why the cluster would not survive the loss of a host.
-pub(super) fn warnings(status: &v1::Status) -> Vec<String> {
+pub(super) fn warnings(status: &v1::Status, name: &str) -> Vec<String> {
     let voters = status.members.iter().filter(|member| member.is_voter);
     let mut warnings: Vec<String> = redundancy_warning(voters.count()).into_iter().collect();
     let databases = status.members.iter().filter(|member| !member.is_witness());
@@ -94,6 +95,12 @@ pub(super) fn warnings(status: &v1::Status) -> Vec<String> {
     }
     if lacks_sync_standby(status) {
         warnings.push("no standby is synchronous; see `clusterctl status`".to_owned());
+    }
+    // A mount, or credentials that the others have in their config files, cannot be inherited.
+    let mut failed = status.failed_checks();
+    if let Some(check) = failed.find(|check| check.member == name && check.name == REPOSITORY) {
+        let (cause, remedy) = (&check.message, &check.remedy);
+        warnings.push(format!("{name} cannot archive WAL: {cause}; {remedy}"));
     }
     warnings
 }

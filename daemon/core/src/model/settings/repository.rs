@@ -7,6 +7,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// The file in the state directory that has the secret options of the object stores.
+pub const SECRETS_FILE: &str = "backup-secrets.toml";
+
 const SCHEMES: &str = "s3 s3a gs az adl azure abfs abfss https";
 const HOST_ROLE: &str = "host_role";
 
@@ -161,6 +164,11 @@ impl BackupSetup {
             Destination::Store(store) => Some(store),
             Destination::Unset | Destination::Off => None,
         }
+    }
+
+    /// The repository and its copies.
+    pub fn stores(&self) -> impl Iterator<Item = &Store> {
+        self.store().into_iter().chain(&self.copies)
     }
 
     /// Takes each field that is not set from `other`.
