@@ -263,6 +263,9 @@ fn parameter_that_prevents_startup_ends_the_rolling_restart() -> Result<()> {
         output.contains("could not start with shared_buffers = 7TB"),
         "{output}"
     );
+    let restart = cluster.ctl(&["restart", &cluster.members[(primary + 1) % 3].name, "--yes"]);
+    let output = format!("{:#}", restart.expect_err("the standby falls back"));
+    ensure!(output.contains("shared_buffers = 7TB"), "{output}");
     let output = cluster.ctl(&["settings", "set", "parameters.shared_buffers="])?;
     ensure!(output.contains("7TB"), "the setting was reverted: {output}");
     cluster.wait_healthy(WAIT_TIMEOUT)?;
@@ -280,6 +283,22 @@ fn parameter_that_prevents_startup_ends_the_rolling_restart() -> Result<()> {
         cluster.sql(primary, started)? == before,
         "the primary was restarted"
     );
+    cluster.finish()
+}
+
+#[test]
+fn a_failed_fallback_ends_the_rolling_restart() -> Result<()> {
+    let cluster = ClusterBuilder::new("no-fallback").start()?;
+    let standby = (cluster.wait_healthy(WAIT_TIMEOUT)? + 1) % 3;
+    cluster.ctl(&["settings", "set", "parameters.shared_buffers=144MB"])?;
+    let auto_conf = cluster.members[standby].data_dir().join("postgresql.auto.conf");
+    std::fs::write(&auto_conf, "shared_preload_libraries = 'uninstalled'\n")?;
+    let roll = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", "90s"]);
+    let output = format!("{:#}", roll.expect_err("the standby cannot start"));
+    ensure!(output.contains("uninstalled"), "{output}");
+    std::fs::write(&auto_conf, "")?;
+    cluster.ctl(&["settings", "rollback", "0"])?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -329,6 +348,9 @@ fn a_member_falls_back_until_the_cause_is_removed() -> Result<()> {
     let output = format!("{:#}", roll().expect_err("the slot prevents the start"));
     ensure!(output.contains("wal_level = replica"), "{output}");
     cluster.wait_primary(WAIT_TIMEOUT)?;
+    let restart = cluster.ctl(&["restart", &cluster.members[0].name, "--yes"]);
+    let output = format!("{:#}", restart.expect_err("the primary falls back"));
+    ensure!(output.contains("wal_level = replica"), "{output}");
     wait_shown(&cluster, 0, "wal_level", "logical")?;
     cluster.sql(0, "SELECT pg_drop_replication_slot('s')::text")?;
     cluster.ctl(&["restart", &cluster.members[0].name, "--yes"])?;

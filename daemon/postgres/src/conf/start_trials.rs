@@ -171,8 +171,9 @@ impl ConfigFiles {
     /// is the configuration for a start: every server starts as a standby, whatever its current
     /// role.
     pub fn refusal(&self, start: &ConfigInputs) -> Option<ParameterRefusal> {
-        let wanted = self.wanted_parameters(start);
-        let refused = lock(&self.trials).refusal(&wanted);
+        let has_failed = lock(&self.trials).refused.is_some();
+        let wanted = has_failed.then(|| self.wanted_parameters(start));
+        let refused = wanted.and_then(|wanted| lock(&self.trials).refusal(&wanted));
         refused.or_else(|| self.access_refusal())
     }
 

@@ -15,6 +15,7 @@ use cluster_host::clock::millis;
 use crate::fencing::lease::now;
 use crate::notify::callbacks::{ServerObservation, ServerState};
 use crate::raft::AppliedState;
+use crate::reconcile::background::parameters::{refusal, role};
 use crate::status::model::LeaseView;
 
 use super::checks::omit_expected_failures;
@@ -64,6 +65,12 @@ impl MemberLoop {
         let left = holder.valid_until.before(times.stop_soft).since(now());
         if !self.identity.is_witness {
             self.update_checks(memory, &observation.postgres, &verdict.reason);
+        }
+        // The leader judges a restart by the first report that shows the new server.
+        let is_new = role(&observation.postgres) != role(&self.outputs.postgres.borrow());
+        if is_new && let Some(executor) = &self.executor {
+            let found = refusal(&executor.postgres, &executor.me, &applied.state.settings);
+            self.findings.set_refusal(found);
         }
         let mut health = self.findings.health();
         health.feature_version = Some(FEATURE_VERSION);

@@ -6,8 +6,9 @@ use crate::change::Command;
 use crate::model::cluster::check::INBOUND_CALLS;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
-use crate::model::{Cause, EpochState, MemberName, PostgresStatus, Request};
+use crate::model::{Cause, EpochState, MemberName, MemberReport, PostgresStatus, Request};
 
+use super::restart_result::{START_LIMIT, restart_result};
 use super::{Verdict, propose};
 use crate::decide::member::lower_parameters;
 use crate::decide::rank::Rank;
@@ -304,7 +305,11 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
     }
     if epoch_state.holder == *to {
         return match &request.kind {
-            RequestKind::Restart { .. } => done(request, format!("restarted {to}")),
+            RequestKind::Restart { .. } => match view.fresh(to).and_then(restart_result) {
+                Some(Ok(())) => done(request, format!("restarted {to}")),
+                Some(Err(why)) => fail(request, why),
+                None => Verdict::Pass,
+            },
             RequestKind::Failover { .. } => {
                 done(request, format!("Successfully failed over to \"{to}\""))
             }
@@ -436,6 +441,14 @@ pub fn member_requests(view: &ClusterView) -> Verdict {
             return fail(request, why);
         }
         if report.done_request.as_ref() == Some(&request.id) {
+            if matches!(request.kind, RequestKind::Restart { .. }) {
+                match restart_result(report) {
+                    Some(Ok(())) => {}
+                    Some(Err(why)) => return fail(request, why),
+                    None if awaits_start(view, request, report) => continue,
+                    None => return fail(request, format!("{member} has not started: {}", report.verdict)),
+                }
+            }
             return done(
                 request,
                 format!("{} of {member} completed", request.kind.verb()),
@@ -443,6 +456,20 @@ pub fn member_requests(view: &ClusterView) -> Verdict {
         }
     }
     Verdict::Pass
+}
+
+/// Whether a standby's restart keeps waiting for the server. It must not block the `reinit` that
+/// would repair it.
+fn awaits_start(view: &ClusterView, request: &Request, report: &MemberReport) -> bool {
+    let is_down = matches!(
+        report.postgres,
+        PostgresStatus::Stopped(_) | PostgresStatus::Empty | PostgresStatus::Unusable { .. }
+    );
+    let limit = if is_down { STEP_LIMIT } else { START_LIMIT };
+    let has_reinit = view.state.open_requests().iter().any(
+        |open| matches!(&open.kind, RequestKind::Reinit { member, .. } if *member == report.member),
+    );
+    !has_reinit && view.request_ages.get(&request.id) <= Some(&limit)
 }
 
 /// The target of an open request that moves the primary.

@@ -4,7 +4,6 @@
 //! when it has ended, so a new leader can continue it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use crate::change::Command;
 use crate::model::cluster::parameters::{PendingRestart, format_pending};
@@ -17,14 +16,11 @@ use crate::model::{
 };
 
 use super::requests::{done, fail, switchover_target};
+use super::restart_result::{START_LIMIT, restart_result};
 use super::{Verdict, propose};
 use crate::decide::reason::Reason;
 use crate::decide::sync::quorum_change::{standby_facts, sync_report};
 use crate::decide::sync::selection::{Selection, StandbyFacts, select_quorum};
-
-/// How long a rolling restart waits for the cluster to be ready for its next step. A large standby
-/// can take minutes to start.
-const ROLLING_STEP_LIMIT: Duration = Duration::from_secs(600);
 
 /// Restarts every member with a pending restart: the standbys first, then the primary, by
 /// switchover if possible.
@@ -45,17 +41,8 @@ pub fn restart_pending(view: &ClusterView) -> Verdict {
 fn advance(view: &ClusterView, request: &Request) -> Verdict {
     // The next member would probably fail in the same way.
     for (name, _) in view.state.databases() {
-        if let Some(refusal) = view
-            .fresh(name)
-            .and_then(|report| report.health.refusal.as_ref())
-        {
-            return fail(
-                request,
-                format!(
-                    "{name} could not start with {refusal}; it runs with its previous values. Correct \
-                     the settings, or remove the cause and run `clusterctl restart {name}`"
-                ),
-            );
+        if let Some(Err(why)) = view.fresh(name).and_then(restart_result) {
+            return fail(request, why);
         }
     }
     let asked = issued_requests(view.state, request);
@@ -76,7 +63,7 @@ fn advance(view: &ClusterView, request: &Request) -> Verdict {
         Err(NotReady::Permanent(why)) => return fail(request, why),
         Err(NotReady::Temporary(why)) => {
             let age = view.request_ages.get(&request.id);
-            return if age.is_some_and(|age| *age > ROLLING_STEP_LIMIT) {
+            return if age.is_some_and(|age| *age > START_LIMIT) {
                 fail(request, why)
             } else {
                 Verdict::Pass

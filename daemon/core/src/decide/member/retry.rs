@@ -13,6 +13,9 @@ use super::cloning;
 use super::{Action, MemberVerdict, act, idle};
 use crate::decide::reason::Reason;
 
+/// The entry of `not_promotable` once the last working parameters have failed too.
+pub const CANNOT_START: &str = "cannot start PostgreSQL";
+
 /// After this many failures a member cannot start, or its rewind is replaced by a clone. The second
 /// start uses the last working parameters, so two failures are not conclusive.
 const ATTEMPTS: u32 = 3;
@@ -207,7 +210,7 @@ impl Retries {
         self.failures.iter().find_map(|(operation, failures)| {
             let is_recent = now.since(failures.last) < FAILURE_PENALTY;
             match operation {
-                Operation::Start if failures.count >= ATTEMPTS => Some("cannot start PostgreSQL"),
+                Operation::Start if failures.count >= ATTEMPTS => Some(CANNOT_START),
                 Operation::Promote if failures.count >= ATTEMPTS && is_recent => {
                     Some("failed to promote")
                 }
