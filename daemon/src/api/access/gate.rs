@@ -243,10 +243,12 @@ impl Rules {
         }
         if !connection.is_tls {
             // No browser or scraper knows the built-in CA, and anyone could read this over TLS. Under
-            // `require_viewer`, the 401 would make a browser send its token in plain text.
+            // `require_viewer`, the 401 would make a browser send its token in plain text. An
+            // external PKI can demand a client certificate for reads.
             let is_public = evidence.is_anonymous_monitoring
                 && !self.require_viewer
-                && !self.tls.requires_external();
+                && self.tls.wants_builtin()
+                && !self.tls.has_external();
             // The other site has another secret, so built-in TLS gives it no certificate.
             let is_exempt = is_public
                 || evidence.rule == Rule::PairedSite
