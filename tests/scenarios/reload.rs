@@ -339,5 +339,21 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     ensure!(history.changes_of_primary() == 0);
     let rows = history.rows.len();
     ensure!(rows > 100, "only {rows} rows were written meanwhile");
+
+    // A restart has no working files to keep, so the other members name the certificate.
+    let standby = (index.context("the primary")? + 1) % 3;
+    old.sign(&cluster)?;
+    cluster.members[standby].terminate_daemon()?;
+    cluster.members[standby].start()?;
+    let expected = format!("refuses security.tls_cert of {}", cluster.members[standby].host.address);
+    wait_until(&expected, WAIT_TIMEOUT, || match ctl(&cluster, &["status", "-o", "json"]) {
+        Ok(text) if text.contains(&expected) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })?;
+    let log = std::fs::read_to_string(cluster.members[standby].log())?;
+    ensure!(log.contains("certificate does not verify"), "{log}");
+    new.sign(&cluster)?;
+    signal(cluster.members[standby].daemon_pid()?, Signal::SIGHUP)?;
+    ctl(&cluster, &["wait", "--streaming", "--timeout", "60s"])?;
     cluster.finish()
 }

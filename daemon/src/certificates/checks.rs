@@ -22,11 +22,11 @@ use crate::config::Config;
 use crate::raft::ClusterStore;
 use crate::reconcile::background::Findings;
 use crate::sys::timers::interval;
-use crate::sys::tls::{Chain, Defect, Offer, Tls, Usage};
+use crate::sys::tls::{Chain, Defect, Offer, Tls, Usage, refused_certificates};
 
 const CERTIFICATES: &str = "certificates";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const REMEDY: &str = "correct the file, then run `clusterctl reload`";
+const REMEDY: &str = "correct the file, then run `systemctl reload clusterd` on its host";
 const ROTATION: &str =
     "first add the new CA to tls_ca on every member and reload; remove the old one last";
 
@@ -242,6 +242,7 @@ pub async fn watch(config: Arc<Config>, tls: Tls, store: ClusterStore, findings:
             if state.databases().count() > 1 {
                 review.add_postgres(&config, &BTreeMap::new());
             }
+            review.warnings.extend(refused_certificates());
             review.into_checks(&tls)
         });
         for (name, result) in checks.await.into_iter().flatten() {

@@ -117,9 +117,7 @@ impl Connector {
         };
         if let Some(rustls::Error::InvalidCertificate(_)) = failures::cause(&error) {
             if !plan.is_member {
-                let message =
-                    "could not verify the certificate in another member's security.tls_cert";
-                failures::warn(message, &host, &error);
+                failures::note_refused(&host, &error);
                 return Err(error.into());
             }
             let message =

@@ -1,4 +1,4 @@
-//! Logs the handshakes that fail because of a certificate.
+//! Logs and remembers the handshakes that fail because of a certificate.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +13,26 @@ use tokio::time::Instant;
 
 /// The minimum time between two warnings with the same message.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a refusal is reported. Members reconnect more often than this.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(15);
+
+/// When and why this member last refused the external certificate of each host that it calls.
+static REFUSED: Mutex<BTreeMap<String, (Instant, String)>> = Mutex::new(BTreeMap::new());
+
+pub(super) fn note_refused(host: &str, error: &io::Error) {
+    warn("could not verify the certificate in another member's security.tls_cert", host, error);
+    let text = format!("this member refuses security.tls_cert of {host}: {error}");
+    let mut refused = REFUSED.lock().unwrap_or_else(PoisonError::into_inner);
+    refused.insert(host.to_owned(), (Instant::now(), text));
+}
+
+/// The certificates that this member has just refused. Their owners may be unable to report it.
+pub fn refused_certificates() -> Vec<String> {
+    let mut refused = REFUSED.lock().unwrap_or_else(PoisonError::into_inner);
+    refused.retain(|_, (at, _)| at.elapsed() < REFUSAL_LIFETIME);
+    refused.values().map(|(_, text)| text.clone()).collect()
+}
 
 pub(super) fn cause(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()

@@ -15,7 +15,7 @@ mod server;
 
 pub use chain::{Chain, Defect, Usage};
 pub use connector::{Connector, Stream, TLS_REQUIRED_HEADER, channel};
-pub use failures::log_refusal;
+pub use failures::{log_refusal, refused_certificates};
 pub use files::{HttpClientAuth, TlsFiles};
 pub use handle::{BuiltInMode, BuiltInTls, Changes, Port, Tls, TlsMode};
 pub use material::{ClientCertificate, Error, Issuer};
