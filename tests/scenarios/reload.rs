@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::clients::{sql, writer};
-use cluster_tests::cluster::config::PASSWORD;
+use cluster_tests::cluster::config::{PASSWORD, TOKEN};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::{POSTGRES_PORT, signal};
 use cluster_tests::cluster::write_private;
@@ -159,6 +159,33 @@ fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {
     std::fs::write(&password, new)?;
     let message = format!("{:#}", cluster.ctl(&["reload"]).expect_err("not applied"));
     ensure!(message.contains("postgres.superuser_password"), "{message}");
+    cluster.finish()
+}
+
+#[test]
+fn reload_reaches_a_witness_and_outlasts_its_own_token() -> Result<()> {
+    let cluster = ClusterBuilder::new("reload-token").members(2, 1).preset("wan").start()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let (old, new) = ("the-old-secret-0123456789", "the-new-secret-0123456789");
+    let run = |token: &str, arguments: &[&str]| -> Result<String> {
+        let mut command = cluster.ctl_command(arguments)?;
+        command.env("CLUSTERCTL_TOKEN", token);
+        Host::run(command)
+    };
+    for member in 0..3 {
+        let lines = format!("[security]\nalternate_admin_token = \"{old}\"\n");
+        cluster.edit_config(member, "[security]\n", &lines)?;
+    }
+    run(TOKEN, &["reload"])?;
+    for member in 0..3 {
+        cluster.edit_config(member, old, new)?;
+    }
+    let [first, second, witness] = [0, 1, 2].map(|index| cluster.members[index].name.as_str());
+    run(TOKEN, &["reload", witness])?;
+    run(new, &["reload", witness])?;
+    ensure!(run(old, &["reload", witness]).is_err());
+    run(old, &["reload", first, second])?;
+    ensure!(run(old, &["reload"]).is_err());
     cluster.finish()
 }
 

@@ -440,7 +440,7 @@ pub struct PromoteCluster {
 /// Arguments of `reload`.
 #[derive(Clone, Debug, Args)]
 pub struct ReloadArgs {
-    /// Reload these members (default: all except witnesses)
+    /// Reload these members (default: all)
     #[arg(value_name = "MEMBER")]
     pub members: Vec<String>,
     /// Select only members with this role

@@ -180,6 +180,9 @@ impl Submission<'_> {
     async fn try_once(&mut self, attempt: usize) -> Result<Option<AskProgress>, CliError> {
         let order = rotated(&self.client.best_first().await?, attempt);
         let mut last_error = CliError::new(ExitKind::Unreachable, "no member responded");
+        let kind = self.request.kind.as_ref().and_then(|it| it.kind.as_ref());
+        let is_reload = matches!(kind, Some(request_kind::Kind::Reload(_)));
+        let mut denial = None;
         for address in &order {
             let mut admin = match self.client.connect(address).await {
                 Ok(admin) => admin,
@@ -197,15 +200,8 @@ impl Submission<'_> {
                     return Ok(None);
                 }
                 // A reload may have replaced the token, which another member may still accept.
-                Err(status)
-                    if self.was_sent
-                        && CliError::from_status(&status).kind == ExitKind::NotAllowed =>
-                {
-                    let text = format!(
-                        "request {} was sent, but {address} no longer accepts this token; see the outcome in `clusterctl history`",
-                        self.request.request_id
-                    );
-                    last_error = CliError::new(ExitKind::TimedOut, text);
+                Err(status) if CliError::from_status(&status).kind == ExitKind::NotAllowed && (self.was_sent || is_reload) => {
+                    denial = Some(CliError::from_status(&status));
                     continue;
                 }
                 Err(status) => return Err(CliError::from_status(&status)),
@@ -240,7 +236,25 @@ impl Submission<'_> {
                 }
             }
         }
-        Err(last_error)
+        match denial {
+            Some(_) if self.was_sent => Box::pin(self.read_outcome()).await,
+            Some(denial) => Err(denial),
+            None => Err(last_error),
+        }
+    }
+
+    /// Follows the request in the status, which needs no token unless `require_viewer` is set.
+    async fn read_outcome(&self) -> Result<Option<AskProgress>, CliError> {
+        let id = &self.request.request_id;
+        let requests = self.client.status().await.map(|status| status.requests);
+        let Some(found) = requests.into_iter().flatten().find(|it| it.id == *id) else {
+            let text = format!(
+                "request {id} was sent, but this token is no longer accepted; check the outcome with the new one"
+            );
+            return Err(CliError::new(ExitKind::TimedOut, text));
+        };
+        let is_end = matches!(found.step(), RequestStep::Done | RequestStep::Failed);
+        Ok(is_end.then(|| AskProgress { step: found.step, to: found.to, text: found.text, ..AskProgress::default() }))
     }
 }
 

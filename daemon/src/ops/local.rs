@@ -19,6 +19,7 @@ use super::local_control::{Diagnostics, LocalControl};
 use crate::config::masked::MaskedConfig;
 use crate::notify::callbacks::Callbacks;
 use crate::status::model::{LocalStatus, Propose, ProposeError};
+use crate::sys::reexec::Reexec;
 use crate::sys::secret::Redactor;
 use crate::sys::telemetry::Telemetry;
 
@@ -75,6 +76,8 @@ pub struct LocalOperations {
     pub telemetry: Telemetry,
     /// The effective configuration, with secrets masked.
     pub config: MaskedConfig,
+    /// Reloads the daemon.
+    pub reexec: Reexec,
     /// Finds this member's weak security settings.
     pub advisor: super::advisories::Advisor,
 }
@@ -148,6 +151,21 @@ impl LocalControl for LocalOperations {
     fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
         let state = Arc::clone(&self.status.borrow().state);
         Some(self.advisor.advice(&state))
+    }
+
+    async fn reload_witness(&self, member: &MemberName, id: &str, dry_run: bool) -> Option<Result<String, String>> {
+        if *member != self.me || self.postgres.is_some() {
+            return None;
+        }
+        if dry_run {
+            return Some(Ok(String::new()));
+        }
+        // The client's text goes into the environment, where a NUL byte would make `exec` fail.
+        let id = crc32fast::hash(id.as_bytes()).to_string();
+        Some(match self.reexec.reload(&id).await {
+            Ok(outcome) => outcome.describe(member.as_str()),
+            Err(error) => Err(error.to_string()),
+        })
     }
 
     async fn leave(&self, by: &str, limit: Duration) -> Result<String, OpError> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cluster_core::model::MemberName;
 
 use super::OpError;
 
@@ -17,6 +18,11 @@ pub trait LocalControl: Send + Sync {
     /// Collects diagnostics, adds the files in `extra_files`, and redacts this member's secrets from
     /// all of them.
     async fn collect(&self, extra_files: Vec<(String, String)>) -> Diagnostics;
+    /// Reloads `member` if it is this member and a witness, and returns the message for the operator.
+    /// If the daemon re-executes itself, repeating the call with the same `id` returns the result.
+    async fn reload_witness(&self, _member: &MemberName, _id: &str, _dry_run: bool) -> Option<Result<String, String>> {
+        None
+    }
     /// This member's weak security settings, or `None` if they are not known.
     fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
         None

@@ -113,6 +113,7 @@ fn dependencies(
             callbacks: parts.callbacks.clone(),
             telemetry: parts.telemetry.clone(),
             config: config.masked(),
+            reexec: parts.reexec.clone(),
             advisor: crate::ops::advisories::Advisor::new(config, parts.tls.clone()),
         }),
         replication_roles: config.postgres.as_ref().map(|postgres| {

@@ -268,34 +268,18 @@ fn wait_options(args: &Restart) -> WaitOptions {
 /// # Errors
 /// The request is refused, fails, reaches no member or times out.
 pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError> {
-    let mut members = args.members.clone();
-    if members.is_empty() || args.role.is_some() {
-        let status = context.status().await?;
-        members = schedule::members_or_all(&members, &status);
-        if let Some(role) = &args.role {
-            let is_primary = |name: &String| {
-                status
-                    .member(name)
-                    .is_some_and(|member| member.is_primary())
-            };
-            members.retain(|name| is_primary(name) == (role == "primary"));
-        } else {
-            for witness in status.members.iter().filter(|member| member.is_witness()) {
-                eprintln!(
-                    "warning: witness {} keeps its configuration and secrets; run `systemctl reload clusterd` there",
-                    witness.name
-                );
-            }
-        }
+    let status = context.status().await?;
+    let mut members = schedule::members_or_all(&args.members, &status);
+    if let Some(role) = &args.role {
+        let is_primary = |name: &String| status.member(name).is_some_and(|it| it.is_primary());
+        members.retain(|name| is_primary(name) == (role == "primary"));
+    } else if args.members.is_empty() {
+        let witnesses = status.members.iter().filter(|member| member.is_witness());
+        members.extend(witnesses.map(|member| member.name.clone()));
     }
     let mut failures = Vec::new();
     for (index, member) in members.iter().enumerate() {
-        let kind = RequestKind::Reload(v1::OnMember {
-            member: member.clone(),
-        });
-        let description = format!("reload on {member}");
-        let reloaded = context.submit(kind, description, None, &args.change, args.waiting);
-        let Err(error) = reloaded.await else { continue };
+        let Err(error) = Box::pin(reload_member(context, args, &status, member)).await else { continue };
         failures.push(error.message);
         // Stopping would leave a rotation half done, but a reload that has cost one voter must not
         // cost another.
@@ -307,13 +291,36 @@ pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError
         if error.kind != ExitKind::Failed || !context.status().await.is_ok_and(is_up) {
             let rest = members[index + 1..].iter();
             failures.extend(rest.map(|name| format!("{name} was not reloaded")));
-            return Err(CliError::new(error.kind, failures.join("\n")));
+            // The other exit codes would say that nothing changed.
+            let is_partial = index > 0 && !args.change.dry_run && error.kind != ExitKind::TimedOut;
+            let kind = if is_partial { ExitKind::Failed } else { error.kind };
+            return Err(CliError::new(kind, failures.join("\n")));
         }
     }
     if failures.is_empty() {
         Ok(())
     } else {
         Err(CliError::new(ExitKind::Failed, failures.join("\n")))
+    }
+}
+
+/// A witness accepts the request only directly.
+async fn reload_member(context: &Context, args: &ReloadArgs, status: &v1::Status, name: &str) -> Result<(), CliError> {
+    let witness = status.member(name).filter(|member| member.is_witness());
+    let direct = witness.and_then(|it| Some(context.client.for_address(&it.addresses.as_ref()?.peer)));
+    let operation = OperatorRequest {
+        kind: RequestKind::Reload(v1::OnMember { member: name.to_owned() }),
+        description: format!("reload on {name}"),
+        expected_primary: String::new(),
+    };
+    let client = direct.as_ref().unwrap_or(&context.client);
+    match request::submit(client, operation, &args.change, args.waiting).await {
+        // Releases up to 0.2.0 refuse it.
+        Err(error) if error.kind == ExitKind::Refused && witness.is_some() && args.members.is_empty() => {
+            eprintln!("warning: witness {name} was not reloaded; run `systemctl reload clusterd` there");
+            Ok(())
+        }
+        result => context.write(&result?),
     }
 }
 

@@ -71,3 +71,12 @@ pub(super) async fn send_progress(
         }
     }
 }
+
+/// The only message about a request that this member has carried out by itself.
+pub(super) fn ended(request_id: String, result: Result<String, String>) -> v1::AskProgress {
+    let (step, text) = match result {
+        Ok(text) => (v1::RequestStep::Done, text),
+        Err(text) => (v1::RequestStep::Failed, text),
+    };
+    v1::AskProgress { request_id, step: step.into(), text, ..v1::AskProgress::default() }
+}
