@@ -994,8 +994,7 @@ fn settings_in_every_format() {
         changes: vec!["mode sync -> async".to_owned()],
         lowers: vec!["mode async: commits do not wait for any standby".to_owned()],
         notes: vec!["the sync quorum changes one step at a time".to_owned()],
-        settings: None,
-        revision: 0,
+        ..Default::default()
     };
     let text = [true, false].map(|dry| in_every_format(&settings::changed(&done, dry)));
     assert_golden("settings_set.txt", &text.concat());

@@ -169,6 +169,7 @@ fn a_change_names_each_member_on_which_it_has_no_effect() -> Result<()> {
     wait_doctor("work_mem is overridden", true)?;
     wait_doctor("in jit, work_mem", true)?;
     let overridden = format!("NOT in effect on {name}: work_mem: ALTER SYSTEM sets it to 8MB");
+    set(&cluster, "work_mem=31MB", "Stored, but not in effect")?;
     set(&cluster, "work_mem=32MB", &overridden)?;
     set(&cluster, "parameters.work_mem=", &overridden)?;
     std::fs::write(&auto_conf, "")?;
@@ -177,6 +178,7 @@ fn a_change_names_each_member_on_which_it_has_no_effect() -> Result<()> {
 
     cluster.sql(primary, "ALTER DATABASE postgres SET work_mem = '9MB'")?;
     set(&cluster, "work_mem=6MB", "ALTER DATABASE postgres")?;
+    set(&cluster, "shared_buffers=136MB", "Changed:")?;
     set(&cluster, "shared_buffers=144MB", "restart --pending")?;
     cluster.members[standby].kill_host()?;
     wait_until("a change without the standby", WAIT_TIMEOUT, || {

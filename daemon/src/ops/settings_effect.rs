@@ -29,7 +29,18 @@ pub(crate) struct Effect {
     pub(crate) obstacles: Vec<String>,
     /// Where it is in effect, and where that is unknown.
     pub(crate) notes: Vec<String>,
+    /// The members on which even a restart would not put it into effect.
+    pub(crate) ineffective_on: Vec<String>,
     is_awaited: bool,
+}
+
+/// Why a member does not use a change.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    /// An override or a rejection, as text.
+    Lasting(String),
+    /// This parameter needs a restart.
+    Restart(String),
 }
 
 fn parameters(settings: &Settings) -> BTreeMap<(String, String), &String> {
@@ -75,7 +86,7 @@ impl ServerChange {
     fn effect(&self, status: &LocalStatus, lease: &dyn LeaseView) -> Effect {
         let revision = self.min_revision.max(status.state.settings_revision());
         let (mut effect, mut confirmed) = (Effect::default(), Vec::new());
-        let mut obstacles: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        let mut obstacles: BTreeMap<Obstacle, Vec<&str>> = BTreeMap::new();
         let members = topology::members(status, lease.now());
         for (name, _) in status.state.databases() {
             let facts = members.iter().find(|facts| facts.name == name);
@@ -84,6 +95,9 @@ impl ServerChange {
                     None => {}
                     Some(found) if found.is_empty() => confirmed.push(name.as_str()),
                     Some(found) => {
+                        if found.iter().any(|it| matches!(it, Obstacle::Lasting(_))) {
+                            effect.ineffective_on.push(name.to_string());
+                        }
                         for obstacle in found {
                             obstacles.entry(obstacle).or_default().push(name.as_str());
                         }
@@ -96,9 +110,11 @@ impl ServerChange {
             }
         }
         for (obstacle, names) in obstacles {
-            effect
-                .obstacles
-                .push(format!("NOT in effect on {}: {obstacle}", names.join(", ")));
+            let names = names.join(", ");
+            effect.obstacles.push(match obstacle {
+                Obstacle::Lasting(cause) => format!("NOT in effect on {names}: {cause}"),
+                Obstacle::Restart(name) => format!("pending on {names}: {name} needs `clusterctl restart --pending`"),
+            });
         }
         if !confirmed.is_empty() {
             effect
@@ -109,7 +125,7 @@ impl ServerChange {
     }
 
     /// What keeps the change from taking effect on a member. `None` if it is meant for others.
-    fn obstacles(&self, settings: &Settings, report: &MemberReport) -> Option<BTreeSet<String>> {
+    fn obstacles(&self, settings: &Settings, report: &MemberReport) -> Option<BTreeSet<Obstacle>> {
         let of_role = match report.postgres {
             PostgresStatus::Primary(_) => "primary.parameters",
             _ => "standby.parameters",
@@ -130,12 +146,12 @@ impl ServerChange {
                 .rfind(|other| value(other).is_some())
                 && value(higher) != value(prefix)
             {
-                found.insert(format!("{name}: {higher}.{name} takes precedence"));
+                found.insert(Obstacle::Lasting(format!("{name}: {higher}.{name} takes precedence")));
             }
-            found.extend(overrides.get(name).map(|cause| format!("{name}: {cause}")));
+            found.extend(overrides.get(name).map(|cause| Obstacle::Lasting(format!("{name}: {cause}"))));
             let mut pending = report.pending_restart().iter();
             if pending.any(|pending| pending.name.eq_ignore_ascii_case(name)) {
-                found.insert(format!("{name} needs `clusterctl restart --pending`"));
+                found.insert(Obstacle::Restart(name.clone()));
             }
         }
         let rules = cluster_core::model::settings::access::rows(&settings.access);
@@ -149,7 +165,7 @@ impl ServerChange {
                 .iter()
                 .any(|refused| is_changed(&refused.name))
         {
-            found.insert(format!("PostgreSQL rejected {refusal}"));
+            found.insert(Obstacle::Lasting(format!("PostgreSQL rejected {refusal}")));
         }
         is_affected.then_some(found)
     }

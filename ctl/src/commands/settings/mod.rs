@@ -151,6 +151,10 @@ pub async fn change(
     }
     let is_dry_run = message.dry_run;
     let reply = send(context, message).await?;
+    if !reply.ineffective_on.is_empty() {
+        let members = reply.ineffective_on.join(", ");
+        eprintln!("clusterctl: warning: the change is not in effect on {members}");
+    }
     context.write(&changed(&reply, is_dry_run))
 }
 
@@ -205,7 +209,8 @@ pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
     let head = match (reply.changes.is_empty(), is_dry_run) {
         (true, _) => "The settings already have these values.",
         (false, true) => "Would change:",
-        (false, false) => "Changed:",
+        (false, false) if reply.ineffective_on.is_empty() => "Changed:",
+        (false, false) => "Stored, but not in effect on every member:",
     };
     let mut human = format!("{head}\n");
     for change in &reply.changes {
@@ -220,12 +225,15 @@ pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
     }
     let mut rows = vec![vec!["change".to_owned()]];
     rows.extend(reply.changes.iter().map(|change| vec![change.clone()]));
-    let data = serde_json::json!({
+    let mut data = serde_json::json!({
         "dry_run": is_dry_run,
         "changes": reply.changes,
         "lowers": reply.lowers,
         "notes": reply.notes,
     });
+    if !reply.ineffective_on.is_empty() {
+        data["ineffective_on"] = reply.ineffective_on.clone().into();
+    }
     Report { human, data, rows }
 }
 
