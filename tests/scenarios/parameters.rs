@@ -293,7 +293,9 @@ fn a_failed_fallback_ends_the_rolling_restart() -> Result<()> {
     let cluster = ClusterBuilder::new("no-fallback").start()?;
     let standby = (cluster.wait_healthy(WAIT_TIMEOUT)? + 1) % 3;
     cluster.ctl(&["settings", "set", "parameters.shared_buffers=144MB"])?;
-    let auto_conf = cluster.members[standby].data_dir().join("postgresql.auto.conf");
+    let auto_conf = cluster.members[standby]
+        .data_dir()
+        .join("postgresql.auto.conf");
     std::fs::write(&auto_conf, "shared_preload_libraries = 'uninstalled'\n")?;
     let roll = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", "90s"]);
     let output = format!("{:#}", roll.expect_err("the standby cannot start"));

@@ -164,7 +164,10 @@ fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {
 
 #[test]
 fn reload_reaches_a_witness_and_outlasts_its_own_token() -> Result<()> {
-    let cluster = ClusterBuilder::new("reload-token").members(2, 1).preset("wan").start()?;
+    let cluster = ClusterBuilder::new("reload-token")
+        .members(2, 1)
+        .preset("wan")
+        .start()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (old, new) = ("the-old-secret-0123456789", "the-new-secret-0123456789");
     let run = |token: &str, arguments: &[&str]| -> Result<String> {
@@ -372,10 +375,15 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     old.sign(&cluster)?;
     cluster.members[standby].terminate_daemon()?;
     cluster.members[standby].start()?;
-    let expected = format!("refuses security.tls_cert of {}", cluster.members[standby].host.address);
-    wait_until(&expected, WAIT_TIMEOUT, || match ctl(&cluster, &["status", "-o", "json"]) {
-        Ok(text) if text.contains(&expected) => Ok(()),
-        other => Err(format!("{other:?}")),
+    let expected = format!(
+        "refuses security.tls_cert of {}",
+        cluster.members[standby].host.address
+    );
+    wait_until(&expected, WAIT_TIMEOUT, || {
+        match ctl(&cluster, &["status", "-o", "json"]) {
+            Ok(text) if text.contains(&expected) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })?;
     let log = std::fs::read_to_string(cluster.members[standby].log())?;
     ensure!(log.contains("certificate does not verify"), "{log}");

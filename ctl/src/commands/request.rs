@@ -200,7 +200,10 @@ impl Submission<'_> {
                     return Ok(None);
                 }
                 // A reload may have replaced the token, which another member may still accept.
-                Err(status) if CliError::from_status(&status).kind == ExitKind::NotAllowed && (self.was_sent || is_reload) => {
+                Err(status)
+                    if CliError::from_status(&status).kind == ExitKind::NotAllowed
+                        && (self.was_sent || is_reload) =>
+                {
                     denial = Some(CliError::from_status(&status));
                     continue;
                 }
@@ -254,7 +257,12 @@ impl Submission<'_> {
             return Err(CliError::new(ExitKind::TimedOut, text));
         };
         let is_end = matches!(found.step(), RequestStep::Done | RequestStep::Failed);
-        Ok(is_end.then(|| AskProgress { step: found.step, to: found.to, text: found.text, ..AskProgress::default() }))
+        Ok(is_end.then(|| AskProgress {
+            step: found.step,
+            to: found.to,
+            text: found.text,
+            ..AskProgress::default()
+        }))
     }
 }
 

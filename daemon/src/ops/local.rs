@@ -153,7 +153,12 @@ impl LocalControl for LocalOperations {
         Some(self.advisor.advice(&state))
     }
 
-    async fn reload_witness(&self, member: &MemberName, id: &str, dry_run: bool) -> Option<Result<String, String>> {
+    async fn reload_witness(
+        &self,
+        member: &MemberName,
+        id: &str,
+        dry_run: bool,
+    ) -> Option<Result<String, String>> {
         if *member != self.me || self.postgres.is_some() {
             return None;
         }

@@ -20,7 +20,12 @@ pub trait LocalControl: Send + Sync {
     async fn collect(&self, extra_files: Vec<(String, String)>) -> Diagnostics;
     /// Reloads `member` if it is this member and a witness, and returns the message for the operator.
     /// If the daemon re-executes itself, repeating the call with the same `id` returns the result.
-    async fn reload_witness(&self, _member: &MemberName, _id: &str, _dry_run: bool) -> Option<Result<String, String>> {
+    async fn reload_witness(
+        &self,
+        _member: &MemberName,
+        _id: &str,
+        _dry_run: bool,
+    ) -> Option<Result<String, String>> {
         None
     }
     /// This member's weak security settings, or `None` if they are not known.

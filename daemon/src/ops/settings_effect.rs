@@ -113,7 +113,9 @@ impl ServerChange {
             let names = names.join(", ");
             effect.obstacles.push(match obstacle {
                 Obstacle::Lasting(cause) => format!("NOT in effect on {names}: {cause}"),
-                Obstacle::Restart(name) => format!("pending on {names}: {name} needs `clusterctl restart --pending`"),
+                Obstacle::Restart(name) => {
+                    format!("pending on {names}: {name} needs `clusterctl restart --pending`")
+                }
             });
         }
         if !confirmed.is_empty() {
@@ -146,9 +148,15 @@ impl ServerChange {
                 .rfind(|other| value(other).is_some())
                 && value(higher) != value(prefix)
             {
-                found.insert(Obstacle::Lasting(format!("{name}: {higher}.{name} takes precedence")));
+                found.insert(Obstacle::Lasting(format!(
+                    "{name}: {higher}.{name} takes precedence"
+                )));
             }
-            found.extend(overrides.get(name).map(|cause| Obstacle::Lasting(format!("{name}: {cause}"))));
+            found.extend(
+                overrides
+                    .get(name)
+                    .map(|cause| Obstacle::Lasting(format!("{name}: {cause}"))),
+            );
             let mut pending = report.pending_restart().iter();
             if pending.any(|pending| pending.name.eq_ignore_ascii_case(name)) {
                 found.insert(Obstacle::Restart(name.clone()));

@@ -24,6 +24,7 @@ fn builtin_tls_is_enabled_required_and_rotated_without_a_failed_write() -> Resul
     wait_verified_replication(&cluster, primary)?;
     ensure!(cluster.ctl(&["list"]).is_err(), "plain gRPC is accepted");
     ensure!(cluster.get(primary, "/cluster")?.status != 200);
+    ensure!(cluster.get(primary, "/metrics")?.status == 403);
     ensure!(cluster.get(primary, "/primary")?.status == 200);
 
     let before = operator::tls_status(&cluster)?;

@@ -129,7 +129,6 @@ fn external_tls_is_enabled_in_stages_without_a_failover() -> Result<()> {
     ensure!(cluster.ctl(&["dsn"]).is_err(), "plain gRPC is accepted");
     ensure!(cluster.wait_primary(WAIT_TIMEOUT)? == primary);
     ensure!(cluster.get(primary, "/cluster")?.status == 403);
-    ensure!(cluster.get(primary, "/metrics")?.status == 403);
     let mut curl = cluster.clients.command(Path::new("curl"));
     curl.args([
         "--silent",

@@ -279,7 +279,9 @@ pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError
     }
     let mut failures = Vec::new();
     for (index, member) in members.iter().enumerate() {
-        let Err(error) = Box::pin(reload_member(context, args, &status, member)).await else { continue };
+        let Err(error) = Box::pin(reload_member(context, args, &status, member)).await else {
+            continue;
+        };
         failures.push(error.message);
         // Stopping would leave a rotation half done, but a reload that has cost one voter must not
         // cost another.
@@ -293,7 +295,11 @@ pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError
             failures.extend(rest.map(|name| format!("{name} was not reloaded")));
             // The other exit codes would say that nothing changed.
             let is_partial = index > 0 && !args.change.dry_run && error.kind != ExitKind::TimedOut;
-            let kind = if is_partial { ExitKind::Failed } else { error.kind };
+            let kind = if is_partial {
+                ExitKind::Failed
+            } else {
+                error.kind
+            };
             return Err(CliError::new(kind, failures.join("\n")));
         }
     }
@@ -305,19 +311,31 @@ pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError
 }
 
 /// A witness accepts the request only directly.
-async fn reload_member(context: &Context, args: &ReloadArgs, status: &v1::Status, name: &str) -> Result<(), CliError> {
+async fn reload_member(
+    context: &Context,
+    args: &ReloadArgs,
+    status: &v1::Status,
+    name: &str,
+) -> Result<(), CliError> {
     let witness = status.member(name).filter(|member| member.is_witness());
-    let direct = witness.and_then(|it| Some(context.client.for_address(&it.addresses.as_ref()?.peer)));
+    let direct =
+        witness.and_then(|it| Some(context.client.for_address(&it.addresses.as_ref()?.peer)));
     let operation = OperatorRequest {
-        kind: RequestKind::Reload(v1::OnMember { member: name.to_owned() }),
+        kind: RequestKind::Reload(v1::OnMember {
+            member: name.to_owned(),
+        }),
         description: format!("reload on {name}"),
         expected_primary: String::new(),
     };
     let client = direct.as_ref().unwrap_or(&context.client);
     match request::submit(client, operation, &args.change, args.waiting).await {
         // Releases up to 0.2.0 refuse it.
-        Err(error) if error.kind == ExitKind::Refused && witness.is_some() && args.members.is_empty() => {
-            eprintln!("warning: witness {name} was not reloaded; run `systemctl reload clusterd` there");
+        Err(error)
+            if error.kind == ExitKind::Refused && witness.is_some() && args.members.is_empty() =>
+        {
+            eprintln!(
+                "warning: witness {name} was not reloaded; run `systemctl reload clusterd` there"
+            );
             Ok(())
         }
         result => context.write(&result?),

@@ -21,7 +21,11 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(15);
 static REFUSED: Mutex<BTreeMap<String, (Instant, String)>> = Mutex::new(BTreeMap::new());
 
 pub(super) fn note_refused(host: &str, error: &io::Error) {
-    warn("could not verify the certificate in another member's security.tls_cert", host, error);
+    warn(
+        "could not verify the certificate in another member's security.tls_cert",
+        host,
+        error,
+    );
     let text = format!("this member refuses security.tls_cert of {host}: {error}");
     let mut refused = REFUSED.lock().unwrap_or_else(PoisonError::into_inner);
     refused.insert(host.to_owned(), (Instant::now(), text));

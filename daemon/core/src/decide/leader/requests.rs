@@ -446,7 +446,12 @@ pub fn member_requests(view: &ClusterView) -> Verdict {
                     Some(Ok(())) => {}
                     Some(Err(why)) => return fail(request, why),
                     None if awaits_start(view, request, report) => continue,
-                    None => return fail(request, format!("{member} has not started: {}", report.verdict)),
+                    None => {
+                        return fail(
+                            request,
+                            format!("{member} has not started: {}", report.verdict),
+                        );
+                    }
                 }
             }
             return done(

@@ -20,8 +20,14 @@ pub(super) fn restart_result(report: &MemberReport) -> Option<Result<(), String>
                  the settings, or remove the cause and run `clusterctl restart {name}`"
             )))
         }
-        (PostgresStatus::Stopped(_), _) if report.not_promotable.iter().any(|it| it == CANNOT_START) => {
-            let problem = report.health.checks.get(LAST_ACTION).and_then(|it| it.problem());
+        (PostgresStatus::Stopped(_), _)
+            if report.not_promotable.iter().any(|it| it == CANNOT_START) =>
+        {
+            let problem = report
+                .health
+                .checks
+                .get(LAST_ACTION)
+                .and_then(|it| it.problem());
             let cause = problem.map_or(&report.verdict, |problem| &problem.message);
             Some(Err(format!("{name} {CANNOT_START}: {cause}")))
         }

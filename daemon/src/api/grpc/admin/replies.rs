@@ -78,5 +78,10 @@ pub(super) fn ended(request_id: String, result: Result<String, String>) -> v1::A
         Ok(text) => (v1::RequestStep::Done, text),
         Err(text) => (v1::RequestStep::Failed, text),
     };
-    v1::AskProgress { request_id, step: step.into(), text, ..v1::AskProgress::default() }
+    v1::AskProgress {
+        request_id,
+        step: step.into(),
+        text,
+        ..v1::AskProgress::default()
+    }
 }
