@@ -42,12 +42,9 @@ fn lifecycle_on(major: u32) -> Result<()> {
 }
 
 fn lifecycle(major: u32, rewinds: bool) -> Result<()> {
-    // With the default `seal_patience` of one second, a busy machine can make the target too slow
-    // to seal, and it is skipped.
-    let wanted = ClusterBuilder::new(&format!("major-{major}"))
+    let mut cluster = ClusterBuilder::new(&format!("major-{major}"))
         .major(major)
-        .config("\n[settings]\nseal_patience = \"5s\"\n");
-    let mut cluster = wanted.start()?;
+        .start()?;
     let drill = Drill::begin(&cluster)?;
     let old = drill.primary;
     let version = cluster.sql(old, "SHOW server_version_num")?;

@@ -48,8 +48,10 @@ pub fn end_of_wal(segments: &Segments, from: Lsn) -> io::Result<Option<Lsn>> {
     if reader.skip_continuation()? {
         // The checksum of a skipped record is unknown, but the caller knows WAL up to `from`.
         end = (reader.position == from.0).then_some(from);
-        while reader.read_record()?.is_some() {
+        let mut record = reader.read_first_record(segments)?;
+        while record.is_some() {
             end = Some(Lsn(reader.position));
+            record = reader.read_record()?;
         }
     }
     segments.require_none_written_after(Lsn(reader.position))?;
@@ -69,20 +71,12 @@ pub enum Next {
 
 /// What follows the record that ends at `end`.
 pub fn after(segments: &Segments, end: Lsn) -> io::Result<Next> {
-    let Some(Some(pages)) = if_exists(Pages::open(segments, end, &|_| Ok(())))? else {
+    let Some(mut reader) = Reader::at(segments, end.0)? else {
         return Ok(Next::End);
     };
-    let mut reader = Reader {
-        position: end.0,
-        previous: None,
-        keeps_body: |_, _| false,
-        pages,
-    };
-    // The rest of a page in a recycled segment can hold a valid record that is a segment or more older.
-    let is_current = |record: &Record| {
-        record.start - u64::from_ne_bytes(field(&record.header, XL_PREV)) <= segments.size
-    };
-    Ok(match reader.read_record()? {
+    // A record left in a recycled segment is a segment or more older, and its predecessor may be gone.
+    let is_current = |record: &Record| record.start - record.link() <= segments.size;
+    Ok(match reader.read_first_record(segments)? {
         Some(record) if is_current(&record) => Next::Record,
         None if reader.position / segments.size > end.0 / segments.size => Next::TornRecord,
         Some(_) | None => Next::End,
@@ -142,7 +136,46 @@ struct Reader<'a> {
     previous: Option<u64>,
 }
 
-impl Reader<'_> {
+/// Where the record that starts at `link` ends, which must be in the segment of `expected` if it starts
+/// in one that is gone. `None` if that cannot be read.
+fn end_of_record(segments: &Segments, link: u64, expected: u64) -> Option<u64> {
+    if let Some(mut reader) = Reader::at(segments, link).ok()? {
+        return Some(reader.read_record().ok()??.end);
+    }
+    let mut reader = Reader::at(segments, expected - expected % segments.size).ok()??;
+    reader.skip_continuation().ok()?.then_some(reader.position)
+}
+
+impl<'a> Reader<'a> {
+    /// `None` if the segment of `position` is missing or not written.
+    fn at(segments: &'a Segments, position: u64) -> io::Result<Option<Reader<'a>>> {
+        let pages = if_exists(Pages::open(segments, Lsn(position), &|_| Ok(())))?;
+        Ok(pages.flatten().map(|pages| Reader {
+            position,
+            previous: None,
+            keeps_body: |_, _| false,
+            pages,
+        }))
+    }
+
+    /// Like [`Self::read_record`], but verifies the link to a previous record that was not read.
+    ///
+    /// A WAL receiver writes partial pages, and the rest of a page can hold valid records from another
+    /// position: in a recycled segment, and in the first one of a timeline, which a promotion pads
+    /// with copies of one page.
+    fn read_first_record(&mut self, segments: &Segments) -> io::Result<Option<Record>> {
+        let start = self.position;
+        let Some(record) = self.read_record()? else {
+            return Ok(None);
+        };
+        let is_stale = !start.is_multiple_of(self.pages.size())
+            && end_of_record(segments, record.link(), start).is_some_and(|end| end != start);
+        if is_stale {
+            self.position = start;
+        }
+        Ok((!is_stale).then_some(record))
+    }
+
     /// Moves past the rest of a record that started on an earlier page. False if WAL ends in it.
     fn skip_continuation(&mut self) -> io::Result<bool> {
         while let Some(page) = self.pages.read(self.position)? {
@@ -187,7 +220,7 @@ impl Reader<'_> {
 
     fn accept(&mut self, record: &Record) -> bool {
         let header = &record.header;
-        let link = u64::from_ne_bytes(field(header, XL_PREV));
+        let link = record.link();
         let is_linked = self
             .previous
             .map_or(link < record.start, |previous| link == previous);
@@ -228,6 +261,11 @@ impl Record {
 
     pub fn xid(&self) -> u32 {
         u32::from_ne_bytes(field(&self.header, XL_XID))
+    }
+
+    /// Where the previous record starts.
+    fn link(&self) -> u64 {
+        u64::from_ne_bytes(field(&self.header, XL_PREV))
     }
 
     fn remaining(&self) -> usize {

@@ -150,6 +150,28 @@ fn a_stale_record_with_a_valid_checksum_does_not_count() {
     assert_eq!(wal.end(START), Some(end));
 }
 
+/// A promotion fills the rest of the new timeline's first segment with copies of an earlier page.
+#[test]
+fn a_copy_of_an_earlier_record_does_not_count_as_the_first_one_read() {
+    for (before, is_removed) in [(100, false), (SEGMENT, false), (SEGMENT, true)] {
+        let mut wal = Wal::new();
+        wal.record(0, 2 * PAGE);
+        wal.record(0, before - 100);
+        let earlier = wal.previous;
+        wal.record(0, 100);
+        let end = wal.record(0, PAGE);
+        wal.previous = earlier;
+        wal.record(0, 24);
+        let found = wal.read(end, |segments| {
+            if is_removed {
+                fs::remove_file(segments.path(START)).expect("removed");
+            }
+            assert_eq!(after(segments, end).ok(), Some(Next::End));
+        });
+        assert_eq!(found, Ok(Some(end)), "{before} {is_removed}");
+    }
+}
+
 #[test]
 fn a_switch_ends_its_segment_and_recycled_segments_are_ignored() {
     let mut wal = Wal::new();
