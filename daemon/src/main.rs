@@ -199,7 +199,8 @@ fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
 fn check_config(config: &Config, path: &Path) -> ExitCode {
     let mut review = Review::default();
     let checked = as_postgres_user(config, async {
-        review = Review::before_loading(config).await;
+        let peers = clusterd::runtime::client_file::endpoints(&config.state_dir);
+        review = Review::before_loading(config, peers).await;
         takeover::config_problems(config).await
     });
     for warning in config.warnings.iter().chain(&review.warnings) {

@@ -97,6 +97,17 @@ fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
         }
     })?;
     wait_site(&cluster, primary, "west")?;
+    let wait_reported = |is_wanted: bool| {
+        wait_until("the check daemon-config", WAIT_TIMEOUT, || {
+            match cluster.ctl(&["status"]) {
+                Ok(text) if text.contains("daemon-config") == is_wanted => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+    };
+    wait_reported(true)?;
+    cluster.edit_config(primary, "colour = [1]\n", "")?;
+    wait_reported(false)?;
 
     ensure!(
         cluster.members[primary].daemon_pid()? == pid,
@@ -188,7 +199,8 @@ fn reload_reaches_a_witness_and_outlasts_its_own_token() -> Result<()> {
     run(new, &["reload", witness])?;
     ensure!(run(old, &["reload", witness]).is_err());
     run(old, &["reload", first, second])?;
-    ensure!(run(old, &["reload"]).is_err());
+    let message = format!("{:#}", run(old, &["reload"]).expect_err("the old token"));
+    ensure!(message.contains("systemctl reload clusterd"), "{message}");
     cluster.finish()
 }
 
@@ -345,6 +357,9 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     println!("three reloads of three members: {:.1?}", begun.elapsed());
     ensure!(is_signed_by("new")? == [true; 3]);
     ensure!(is_signed_by("old")? == [false; 3]);
+    let refused = cluster.ctl(&["--tls-ca", &old_authority, "status"]);
+    let message = format!("{:#}", refused.expect_err("the old CA"));
+    ensure!(message.contains("Pass the CA"), "{message}");
     let log = std::fs::read_to_string(cluster.members[0].log())?;
     ensure!(
         log.contains("refused the certificate in security.tls_cert"),

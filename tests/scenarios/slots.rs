@@ -272,6 +272,7 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported() -> Result<
     cluster.sql(old, "ALTER SUBSCRIPTION feed ENABLE")?;
     let remedy = "ALTER SUBSCRIPTION feed SET (synchronous_commit = on)";
     wait_status(&cluster, "DEGRADED", remedy)?;
+    wait_status(&cluster, "DEGRADED", "as root on")?;
     cluster.sql(old, remedy)?;
     cluster.sql(
         old,

@@ -38,12 +38,19 @@ pub struct Review {
     /// Those that a working configuration can have.
     pub warnings: Vec<String>,
     expiries: Vec<(&'static str, i64)>,
+    /// The members' gRPC addresses.
+    peers: Vec<String>,
 }
 
 impl Review {
     /// Reviews the files of `config`, and compares them with what the running members use.
-    pub async fn before_loading(config: &Config) -> Review {
-        let mut review = Review::default();
+    /// `peers` are the last known addresses of the members, which `[[members]]` may lack.
+    pub async fn before_loading(config: &Config, mut peers: Vec<String>) -> Review {
+        peers.extend(config.members.iter().map(|it| it.address.clone()));
+        let mut review = Review {
+            peers,
+            ..Review::default()
+        };
         if let Some(tls) = &config.security.tls {
             load_saved(&config.state_dir, tls);
             review.add_new_files(config, tls).await;
@@ -106,6 +113,7 @@ impl Review {
                 self.problems.push(line("security.tls_ca", authority, text));
             }
         }
+        self.add_name(config, certificate, new, defect.as_ref());
         self.add_own(certificate, defect, may_be_untrusted);
     }
 
@@ -129,8 +137,35 @@ impl Review {
             self.problems
                 .push(line("security.tls_cert", certificate, text));
         }
+        self.add_name(config, certificate, used, defect.as_ref());
         // If the others do not trust it either, `inbound-calls` or `daemon` fails.
         self.add_own(certificate, defect, true);
+    }
+
+    /// Where only clients verify the certificate, it may be for a name that only they know. One for
+    /// another member's host is a mistake.
+    fn add_name(&mut self, config: &Config, path: &Path, chain: &Chain, known: Option<&Defect>) {
+        let host = |address: &String| Some(address.parse::<Address>().ok()?.host().to_owned());
+        let unnamed = host(&config.advertise.peer).filter(|own| !chain.names(own));
+        let (Some(own), None | Some(Defect::Untrusted(_))) = (unnamed, known) else {
+            return;
+        };
+        let other = self
+            .peers
+            .iter()
+            .filter_map(host)
+            .find(|it| chain.names(it));
+        let (list, text) = match other {
+            Some(other) => (
+                &mut self.problems,
+                format!("it is for another member's host, {other}, and not for {own}"),
+            ),
+            None => (
+                &mut self.warnings,
+                format!("it is not valid for {own}, so clusterctl cannot connect to that address"),
+            ),
+        };
+        list.push(line("security.tls_cert", path, text));
     }
 
     fn add_own(&mut self, path: &Path, defect: Option<Defect>, may_be_untrusted: bool) {
@@ -238,6 +273,9 @@ pub async fn watch(config: Arc<Config>, tls: Tls, store: ClusterStore, findings:
         let state = Arc::clone(&store.state().state);
         let checks = tokio::task::spawn_blocking(move || {
             let mut review = Review::default();
+            review
+                .peers
+                .extend(state.members.values().map(|it| it.addresses.peer.clone()));
             review.add_running(&config, &tls, state.members.len());
             if state.databases().count() > 1 {
                 review.add_postgres(&config, &BTreeMap::new());

@@ -1,7 +1,7 @@
 //! Keeps the members' addresses and the built-in CA in the state directory, so that `clusterctl` on
 //! this host follows changes of both, even while this daemon is stopped.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +44,16 @@ pub(super) async fn run(
             return;
         }
     }
+}
+
+/// The members' addresses as last written. Empty before the first start.
+pub fn endpoints(state_dir: &Path) -> Vec<String> {
+    let read = || {
+        let bytes = std::fs::read(state_dir.join(FILE)).ok()?;
+        let mut file: serde_json::Value = serde_json::from_slice(&bytes).ok()?;
+        serde_json::from_value(file.get_mut("endpoints")?.take()).ok()
+    };
+    read().unwrap_or_default()
 }
 
 /// This member comes first, because it is the nearest.

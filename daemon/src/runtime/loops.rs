@@ -157,6 +157,9 @@ pub(super) fn start_loops(
     start_inheritance(&subsystems, &hold);
     subsystems.start_member_loop(&hold, components.leaving.subscribe());
     subsystems.start_certificates(&hold, components.secret, components.tls);
+    let config_check =
+        super::config_check::run(subsystems.reexec.clone(), Arc::clone(&subsystems.findings));
+    subsystems.io_runtime.spawn(config_check);
     subsystems.start_drills();
     subsystems.start_reporter();
     subsystems.start_leader_loop();

@@ -3,8 +3,9 @@
 //! The startup order is disk, listeners, Raft, PostgreSQL, control loops. Shutdown runs in reverse
 //! and leaves PostgreSQL running.
 
-mod client_file;
+pub mod client_file;
 mod components;
+mod config_check;
 pub mod deferred;
 pub mod forget;
 mod from_config;

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -130,23 +130,42 @@ impl Reexec {
         Ok(ReloadOutcome::default())
     }
 
-    /// Validates the files by running the executable with `--check-config`.
-    pub async fn check(&self) -> Result<(), CheckError> {
+    /// Runs the executable with this process's arguments and `flag`.
+    async fn run_with(&self, flag: &str) -> Result<Output, CheckError> {
         let mut command = tokio::process::Command::new(&self.executable);
         command
             .args(&self.arguments)
-            .arg("--check-config")
+            .arg(flag)
             .stdin(Stdio::null())
             .kill_on_drop(true);
         // Secret files may be readable only by root.
         sys::own_session_as_root(command.as_std_mut());
         let output = tokio::time::timeout(CHECK_TIMEOUT, command.output()).await;
-        let output = output
+        output
             .map_err(|_elapsed| CheckError::TimedOut)?
             .map_err(|source| CheckError::Run {
                 executable: self.executable.clone(),
                 source,
-            })?;
+            })
+    }
+
+    /// Why a new daemon could not load the files, if it could not. This is only the first line of the
+    /// error, because the others may quote a secret.
+    pub async fn load_error(&self) -> Result<Option<String>, CheckError> {
+        // Unlike `--check-config`, this fails only for what prevents a start.
+        let output = self.run_with("--dump-config").await?;
+        let text = String::from_utf8_lossy(&output.stderr);
+        let line = text.lines().next().filter(|_| !output.status.success());
+        Ok(line.map(|line| {
+            line.trim_start_matches("clusterd: ")
+                .trim_end_matches(':')
+                .to_owned()
+        }))
+    }
+
+    /// Validates the files by running the executable with `--check-config`.
+    pub async fn check(&self) -> Result<(), CheckError> {
+        let output = self.run_with("--check-config").await?;
         if output.status.success() {
             Ok(())
         } else {

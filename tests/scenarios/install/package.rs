@@ -41,6 +41,14 @@ fn an_upgrade_keeps_sessions_and_a_purge_keeps_data() -> Result<()> {
     db2.sh(&format!("clusterctl join {}", invitation.trim()))?;
     witness.sh(&format!("clusterctl join --witness {}", invitation.trim()))?;
     db1.sh(WAIT_HEALTHY)?;
+    for machine in [&db1, &witness] {
+        machine.sh("test -d /etc/clusterd/clusterd.toml.d")?;
+    }
+    let refusal = witness.sh("! clusterctl query -c 'SELECT 1' 2>&1")?;
+    ensure!(
+        refusal.contains("--username") && !refusal.contains("Password for"),
+        "{refusal}"
+    );
     query(&db1, "CREATE TABLE kept AS SELECT 42 AS answer")?;
 
     let session = open_session(&db1)?;

@@ -30,6 +30,8 @@ enum Login {
     },
     /// As the application's role.
     Password { user: String, password: String },
+    /// A witness has no credentials, and a prompt for the password of `root` would mislead.
+    NoPrompt,
 }
 
 /// Replaces this process with psql. Returns only on failure.
@@ -45,6 +47,9 @@ pub async fn run(context: &Context, args: &Query) -> Result<(), CliError> {
     let mut file = args.file.clone();
     match root_login(context, args).await? {
         None => {}
+        Some(Login::NoPrompt) => {
+            psql.arg("--no-password");
+        }
         Some(Login::Password { user, password }) => {
             psql.env("PGUSER", user).env("PGPASSWORD", password);
         }
@@ -108,8 +113,16 @@ async fn root_login(context: &Context, args: &Query) -> Result<Option<Login>, Cl
     let own = status
         .member(&name)
         .filter(|own| own.addresses().peer == peer);
-    let (Some(own), Some(postgres)) = (own, config.postgres) else {
-        return Ok(None);
+    let (own, postgres) = match (own, config.postgres) {
+        (Some(own), Some(postgres)) => (own, postgres),
+        (Some(_), None) if args.username.is_none() => {
+            eprintln!(
+                "clusterctl: a witness has no database login; run this as root on the server's \
+                 host, or pass --username"
+            );
+            return Ok(Some(Login::NoPrompt));
+        }
+        _ => return Ok(None),
     };
     let is_local = match (&args.member, args.role) {
         (Some(member), _) => *member == name,

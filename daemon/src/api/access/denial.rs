@@ -49,7 +49,8 @@ impl Denial {
                 "this operation requires the admin token (see --token-file)"
             }
             Denial::Token(TokenProblem::Mismatch) => {
-                "the token does not match this member's admin token"
+                "the token does not match this member's admin token (if its token file was \
+                 replaced, run `systemctl reload clusterd` on its host)"
             }
             Denial::Token(TokenProblem::Unknown) => "the token is unknown or has been revoked",
             Denial::Token(TokenProblem::Expired) => "the token has expired",

@@ -23,7 +23,7 @@ impl BackgroundTasks {
             return;
         }
         let result = match self.postgres.slots().unsafe_subscriptions().await {
-            Ok(found) => combine(found.iter().map(describe)),
+            Ok(found) => combine(found.iter().map(|it| describe(it, view.me.as_str()))),
             Err(error) => CheckResult::failed(
                 format!("could not read pg_subscription: {}", error.short_message()),
                 "check the server log",
@@ -34,7 +34,7 @@ impl BackgroundTasks {
     }
 }
 
-fn describe(subscription: &UnsafeSubscription) -> (String, String) {
+fn describe(subscription: &UnsafeSubscription, primary: &str) -> (String, String) {
     let UnsafeSubscription {
         name,
         database,
@@ -47,7 +47,7 @@ fn describe(subscription: &UnsafeSubscription) -> (String, String) {
              failover can lose rows that its publisher will not resend"
         ),
         format!(
-            "run `clusterctl query --dbname={} -c {}`",
+            "run `clusterctl query --dbname={} -c {}` as root on {primary}",
             quote(database),
             quote(&alter)
         ),

@@ -72,6 +72,12 @@ impl Chain {
         })
     }
 
+    /// Whether the leaf is issued for `host`.
+    pub fn names(&self, host: &str) -> bool {
+        let leaf = self.presented.first().map(ParsedCertificate::try_from);
+        matches!((leaf, ServerName::try_from(host)), (Some(Ok(leaf)), Ok(name)) if verify_server_name(&leaf, &name).is_ok())
+    }
+
     fn verify_with_rustls(&self, usage: Usage<'_>) -> Result<(), Error> {
         let (leaf, rest) = self
             .presented
@@ -286,6 +292,7 @@ mod tests {
     fn defects_are_found_for_members_and_for_postgres() {
         let (past, future) = (date_time_ymd(2001, 1, 1), date_time_ymd(3000, 1, 1));
         let good = chain(|_| {});
+        assert!(good.names("db1.test") && !good.names("db2.test") && !good.names("127.0.0.1"));
         let [mut incomplete, mut reversed, mut other_root] = [(); 3].map(|()| good.clone());
         incomplete.presented.pop();
         reversed.presented.reverse();

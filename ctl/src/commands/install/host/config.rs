@@ -16,7 +16,8 @@ use crate::exit::CliError;
 
 /// The name of the daemon's configuration file.
 pub const FILE: &str = "clusterd.toml";
-const DROP_INS: &str = "clusterd.toml.d";
+/// The name of the directory of its drop-ins.
+pub const DROP_INS: &str = "clusterd.toml.d";
 const HEADER: &str = "\
 # Written by clusterctl during installation. Put your own settings in clusterd.toml.d/*.toml, then
 # run `systemctl reload clusterd`. The list of members is not updated; `clusterctl members list`

@@ -166,6 +166,11 @@ impl Host {
                 }
                 files::write(&path, &format!("{value}\n"), 0o600)?;
             }
+            let drop_ins = config_path(config::DROP_INS);
+            if drop_ins.symlink_metadata().is_err() {
+                links::create_directory(&drop_ins, 0o755, None)
+                    .map_err(|cause| files::error("create", &drop_ins, cause))?;
+            }
             Ok(())
         })?;
         let text = config::render(member, secrets, Path::new(CONFIG_DIR))?;

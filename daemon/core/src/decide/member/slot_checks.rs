@@ -226,7 +226,8 @@ fn declare(name: &str, definition: &PermanentSlot) -> String {
 fn drop_slot(view: &SlotsView, name: &str) -> String {
     let member = view.me;
     format!(
-        "run `clusterctl query --member {member} -c \"SELECT pg_drop_replication_slot('{name}')\"`"
+        "run `clusterctl query --member {member} -c \"SELECT pg_drop_replication_slot('{name}')\"` \
+         as root on {member}"
     )
 }
 
