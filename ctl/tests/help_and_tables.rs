@@ -723,6 +723,26 @@ fn dr_status_shows_met_and_breached_objectives() {
         assert!(shown.contains(part), "{part}: {shown}");
     }
 
+    // Manual runs that followed the scheduled ones.
+    let mut manual = objectives_met();
+    manual.jobs = vec![
+        v1::Job {
+            kind: "backup".to_owned(),
+            last_success_unix_ms: Some(NOW - 60_000),
+            ..v1::Job::default()
+        },
+        v1::Job {
+            kind: "verification".to_owned(),
+            state: "failing".to_owned(),
+            problem: Some(v1::Problem::default()),
+            ..v1::Job::default()
+        },
+    ];
+    let shown = of(&manual).human;
+    assert!(shown.contains("last succeeded 1 min ago"), "{shown}");
+    assert!(shown.contains("Restorable   UNCERTAIN"), "{shown}");
+    assert!(!shown.contains("SUCCESSFUL"), "{shown}");
+
     let nothing = of(&healthy_cluster());
     assert!(
         nothing.human.contains("No recovery objectives are set"),

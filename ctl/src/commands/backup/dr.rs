@@ -147,12 +147,12 @@ pub fn report(status: &v1::Status, now: u64, paint: Paint) -> Report {
         let (is_good, text) = describe_recovery_window(status, audit, now);
         let line = if is_good { text } else { paint.bad(&text) };
         let _ = writeln!(human, "{:<13}{line}", "Restorable");
-    } else if archive_job(status).is_some() {
+    } else if find_job(status, JobKind::Archive.as_str()).is_some() {
         let line = "unknown: no member that can read the repository has audited it";
         let _ = writeln!(human, "{:<13}{line}", "Restorable");
     }
     for (name, job) in schedules(status) {
-        let (is_good, text) = describe_job(name, job, now);
+        let (is_good, text) = describe_job(status, name, job, now);
         let line = if is_good { text } else { paint.bad(&text) };
         let _ = writeln!(human, "{name:<13}{line}");
     }
@@ -178,11 +178,11 @@ pub fn report(status: &v1::Status, now: u64, paint: Paint) -> Report {
     Report { human, data, rows }
 }
 
-fn archive_job(status: &v1::Status) -> Option<&v1::Job> {
+fn find_job<'a>(status: &'a v1::Status, kind: &str) -> Option<&'a v1::Job> {
     status
         .jobs
         .iter()
-        .find(|job| job.kind == JobKind::Archive.as_str())
+        .find(|job| job.kind.eq_ignore_ascii_case(kind))
 }
 
 /// The range is open-ended only with recent evidence that the primary archives its WAL.
@@ -193,8 +193,15 @@ fn describe_range(status: &v1::Status, start: &str, now: u64) -> String {
         .find(|member| member.name == status.primary);
     let archive = primary.and_then(|member| member.archive.as_ref());
     let is_working = archive.is_some_and(|archive| archive.failure.is_empty())
-        && archive_job(status).is_none_or(|job| job.problem.is_none());
+        && find_job(status, JobKind::Archive.as_str()).is_none_or(|job| job.problem.is_none());
+    let verification = find_job(status, JobKind::Verification.as_str());
+    if verification.is_some_and(|job| job.state == "failing") {
+        return format!("UNCERTAIN since {start}: verification is failing");
+    }
+    let mut audit = status.audit.iter();
+    let is_audited = audit.all(|audit| audit.failure.is_empty() && audit.problems.is_empty());
     match archive.and_then(|archive| archive.recoverable_unix_ms) {
+        Some(_) if is_working && !is_audited => format!("UNCERTAIN since {start}"),
         Some(end) if is_working && now.saturating_sub(end) < RECENT_ARCHIVING_MS => {
             format!("any point since {start}")
         }
@@ -335,25 +342,44 @@ fn cells(objective: &v1::Objective) -> Vec<String> {
 
 /// Describes a scheduled job: its last success, its schedule and its latest run. The flag is false
 /// if the latest run failed.
-pub fn describe_job(name: &str, job: &v1::ScheduledBackups, now: u64) -> (bool, String) {
+pub fn describe_job(
+    status: &v1::Status,
+    name: &str,
+    job: &v1::ScheduledBackups,
+    now: u64,
+) -> (bool, String) {
     let age = |at: u64| format_duration(now.saturating_sub(at));
-    let mut text = match &job.newest_stored {
-        Some(run) => format!(
+    // `job` has only the scheduled runs, and a manual one may have followed them.
+    let overall = find_job(status, name);
+    let runs = job.newest.iter().chain(&job.newest_stored);
+    let scheduled = runs.filter_map(|run| run.ended_unix_ms).max();
+    let manual = overall
+        .and_then(|job| job.last_success_unix_ms)
+        .filter(|at| Some(*at) > scheduled);
+    let failure = job.newest.as_ref().and_then(|run| non_empty(&run.failure));
+    let failure = failure.filter(|_| manual.is_none());
+    let problem = overall
+        .and_then(|job| job.problem.as_ref())
+        .filter(|_| failure.is_none());
+    let mut text = match (problem, manual, &job.newest_stored) {
+        (Some(problem), _, _) => format!("{}: {}", problem.summary, problem.cause),
+        (None, Some(at), _) => format!("last succeeded {} ago", age(at)),
+        (None, None, Some(run)) => format!(
             "{} {} ago by {}{}",
             describe_result(run),
             age(run.ended_unix_ms.unwrap_or(now)),
             run.member,
             size(run)
         ),
-        None if name == "Backup" => "no scheduled backup has completed yet".to_owned(),
-        None => "no scheduled run has succeeded yet".to_owned(),
+        _ if name == "Backup" => "no scheduled backup has completed yet".to_owned(),
+        _ => "no scheduled run has succeeded yet".to_owned(),
     };
     let _ = write!(text, "; schedule {}", job.schedule);
     if let Some(at) = job.next_unix_ms {
         let _ = write!(text, ", next {}", format_timestamp(at));
     }
     let Some(run) = &job.newest else {
-        return (true, text);
+        return (problem.is_none(), text);
     };
     if run.ended_unix_ms.is_none() {
         let activity = match name {
@@ -366,10 +392,10 @@ pub fn describe_job(name: &str, job: &v1::ScheduledBackups, now: u64) -> (bool, 
             run.member,
             age(run.began_unix_ms)
         );
-        return (true, text);
+        return (problem.is_none(), text);
     }
-    let Some(error) = non_empty(&run.failure) else {
-        return (true, text);
+    let Some(error) = failure else {
+        return (problem.is_none(), text);
     };
     let ended = age(run.ended_unix_ms.unwrap_or(now));
     let _ = write!(

@@ -665,7 +665,10 @@ fn a_job_is_pending_until_it_is_late_and_a_manual_run_counts() {
         assert_eq!(cluster.job(JobKind::Drill).state, state);
     }
     cluster.record("b", JobKind::Verification, JobRecord::of(cluster.now, None));
-    assert_eq!(cluster.job(JobKind::Verification).state, JobState::Ok);
+    // It is no longer late, but the backup that it verified is gone.
+    let job = cluster.job(JobKind::Verification);
+    assert_eq!(job.last_success_unix_ms, Some(cluster.now));
+    assert_eq!(job.state, JobState::Pending);
     for member in ["a", "b", "c"] {
         cluster.fixture.report(member).health.reads_repository = false;
     }

@@ -24,7 +24,10 @@ impl Screen {
                 format_timestamp(at),
                 age(at)
             ),
-            None => "no WAL from this primary is known to be archived yet".to_owned(),
+            None => archive.newest.as_ref().map_or_else(
+                || "no WAL from this primary is known to be archived yet".to_owned(),
+                |file| format!("WAL up to {file} is archived"),
+            ),
         };
         if let Some(error) = non_empty(&archive.failure) {
             let since = archive.failing_since_unix_ms.map(age);
@@ -51,7 +54,7 @@ impl Screen {
             }
         }
         for (name, job) in dr::schedules(status) {
-            let (is_good, text) = dr::describe_job(name, job, now);
+            let (is_good, text) = dr::describe_job(status, name, job, now);
             let text = if is_good { text } else { self.paint.bad(&text) };
             self.line(name, &text);
         }

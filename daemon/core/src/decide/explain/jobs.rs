@@ -35,7 +35,7 @@ pub struct Job {
 pub enum JobState {
     /// It has succeeded and is up to date.
     Ok,
-    /// It has never succeeded, but is not late.
+    /// It is not late, but has never succeeded, or has verified only backups that are gone.
     Pending,
     /// It does not run in the site's current role.
     Inactive,
@@ -222,6 +222,14 @@ fn runs(view: &ClusterView, kind: RunKind, now: u64) -> Option<Job> {
     // Audits remove lost backups from the catalog.
     if kind.is_backup() && state.catalogue.is_empty() && !job.is_failing() {
         job.state = JobState::NoBackup;
+    }
+    // A verification says nothing about later backups, such as those in a new repository.
+    let mut backups = state.catalogue.iter();
+    if kind == RunKind::Verify
+        && job.state == JobState::Ok
+        && backups.all(|it| Some(it.began_unix_ms.unsigned_abs()) > job.last_success_unix_ms)
+    {
+        job.state = JobState::Pending;
     }
     Some(job)
 }
