@@ -15,6 +15,9 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
         .filter(|job| !has_failed_check(status, job));
     problems.extend(jobs.filter_map(|job| job.problem.clone()));
     problems.extend(status.audit.as_ref().and_then(audit));
+    if let Some(audit) = status.audit.as_ref().filter(|audit| audit.missing > 0) {
+        judge_gap(audit, findings);
+    }
     for objective in &status.objectives {
         judge_objective(objective, findings);
     }
@@ -30,21 +33,28 @@ fn has_failed_check(status: &v1::Status, job: &v1::Job) -> bool {
     })
 }
 
-fn audit(audit: &v1::ArchiveAudit) -> Option<v1::Problem> {
-    if audit.missing > 0 {
-        return Some(problem(
-            "wal-gap",
-            "",
-            "The WAL archive has a gap, which limits point-in-time recovery",
-            format!(
-                "missing segments: {} ({})",
-                audit.missing,
-                audit.missing_names.join(", ")
-            ),
+/// With a backup after the gap, the latest commit is restorable, and the past may be beyond repair.
+fn judge_gap(audit: &v1::ArchiveAudit, findings: &mut Findings) {
+    let (list, remedy) = if audit.first_backup.is_empty() {
+        (
+            &mut findings.problems,
             "take a new backup with `clusterctl backup create`, and restore the missing files if \
              a copy exists",
-        ));
-    }
+        )
+    } else {
+        (
+            &mut findings.warnings,
+            "restore the missing files if a copy exists, or wait until the backups before the gap \
+             are pruned",
+        )
+    };
+    let names = audit.missing_names.join(", ");
+    let cause = format!("missing segments: {} ({names})", audit.missing);
+    let summary = "The WAL archive has a gap, which limits point-in-time recovery";
+    list.push(problem("wal-gap", "", summary, cause, remedy));
+}
+
+fn audit(audit: &v1::ArchiveAudit) -> Option<v1::Problem> {
     let errors = audit.problems.iter().chain([&audit.failure]);
     let errors: Vec<&str> = errors
         .map(String::as_str)

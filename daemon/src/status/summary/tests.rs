@@ -190,6 +190,12 @@ fn backup_faults_degrade_the_cluster() {
         "objective-not-measured",
     ];
     assert_verdict(&status, "degraded", &codes);
+
+    status.jobs.clear();
+    status.objectives.clear();
+    status.audit.as_mut().expect("an audit").first_backup = "after the gap".to_owned();
+    let warnings = assert_verdict(&status, "healthy", &[]).warnings;
+    assert!(warnings.iter().any(|warning| warning.code == "wal-gap"));
 }
 
 #[test]
