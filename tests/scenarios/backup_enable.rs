@@ -92,6 +92,8 @@ fn one_command_enables_backups_that_a_replaced_host_continues() -> Result<()> {
 
     cluster.ctl(&["settings", "set", "prune_schedule=weekly sat 03:00"])?;
     cluster.ctl(&enable)?;
+    let status = cluster.ctl(&["status"])?;
+    ensure!(status.contains("all commits up to"), "{status}");
     cluster.ctl(&enable)?;
     assert_eq!(cluster.primaries(), [primary]);
     let backups = cluster.ctl(&["backup", "list", "-o", "tsv"])?;

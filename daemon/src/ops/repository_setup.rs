@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use cluster_backup::codec::keys;
 use cluster_backup::storage::identity;
 use cluster_backup::storage::probe::{self, SharedToken};
 use cluster_backup::{Options, Put, Repository};
@@ -90,6 +91,7 @@ impl RepositorySetup {
             remove_token(&config.repository, &config.prune_credentials, request.token).await?;
             return Ok(v1::PrepareRepositoryReply::default());
         }
+        keys::require_match(config.read.identity.as_deref(), &config.options.recipients)?;
         if request.dry_run {
             for (location, credentials) in
                 std::iter::once((&config.repository, &config.options.credentials)).chain(copies)
@@ -209,10 +211,13 @@ impl RepositorySetup {
             let archive = status.own.health.archive.as_ref();
             archive.is_some_and(|archive| archive.newest.is_some() && archive.newest >= segment)
         });
-        if matches!(
-            tokio::time::timeout(ARCHIVE_LIMIT, archived).await,
-            Ok(Ok(_))
-        ) {
+        if let Ok(Ok(status)) = tokio::time::timeout(ARCHIVE_LIMIT, archived).await {
+            // A daemon that has just reloaded cannot date this segment, but it can date the next.
+            let archive = status.own.health.archive.as_ref();
+            ensure!(
+                archive.is_some_and(|archive| archive.recoverable_unix_ms.is_some()),
+                "it does not know yet which commits are archived"
+            );
             return Ok(segment);
         }
         let failure = self

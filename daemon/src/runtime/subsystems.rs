@@ -184,7 +184,7 @@ impl Subsystems<'_> {
                 status: self.status.subscribe(),
                 clock: now,
                 verifier: Arc::clone(&backups.verifier),
-                interval: config.audit_interval,
+                config: config.clone(),
                 result: self.audited.clone(),
                 catalog_updates: Arc::clone(&backups.catalog_updates),
             };

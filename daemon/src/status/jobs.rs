@@ -87,7 +87,7 @@ fn remedy(job: &Job) -> String {
             "fix the cause or take a new backup, then run `clusterctl backup verify`".to_owned()
         }
         JobKind::Pruning => run("backup prune"),
-        JobKind::Copy => "make the copy reachable and writable; copying is retried".to_owned(),
+        JobKind::Copy => "make the same copy reachable and writable from every database member; copying is retried".to_owned(),
         JobKind::Scrub => run("scrub"),
         JobKind::Snapshot => run("snapshot create"),
         JobKind::Drill => run(&format!("dr drill {}", job.target)),

@@ -3,9 +3,11 @@
 //! One member, the one that also runs verifications, does this and includes the result in its
 //! report. The result is not replicated, and nothing waits for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_backup::codec::keys;
 use cluster_backup::format::manifest::Manifest;
 use cluster_backup::format::names::{self, WalName};
 use cluster_backup::storage::pgbackrest;
@@ -15,8 +17,9 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{ArchiveAudit, AuditFindings, CataloguedBackup, MemberName};
 use cluster_host::clock::now_unix_ms;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::backup::cli::CliError;
+use crate::config::BackupConfig;
 use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
@@ -31,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Retries take at most this fraction of the time, because a large archive is slow to list.
 const RETRY_SHARE: u32 = 10;
+/// The same for the listings of WAL between audits.
+const LISTING_SHARE: u32 = 100;
 
 /// The task that audits the WAL archive.
 pub struct Auditor {
@@ -44,8 +49,8 @@ pub struct Auditor {
     pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This host's boot clock.
     pub clock: fn() -> BootTime,
-    /// Interval between audits.
-    pub interval: Duration,
+    /// The interval between audits, and the keys.
+    pub config: BackupConfig,
     /// Publishes the latest result.
     pub result: watch::Sender<Option<ArchiveAudit>>,
     /// Queue for the backups found, which update the catalog.
@@ -66,29 +71,49 @@ impl Auditor {
         // it. Names sort by timeline, then by position.
         let mut archived: Option<String> = None;
         let mut retry = RETRY_INTERVAL;
+        let (mut outline, mut next_listing) = (None, Instant::now());
+        let (config, interval) = (&self.config, self.config.audit_interval);
         loop {
-            tokio::time::sleep(POLL_INTERVAL.min(self.interval)).await;
+            tokio::time::sleep(POLL_INTERVAL.min(interval)).await;
             let status = Arc::clone(&self.status.borrow());
             let checker = status.with_view((self.clock)(), backups::archive_checker);
             let database = self.cli.database(&status.state).ok();
             let Some(database) = database.filter(|_| checker.as_ref() == Some(&self.me)) else {
                 continue;
             };
+            let key =
+                keys::require_match(config.read.identity.as_deref(), &config.options.recipients);
+            if let Err(error) = &key {
+                self.publish(Err(error));
+            }
             // The check `repository` reports an error, and put-only credentials always cause one.
             let changed = || Box::pin(self.changed_backups(&status, database));
-            if !status.own.health.reads_repository {
+            if key.is_err() || !status.own.health.reads_repository {
                 if let Ok(Some(backups)) = changed().await {
                     self.catalog_updates.found(&status.state.catalogue, backups);
                 }
                 continue;
             }
             let (age, is_clean) = self.last_audit(&status);
-            if age >= self.interval
+            let newest = status.newest_archived().filter(|name| is_segment(name));
+            archived = archived.max(newest.map(str::to_owned));
+            let (began, mut has_wal_changed) = (Instant::now(), false);
+            if is_clean && age >= retry && began >= next_listing {
+                let listed = Box::pin(self.list_wal(database, archived.as_deref())).await;
+                if let Ok(listed) = listed {
+                    let delay = interval.min(began.elapsed() * LISTING_SHARE);
+                    next_listing = began + RETRY_INTERVAL.max(delay);
+                    has_wal_changed = listed != outline;
+                    outline = listed;
+                }
+            } else if !is_clean {
+                outline = None;
+            }
+            if age >= interval
+                || has_wal_changed
                 || age >= retry && (!is_clean || matches!(changed().await, Ok(Some(_))))
             {
-                let newest = status.newest_archived().filter(|name| is_segment(name));
-                archived = archived.max(newest.map(str::to_owned));
-                let began = tokio::time::Instant::now();
+                let began = Instant::now();
                 let found = self.cli.audit(database, archived.as_deref()).await;
                 let took = if found.is_ok() {
                     began.elapsed()
@@ -102,6 +127,21 @@ impl Auditor {
                 }));
             }
         }
+    }
+
+    /// `None` for pgBackRest, which would need a process.
+    async fn list_wal(
+        &self,
+        database: u64,
+        archived: Option<&str>,
+    ) -> Result<Option<WalOutline>, BackupError> {
+        if pgbackrest::is_stanza_location(&self.cli.repository) {
+            return Ok(None);
+        }
+        let repository = self.verifier.reader().await?;
+        let objects = repository.list(&names::wal(database)).await?;
+        let files = objects.iter().filter_map(|name| name.rsplit('/').nth(1));
+        Ok(Some(WalOutline::of(files, archived)))
     }
 
     /// The restorable backups, if the catalog's newest one is gone, or the catalog is wrongly empty.
@@ -157,7 +197,7 @@ impl Auditor {
         self.result.borrow().clone()
     }
 
-    fn publish(&self, found: Result<AuditFindings, CliError>) {
+    fn publish(&self, found: Result<AuditFindings, impl std::fmt::Display>) {
         let before = self.last_result().unwrap_or_default();
         let mut audit = ArchiveAudit {
             looked_unix_ms: now_unix_ms(),
@@ -187,6 +227,45 @@ impl Auditor {
     }
 }
 
+/// Changes when a segment disappears, but rarely when one is archived.
+#[derive(Debug, PartialEq, Eq)]
+struct WalOutline {
+    /// The first and last names of the runs of consecutive segments, except the newest name.
+    bounds: Vec<u128>,
+    has_archived: bool,
+}
+
+impl WalOutline {
+    fn of<'a>(files: impl Iterator<Item = &'a str>, archived: Option<&str>) -> WalOutline {
+        let number = |name: &str| u128::from_str_radix(name, 16).ok();
+        let all: BTreeSet<u128> = files.filter_map(number).collect();
+        let is_bound = |name: &u128| {
+            !all.contains(&name.wrapping_sub(1))
+                || !all.contains(&name.wrapping_add(1)) && Some(name) != all.last()
+        };
+        WalOutline {
+            bounds: all.iter().copied().filter(is_bound).collect(),
+            has_archived: archived
+                .and_then(number)
+                .is_none_or(|name| all.contains(&name)),
+        }
+    }
+}
+
 fn is_segment(name: &str) -> bool {
     WalName::parse(name).is_ok_and(|name| name.is_segment())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::WalOutline;
+
+    #[test]
+    fn a_removed_segment_changes_the_outline_and_a_new_one_does_not() {
+        let of = |files: &str| WalOutline::of(files.split(' '), Some("B"));
+        assert_eq!(of("9 A B"), of("9 A B B.28.backup C"));
+        for files in ["A B", "9 B", "9 A", "9 A B D", ""] {
+            assert_ne!(of("9 A B"), of(files), "{files}");
+        }
+    }
 }

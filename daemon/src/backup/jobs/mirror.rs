@@ -92,11 +92,18 @@ impl MirrorTask {
                 job.set_obstacle(None);
                 continue;
             };
+            // A run that succeeded after a backup has left content, whichever member ran it.
+            let copied = job.record().success.unwrap_or(0);
+            let mut backups = state.catalogue.iter();
+            had_content |= backups.any(|backup| backup.ended_unix_ms.unsigned_abs() < copied);
             let mut test = Box::pin(async {
                 let repository = destination.repository().await?;
                 probe::require_write_access(&repository, Some(database)).await?;
                 let has_content = !repository.folders(&database.to_string()).await?.is_empty();
-                anyhow::ensure!(has_content || !had_content, "its content has disappeared");
+                anyhow::ensure!(
+                    has_content || !had_content,
+                    "it is not shared with the other members, or its content has disappeared"
+                );
                 had_content = has_content;
                 anyhow::Ok(())
             });

@@ -388,3 +388,14 @@ fn rejects_invalid_keys_and_never_prints_private_keys() {
         "{error}"
     );
 }
+
+#[test]
+fn an_identity_must_match_one_recipient() {
+    let (own, other) = (Fixture::new(), Fixture::new());
+    let identity = Some(own.identity.as_path());
+    let recipients = [other.recipient, own.recipient];
+    assert!(require_match(identity, &recipients).is_ok());
+    assert!(require_match(identity, &recipients[..1]).is_err());
+    assert!(require_match(identity, &[]).is_ok());
+    assert!(require_match(None, &recipients).is_ok());
+}
