@@ -90,6 +90,10 @@ impl Limitations {
         }
     }
 
+    pub(super) fn affects_databases(&self) -> bool {
+        !self.databases.is_empty()
+    }
+
     pub(super) fn severity(&self) -> Severity {
         [
             &self.databases,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_core::change::Command;
 use cluster_core::change::feature::WAL_COPY;
 use cluster_core::decide::leader::failover::candidate::assess;
 use cluster_core::decide::leader::requests::switchover_target;
@@ -11,7 +12,7 @@ use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::replication::slots::SlotReport;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{Epoch, Lsn, PostgresStatus, Tags};
+use cluster_core::model::{Cause, Epoch, Lsn, PostgresStatus, Tags};
 
 use crate::cluster::{must_apply, name, revoke};
 use crate::decisions::Fixture;
@@ -121,6 +122,27 @@ fn the_better_candidate_has_a_limited_time_to_fetch_its_missing_wal() {
     assert_eq!(chosen(&fixture), "b");
     fixture.sealed("c", 210);
     assert_eq!(chosen(&fixture), "c");
+}
+
+#[test]
+fn a_crashed_primary_recovers_if_no_standby_could_serve_its_databases() {
+    for (reason, check_on_c, end, expected) in [
+        (Cause::PostgresCrashed, "database-dependencies", 200, "a"),
+        (Cause::PostgresCrashed, "database-dependencies", 210, "a"),
+        (Cause::PostgresCrashed, "commands", 200, "c"),
+        (Cause::PrimarySilent, "database-dependencies", 200, "b"),
+    ] {
+        let mut fixture = Fixture::new();
+        fail(&mut fixture, "b", "database-dependencies");
+        fail(&mut fixture, "c", check_on_c);
+        let epoch = fixture.state.epoch();
+        must_apply(&mut fixture.state, Command::Revoke { epoch, reason });
+        for (member, end) in [("a", end), ("b", 200), ("c", 200)] {
+            fixture.sealed(member, end);
+        }
+        fixture.report("a").seal.as_mut().unwrap().is_running = false;
+        assert_eq!(chosen(&fixture), expected, "{check_on_c} {end}");
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::change::feature::WAL_COPY;
+use crate::decide::limitations::Limitations;
 use crate::decide::rank::Rank;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
@@ -125,7 +126,8 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
     };
     let rank = |candidate: &Candidate| Rank {
         is_replay_blocked: candidate.is_replay_blocked,
-        is_stopped: !candidate.seal.is_running,
+        is_stopped: !(candidate.seal.is_running
+            || candidate.was_primary && is_recovery_better(view)),
         was_primary: candidate.was_primary,
         ..Rank::of(
             view,
@@ -347,6 +349,33 @@ pub(crate) fn prefers_running(view: &ClusterView) -> bool {
         && view.state.pause.is_none()
         && view.state.moving_request().is_none()
         && cause.is_some_and(|cause| !cause.is_deliberate())
+        && !is_recovery_better(view)
+}
+
+/// Whether the primary has merely crashed, and no other member could serve all its databases.
+fn is_recovery_better(view: &ClusterView) -> bool {
+    let serves_all = |name: &MemberName| {
+        view.fresh(name)
+            .is_some_and(|report| report.not_promotable.is_empty())
+            && !view.is_corrupt(name)
+            && !Limitations::of(view, name).affects_databases()
+    };
+    view.state.own_epoch_state().is_some_and(|epoch| {
+        let names = view.state.databases().map(|(name, _)| name);
+        let mut standbys = names
+            .filter(|name| {
+                **name != epoch.holder
+                    && view.state.never_promoted(name).is_none()
+                    && view.fresh(name).is_some()
+            })
+            .peekable();
+        matches!(
+            epoch.ended_because,
+            Some(Cause::PostgresCrashed | Cause::PostgresStopped)
+        ) && serves_all(&epoch.holder)
+            && standbys.peek().is_some()
+            && standbys.all(|name| Limitations::of(view, name).affects_databases())
+    })
 }
 
 /// The assessment without the members that should be skipped, if it still has a safe candidate.
