@@ -65,8 +65,7 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     chown_to_postgres(&new)?;
     for member in 0..3 {
         let words = format!("repository = \"{old}\"");
-        let own = format!("repository = \"{}\"", new.display());
-        cluster.edit_config(member, &words, &own)?;
+        cluster.edit_config(member, &words, "")?;
         let first = format!("{}\n[[members]]", book.block("[bootstrap.restore]")?);
         cluster.edit_config(member, "[[members]]", &first)?;
     }
@@ -92,8 +91,8 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     // Steps 5 and 6: the settings and a verified backup; the old repository is unchanged.
     let setting = ["parameters.work_mem=16MB", "--yes"];
     book.run(&cluster, "clusterctl settings set", &setting)?;
-    let stored = book.run(&cluster, "clusterctl backup create", &[])?;
-    ensure!(stored.contains(" completed ("), "{stored}");
+    book.set("NEW", new.to_str().context("a path")?);
+    book.run(&cluster, "clusterctl backup enable NEW", &["--yes"])?;
     cluster.wait_archived()?;
     book.run(&cluster, "clusterctl dr drill restore", &["--yes"])?;
     book.run(&cluster, "clusterctl dr status", &[])?;
