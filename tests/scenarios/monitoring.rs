@@ -24,7 +24,6 @@ const SPECIAL: &[(&str, &str)] = &[
         "clusterd_primary_lost_time",
         "served after a failover: tested in security/alerts.rs",
     ),
-    ("clusterd_problem", "served only during a problem"),
     ("clusterd_site_lag_bytes", SITES),
     ("clusterd_site_lag_seconds", SITES),
     ("clusterd_site_lag_unknown_since_time", SITES),
