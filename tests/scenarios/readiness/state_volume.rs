@@ -66,6 +66,7 @@ fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()>
         let metrics = cluster.get(primary, "/metrics")?.body;
         let failed = metrics
             .lines()
+            .filter(|line| line.starts_with("clusterd_check_failed{"))
             .filter(|line| line.contains(CHECK) && line.ends_with(" 1"));
         ensure!(failed.count() == 2, "{metrics}");
         Ok(())
