@@ -15,7 +15,7 @@ use super::host;
 use super::start_check::StartCheck;
 
 /// `postgres` is run at least this often, for changes that the fingerprint does not cover.
-const MAX_AGE: Duration = Duration::from_secs(60);
+const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The configuration that last passed. Testing it again costs only a few `stat` calls.
 #[derive(Debug, Default)]

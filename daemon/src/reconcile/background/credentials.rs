@@ -22,8 +22,12 @@ const REMEDY: &str = "make sure that the upstream is reachable and that all memb
                       password in their configuration, then run `clusterctl reload`";
 
 const TICK: Duration = Duration::from_secs(1);
+/// How often the roles are read from the catalogs while nothing fails.
+const CATALOG_INTERVAL: Duration = Duration::from_secs(3);
 /// How often working logins are tested while nothing changes. Each test starts a process.
 const RECHECK: Duration = Duration::from_secs(25);
+/// The same for the rewind role. It takes the same path, and a change of the role triggers a test.
+const REWIND_RECHECK: Duration = Duration::from_secs(600);
 /// How often failing logins are tested.
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -33,6 +37,7 @@ struct Logins {
     /// The roles' fingerprint and whether WAL was streaming; a change triggers a test.
     conditions: (Option<String>, bool),
     due: Instant,
+    rewind_due: Instant,
     has_failed: bool,
 }
 
@@ -42,6 +47,7 @@ impl BackgroundTasks {
         self.findings.require_check(REPLICATION_LOGIN, RECHECK);
         let mut tick = interval(TICK);
         let mut state: Option<Logins> = None;
+        let mut read_at = Instant::now();
         loop {
             tick.tick().await;
             let target = self.login_target();
@@ -64,14 +70,25 @@ impl BackgroundTasks {
             else {
                 continue;
             };
+            let is_quiet = state.as_ref().is_some_and(|logins| {
+                logins.conditions.1 == is_streaming && logins.due > Instant::now()
+            });
+            if is_quiet && read_at.elapsed() < CATALOG_INTERVAL {
+                continue;
+            }
+            read_at = Instant::now();
             let conditions = (self.postgres.roles().fingerprint().await.ok(), is_streaming);
             let logins = state.get_or_insert_with(|| Logins {
                 upstream,
                 conditions: conditions.clone(),
                 due: Instant::now(),
+                rewind_due: Instant::now(),
                 has_failed: false,
             });
             if logins.conditions != conditions || logins.due <= Instant::now() {
+                if logins.conditions != conditions || logins.has_failed {
+                    logins.rewind_due = Instant::now();
+                }
                 logins.conditions = conditions;
                 self.test_logins(logins).await;
             }
@@ -107,7 +124,10 @@ impl BackgroundTasks {
             .await;
         let mut results = vec![(REPLICATION_LOGIN, "replication", replication)];
         // Members of a standby cluster are cloned, never rewound.
-        if self.state.borrow().state.settings.standby_cluster.is_none() {
+        if self.state.borrow().state.settings.standby_cluster.is_none()
+            && logins.rewind_due <= Instant::now()
+        {
+            logins.rewind_due = Instant::now() + REWIND_RECHECK;
             let rewind = self.postgres.remote().check_rewind_login(upstream).await;
             results.push((REWIND_LOGIN, "pg_rewind", rewind.map(drop)));
         }
@@ -153,6 +173,7 @@ impl BackgroundTasks {
             .is_ok_and(|seen| matches!(*seen, PostgresStatus::Primary(_)));
         let mut unlocked_in = Epoch::NONE;
         let mut last_error = None;
+        let mut repaired: Option<(Epoch, Instant)> = None;
         let mut tick = interval(TICK);
         loop {
             tick.tick().await;
@@ -168,7 +189,13 @@ impl BackgroundTasks {
                 tracing::warn!("no standby can log in; applying the configured passwords");
                 (unlocked_in, sets_passwords) = (epoch, true);
             }
+            let is_recent =
+                repaired.is_some_and(|(of, at)| of == epoch && at.elapsed() < CATALOG_INTERVAL);
+            if is_recent && !sets_passwords {
+                continue;
+            }
             let error = self.repair_roles(&mut sets_passwords).await.err();
+            repaired = error.is_none().then(|| (epoch, Instant::now()));
             let error = error.map(|error| error.server_message());
             if error.is_some() && error != last_error {
                 tracing::warn!(error, "could not maintain the replication and rewind roles");
