@@ -136,7 +136,11 @@ async fn watch_reports_new_primary_and_lease_expiry_but_not_lag() {
     // A change of lag alone is not sent, so the next message is about the lease.
     let mut lagging = board("a", primary());
     let mut reports = (*lagging.reports).clone();
-    reports.get_mut(&name("b")).expect("b").report.postgres = standby(true, 0x3fe_0000);
+    reports
+        .get_mut(&name("b"))
+        .expect("b")
+        .report_mut()
+        .postgres = standby(true, 0x3fe_0000);
     lagging.reports = Arc::new(reports);
     world.show(lagging);
     *lock(&world.holder) = lease_left(Duration::ZERO);

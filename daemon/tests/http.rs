@@ -318,7 +318,7 @@ async fn the_cluster_document_lists_members_as_patroni_does() {
     let mut lagging = board("a", primary());
     let mut reports = (*lagging.reports).clone();
     let b = reports.get_mut(&name("b")).expect("b");
-    b.report.postgres = standby(true, 0x3fe_0000);
+    b.report_mut().postgres = standby(true, 0x3fe_0000);
     lagging.reports = Arc::new(reports);
     let world = World::new(lagging);
     let running = serve(&world, None, None).await;

@@ -197,7 +197,7 @@ fn reject_future_target(status: &LocalStatus, target: &RestoreTarget) -> Result<
             Ok(_) | Err(_) => Ok(()),
         },
         &RestoreTarget::Lsn(target) => {
-            let reports = status.reports.values().map(|seen| &seen.report);
+            let reports = status.reports.values().map(|seen| &*seen.report);
             match reports.chain([&status.own]).filter_map(written).max() {
                 Some(newest) if target > newest => Err(RestoreError::FutureLsn { target, newest }),
                 Some(_) | None => Ok(()),

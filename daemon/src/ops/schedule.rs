@@ -78,7 +78,7 @@ pub(crate) fn latest_report<'a>(
     if *member == local_status.me {
         return Some(&local_status.own);
     }
-    local_status.reports.get(member).map(|seen| &seen.report)
+    local_status.reports.get(member).map(|seen| &*seen.report)
 }
 
 /// Ties a restart to the currently running postmaster, so that it is skipped if PostgreSQL restarts

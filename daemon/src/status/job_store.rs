@@ -116,7 +116,7 @@ impl JobStore {
         for report in status
             .reports
             .values()
-            .map(|seen| &seen.report)
+            .map(|seen| &*seen.report)
             .chain([&status.own])
         {
             for (id, record) in &mut *stored {

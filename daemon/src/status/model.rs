@@ -131,16 +131,10 @@ impl LocalStatus {
     pub fn with_view<T>(&self, now: BootTime, query: impl FnOnce(&ClusterView) -> T) -> T {
         let since_merged = now.since(self.merged_at);
         let reported = self.reports.iter().map(|(name, seen)| {
-            let seen = ReceivedReport {
-                report: seen.report.clone(),
-                age: seen.age + since_merged,
-            };
+            let seen = ReceivedReport::new(Arc::clone(&seen.report), seen.age + since_merged);
             (name.clone(), seen)
         });
-        let own = ReceivedReport {
-            report: self.own.clone(),
-            age: Duration::ZERO,
-        };
+        let own = ReceivedReport::new(self.own.clone(), Duration::ZERO);
         let reports = reported.chain([(self.me.clone(), own)]).collect();
         let no_requests = BTreeMap::new();
         let leader = self.raft.leader.unwrap_or(NodeId(0));
@@ -174,7 +168,7 @@ impl LocalStatus {
     /// The latest archive audit reported by any member, and the member that ran it.
     pub fn audit(&self) -> Option<(&MemberName, ArchiveAudit)> {
         let others = self.reports.iter().filter(|(name, _)| **name != self.me);
-        let others = others.map(|(name, seen)| (name, &seen.report));
+        let others = others.map(|(name, seen)| (name, &*seen.report));
         let all = others.chain([(&self.me, &self.own)]);
         ArchiveAudit::newest(
             all.filter_map(|(name, report)| Some((name, report.health.audit.as_ref()?))),

@@ -154,7 +154,7 @@ fn report_of<'a>(
     }
     let since_merge = now.since(local_status.merged_at);
     match local_status.reports.get(name) {
-        Some(seen) => (Some(&seen.report), Some(seen.age + since_merge)),
+        Some(seen) => (Some(&*seen.report), Some(seen.age + since_merge)),
         None => (None, None),
     }
 }

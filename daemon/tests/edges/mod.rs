@@ -332,10 +332,7 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> LocalStatus {
     } else {
         standby(true, 0x3ff_0000)
     };
-    let seen = |report| ReceivedReport {
-        report,
-        age: Duration::from_millis(100),
-    };
+    let seen = |report| ReceivedReport::new(report, Duration::from_millis(100));
     let reports = [
         seen(report("b", 2, other)),
         seen(report("w", 3, PostgresStatus::Empty)),
@@ -625,7 +622,7 @@ impl PeerBackend for World {
         Ok(MergedView {
             leader: board.me.clone(),
             term: board.raft.term,
-            reports: BTreeMap::from([(report.member.clone(), ReceivedReport { report, age })]),
+            reports: BTreeMap::from([(report.member.clone(), ReceivedReport::new(report, age))]),
             verdicts: board
                 .verdicts
                 .iter()

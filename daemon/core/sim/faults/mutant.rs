@@ -138,7 +138,7 @@ impl World {
                     .values_mut()
                     .filter(|_| !is_safe && !is_released)
                 {
-                    seen.report.seal = None;
+                    seen.report_mut().seal = None;
                 }
             }
             Mutant::LeaseReplacesBlocking if is_over && actual.granted().is_none() => {

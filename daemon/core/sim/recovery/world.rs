@@ -243,7 +243,7 @@ impl World {
         for host in group.iter().map(|index| &self.hosts[*index]) {
             if !host.is_witness {
                 let (report, age) = (host.member.report(), Duration::ZERO);
-                reports.insert(host.member.name.clone(), ReceivedReport { report, age });
+                reports.insert(host.member.name.clone(), ReceivedReport::new(report, age));
             }
         }
         let holder = state.granted().map(|epoch| &epoch.holder);

@@ -97,7 +97,7 @@ impl Site {
                 let name = member.name.clone();
                 self.leader
                     .reports
-                    .insert(name, ReceivedReport { report, age });
+                    .insert(name, ReceivedReport::new(report, age));
             }
         }
         let holder = self.state.granted().map(|epoch| &epoch.holder);

@@ -192,14 +192,14 @@ impl World {
         let is_known = match leader_state.reports.get_mut(&name) {
             Some(seen) => {
                 let is_known = !is_significant_change(&seen.report, &report);
-                seen.report = report;
+                seen.report = report.into();
                 is_known
             }
             None => {
                 let age = Duration::ZERO;
                 leader_state
                     .reports
-                    .insert(name.clone(), ReceivedReport { report, age });
+                    .insert(name.clone(), ReceivedReport::new(report, age));
                 false
             }
         };

@@ -27,7 +27,7 @@ pub(super) type Severity = [usize; 4];
 impl Limitations {
     /// The limitations that the member's latest report shows.
     pub fn of(view: &ClusterView, member: &MemberName) -> Limitations {
-        let Some(own) = view.reports.get(member).map(|seen| &seen.report) else {
+        let Some(own) = view.reports.get(member).map(|seen| &*seen.report) else {
             return Limitations::default();
         };
         let failure = |check: &str| Some(own.health.checks.get(check)?.problem()?.message.clone());
@@ -128,7 +128,7 @@ fn may_serve(view: &ClusterView, name: &MemberName) -> bool {
 fn last_primary<'a>(view: &ClusterView<'a>) -> Option<&'a MemberReport> {
     let holder = view.state.latest_epoch.as_ref().map(|epoch| &epoch.holder);
     let name = view.state.standby_leader.as_ref().or(holder)?;
-    view.reports.get(name).map(|seen| &seen.report)
+    view.reports.get(name).map(|seen| &*seen.report)
 }
 
 fn other_collation(own: &MemberReport, primary: &MemberReport) -> Option<String> {

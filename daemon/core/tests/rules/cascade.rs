@@ -40,7 +40,7 @@ fn tagged(tags: &[(&str, &str)]) -> ClusterState {
 fn reports(c: PostgresStatus) -> BTreeMap<MemberName, ReceivedReport> {
     let mut reports = Fixture::new().reports;
     if let Some(seen) = reports.get_mut(&name("c")) {
-        seen.report.postgres = c;
+        seen.report_mut().postgres = c;
     }
     reports
 }

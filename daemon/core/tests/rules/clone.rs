@@ -49,7 +49,7 @@ fn reports(c_streams: bool) -> BTreeMap<MemberName, ReceivedReport> {
     }
     let report = report("c", 2, postgres);
     let age = Duration::ZERO;
-    all.insert(name("c"), ReceivedReport { report, age });
+    all.insert(name("c"), ReceivedReport::new(report, age));
     all
 }
 
@@ -229,10 +229,10 @@ fn the_last_good_copies_are_never_removed_first() {
 fn with_donor(clonefrom: bool, checkpointed: Epoch) -> BTreeMap<MemberName, ReceivedReport> {
     let mut all = reports(true);
     if let Some(seen) = all.get_mut(&name("c")) {
-        seen.report.tags.clonefrom = clonefrom;
+        seen.report_mut().tags.clonefrom = clonefrom;
     }
     if let Some(seen) = all.get_mut(&name("a")) {
-        seen.report.checkpointed = checkpointed;
+        seen.report_mut().checkpointed = checkpointed;
     }
     all
 }
@@ -268,7 +268,7 @@ fn tagged_standby_is_preferred_as_clone_source() {
     let mut elsewhere = reports(false);
     elsewhere.insert(name("a"), good[&name("a")].clone());
     if let Some(seen) = elsewhere.get_mut(&name("c")) {
-        seen.report.tags.clonefrom = true;
+        seen.report_mut().tags.clonefrom = true;
     }
     for (reports, why) in [
         (with_donor(false, Epoch(1)), "no tag"),

@@ -168,7 +168,7 @@ impl Fixture {
                 standbys: vec![seen("b"), seen("c")],
             });
             let age = Duration::ZERO;
-            reports.insert(name(member), ReceivedReport { report, age });
+            reports.insert(name(member), ReceivedReport::new(report, age));
         }
         Fixture {
             state,
@@ -183,7 +183,7 @@ impl Fixture {
 
     pub fn report(&mut self, member: &str) -> &mut MemberReport {
         let seen = self.reports.get_mut(&name(member)).expect("known member");
-        &mut seen.report
+        seen.report_mut()
     }
 
     pub fn sync(&mut self) -> &mut SyncReport {

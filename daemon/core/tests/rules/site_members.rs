@@ -85,7 +85,7 @@ impl Member {
         let report = report(leader, 1, following(REMOTE, EPOCH));
         let age = Duration::ZERO;
         self.reports
-            .insert(name(leader), ReceivedReport { report, age });
+            .insert(name(leader), ReceivedReport::new(report, age));
     }
 
     fn confirms(&mut self, is_frozen: bool) {

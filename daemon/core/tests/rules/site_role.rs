@@ -34,7 +34,7 @@ fn ask<T>(fixture: &Fixture, other: Option<&SiteReport>, query: impl Fn(&Cluster
 }
 
 fn report_of_a(fixture: &mut Fixture) -> &mut MemberReport {
-    &mut fixture.reports.get_mut(&name("a")).expect("a").report
+    fixture.reports.get_mut(&name("a")).expect("a").report_mut()
 }
 
 fn paired() -> Fixture {

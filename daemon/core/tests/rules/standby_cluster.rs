@@ -63,7 +63,7 @@ fn fixture_for(state: &ClusterState) -> Fixture {
     let mut fixture = Fixture::at(state.clone());
     for (member, lsn) in [("a", 200), ("b", 180), ("c", 190)] {
         if let Some(received) = fixture.reports.get_mut(&name(member)) {
-            received.report.postgres = standby(lsn);
+            received.report_mut().postgres = standby(lsn);
         }
     }
     fixture
@@ -141,7 +141,7 @@ fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     for (member, report) in &mut fixture.reports {
         let mut own = seal(member.as_str(), 1, 100);
         own.timeline = TimelineId(7);
-        report.report.seal = Some(own);
+        report.report_mut().seal = Some(own);
     }
     assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(7);

@@ -56,7 +56,7 @@ fn with_standbys(n: usize, k: u32) -> Fixture {
         let age = Duration::ZERO;
         fixture
             .reports
-            .insert(member_name, ReceivedReport { report, age });
+            .insert(member_name, ReceivedReport::new(report, age));
     }
     fixture.sync().standbys = names[..n].iter().map(|member| seen(member)).collect();
     let named = if k == 0 { &[] } else { &names[..n] };

@@ -44,7 +44,7 @@ fn decide_with_health(
     let mut serving = primary(Vec::new());
     serving.oldest_wal = oldest.map(Lsn);
     if let Some(seen) = reports.get_mut(&name("a")) {
-        seen.report = report("a", 1, PostgresStatus::Primary(serving));
+        *seen.report_mut() = report("a", 1, PostgresStatus::Primary(serving));
     }
     member_b_with_health(state, &own, None, false, &reports, health)
 }

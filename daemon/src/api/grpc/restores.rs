@@ -62,7 +62,7 @@ fn stage(local_status: &LocalStatus, restore: &Restore) -> (&'static str, String
     let report = if *member == local_status.me {
         Some(&local_status.own)
     } else {
-        local_status.reports.get(member).map(|seen| &seen.report)
+        local_status.reports.get(member).map(|seen| &*seen.report)
     };
     let Some(open) = local_status.state.open_restore() else {
         let (stage, text) = match &restore.stage {
@@ -95,7 +95,7 @@ fn message(local_status: &LocalStatus, restore: &Restore) -> v1::Restore {
     let reports = local_status
         .reports
         .iter()
-        .map(|(name, seen)| (name, &seen.report));
+        .map(|(name, seen)| (name, &*seen.report));
     let reports = reports.filter(|(name, _)| **name != local_status.me);
     let all = reports.chain([(&local_status.me, &local_status.own)]);
     let keeping = all.filter(|(_, report)| report.health.keeps_previous_data.is_some());

@@ -52,7 +52,7 @@ fn member_scrub(view: &ClusterView, name: &MemberName, since: u64) -> v1::Member
         .reports
         .get(name)
         .filter(|seen| seen.age <= view.times.lease);
-    let report = seen.map(|seen| &seen.report);
+    let report = seen.map(|seen| &*seen.report);
     let integrity = report.and_then(|report| report.integrity());
     let last = integrity.and_then(|integrity| integrity.last_scrub.as_ref());
     let last = last.filter(|last| last.index >= since);

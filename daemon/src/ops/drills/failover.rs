@@ -268,7 +268,7 @@ impl FailoverDrill<'_> {
                 is_forward: false,
                 only_named: false,
             };
-            (&status.reports.get(&member)?.report, Some(remote))
+            (&*status.reports.get(&member)?.report, Some(remote))
         };
         let is_open = matches!(&report.postgres, PostgresStatus::Primary(primary)
             if primary.is_open && primary.timeline == epoch_state.timeline);

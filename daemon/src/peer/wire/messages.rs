@@ -96,7 +96,7 @@ pub fn decode_view(view: v1::MergedView) -> Result<MergedView, Error> {
         match decode_report(seen.report.as_ref()) {
             Ok(report) => {
                 let age = Duration::from_millis(seen.age_ms);
-                reports.insert(report.member.clone(), ReceivedReport { report, age });
+                reports.insert(report.member.clone(), ReceivedReport::new(report, age));
             }
             Err(Error::Version { .. }) => {}
             Err(error) => return Err(error),

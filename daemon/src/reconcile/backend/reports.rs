@@ -1,7 +1,7 @@
 //! The latest report from each member, from which the leader builds the merged view.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster_core::decide::pacing::is_significant_change;
 use cluster_core::model::cluster::lease::BootTime;
@@ -15,7 +15,7 @@ use crate::fencing::lease::now;
 /// because a lost primary's stale report still shows its last position.
 #[derive(Default)]
 pub struct Reports {
-    latest: Mutex<BTreeMap<MemberName, (MemberReport, BootTime)>>,
+    latest: Mutex<BTreeMap<MemberName, (Arc<MemberReport>, BootTime)>>,
     changed: Notify,
 }
 
@@ -26,7 +26,7 @@ impl Reports {
         let is_news = latest
             .get(&report.member)
             .is_none_or(|(before, _)| is_significant_change(before, &report));
-        latest.insert(report.member.clone(), (report, now()));
+        latest.insert(report.member.clone(), (Arc::new(report), now()));
         drop(latest);
         if is_news {
             self.changed.notify_one();
@@ -42,10 +42,7 @@ impl Reports {
             .map(|(name, (report, at))| {
                 (
                     name.clone(),
-                    ReceivedReport {
-                        report: report.clone(),
-                        age: now.since(*at),
-                    },
+                    ReceivedReport::new(Arc::clone(report), now.since(*at)),
                 )
             })
             .collect()

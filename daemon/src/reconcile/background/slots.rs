@@ -400,7 +400,7 @@ impl BackgroundTasks {
         let report = holder
             .filter(|holder| **holder != self.me)
             .and_then(|holder| merged.get(holder))
-            .map(|seen| &seen.report);
+            .map(|seen| &*seen.report);
         let report = report.filter(|report| matches!(report.postgres, PostgresStatus::Primary(_)));
         report.map_or_else(Vec::new, |report| report.health.slots.clone())
     }

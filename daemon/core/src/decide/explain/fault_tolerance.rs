@@ -113,7 +113,7 @@ pub(crate) fn reachable_standbys<'a>(
         .filter(|(name, member)| *name != holder && member.incarnation.is_some())
         .filter_map(|(name, member)| {
             view.fresh(name)?;
-            let report = &reports.get(name)?.report;
+            let report = &*reports.get(name)?.report;
             let is_able = report.incarnation == member.incarnation && report.busy.is_none();
             is_able.then_some(report)
         })

@@ -110,7 +110,7 @@ pub fn jobs(view: &ClusterView, now: u64) -> Vec<Job> {
 /// Old reports count too, so that a job does not disappear with an unreachable member.
 fn reports<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a MemberReport> + use<'a> {
     let (names, reports) = (view.state.members.keys(), view.reports);
-    names.filter_map(|name| Some(&reports.get(name)?.report))
+    names.filter_map(|name| Some(&*reports.get(name)?.report))
 }
 
 /// The merged records of all members.

@@ -163,15 +163,9 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
             let seal = predicted_seal(&seen.report, target).or_else(|| seen.report.seal.clone());
             let report = MemberReport {
                 seal,
-                ..seen.report.clone()
+                ..(*seen.report).clone()
             };
-            (
-                name.clone(),
-                ReceivedReport {
-                    report,
-                    age: seen.age,
-                },
-            )
+            (name.clone(), ReceivedReport::new(report, seen.age))
         })
         .collect();
     let view = ClusterView {
@@ -214,8 +208,5 @@ fn as_lost(report: &MemberReport) -> ReceivedReport {
     report.postgres = PostgresStatus::Stopping;
     report.seal = None;
     report.health.flush_marks = FlushMarks::default();
-    ReceivedReport {
-        report,
-        age: std::time::Duration::from_secs(3600),
-    }
+    ReceivedReport::new(report, std::time::Duration::from_secs(3600))
 }

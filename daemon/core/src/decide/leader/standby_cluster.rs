@@ -95,7 +95,7 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
     if silent > view.times.lease {
         return Some("is unreachable".to_owned());
     }
-    let report = view.reports.get(leader).map(|seen| &seen.report)?;
+    let report = view.reports.get(leader).map(|seen| &*seen.report)?;
     let has_copy = !report.health.diverged_copies.is_empty();
     let busy = report.busy.as_ref();
     match &report.postgres {

@@ -36,7 +36,7 @@ pub fn clone(
     let primary = view
         .reports
         .get(&epoch_state.holder)
-        .map(|seen| &seen.report);
+        .map(|seen| &*seen.report);
     let avoids_primary = primary.is_some_and(|report| report.health.is_corrupt());
     // An operator who names the source overrides this.
     let refuses_primary = primary.is_some_and(MemberReport::is_confirmed_corrupt)

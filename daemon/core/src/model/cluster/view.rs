@@ -1,6 +1,7 @@
 //! The only inputs of `decide`: immutable views, gathered once per decision.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::{BootTime, Holder, LeaseTimes};
@@ -16,10 +17,23 @@ use crate::model::site::{SiteView, WalEnd};
 /// A member's latest report and its age on the leader's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedReport {
-    /// The report.
-    pub report: MemberReport,
+    /// The report, shared because views are copied several times a second.
+    pub report: Arc<MemberReport>,
     /// The time since the report arrived.
     pub age: Duration,
+}
+
+impl ReceivedReport {
+    /// A report that arrived `age` ago.
+    pub fn new(report: impl Into<Arc<MemberReport>>, age: Duration) -> Self {
+        let report = report.into();
+        ReceivedReport { report, age }
+    }
+
+    /// The report, copied first if it is shared.
+    pub fn report_mut(&mut self) -> &mut MemberReport {
+        Arc::make_mut(&mut self.report)
+    }
 }
 
 /// The input of the leader's control loop.
@@ -118,7 +132,7 @@ impl<'a> ClusterView<'a> {
         self.reports
             .get(member)
             .filter(|seen| seen.age <= self.fresh_within())
-            .map(|seen| &seen.report)
+            .map(|seen| &*seen.report)
     }
 }
 

@@ -181,7 +181,7 @@ pub fn confirmed_by(
         });
         let in_report = reports
             .get(member)
-            .map(|seen| &seen.report)
+            .map(|seen| &*seen.report)
             .filter(|report| report.incarnation == Some(incarnation))
             .is_some_and(|report| match &report.postgres {
                 PostgresStatus::Standby(standby) => {

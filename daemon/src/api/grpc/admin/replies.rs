@@ -51,7 +51,7 @@ pub(super) async fn send_progress(
         let (step, text) = wire::step(&request.step);
         let target = request.target().or_else(|| kind.named_member());
         let busy = target.and_then(|name| {
-            let report = local_status.reports.get(name).map(|seen| &seen.report);
+            let report = local_status.reports.get(name).map(|seen| &*seen.report);
             report
                 .and_then(|report| report.busy.as_ref())
                 .map(wire::busy)

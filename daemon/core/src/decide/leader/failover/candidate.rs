@@ -525,7 +525,7 @@ mod tests {
                 verdict: String::new(),
             };
             let age = Duration::ZERO;
-            reports.insert(name, ReceivedReport { report, age });
+            reports.insert(name, ReceivedReport::new(report, age));
         }
         let best = |reports: &BTreeMap<MemberName, ReceivedReport>| {
             let assessment = assess(&view(&state, reports, &ages));
@@ -536,7 +536,9 @@ mod tests {
         let ends = Some(Lsn(900));
         assert_eq!(best(&reports), (Some("a".to_owned()), ends));
         let a = reports.values_mut().next().expect("member a has a report");
-        a.report.not_promotable.push("its replay is paused".into());
+        a.report_mut()
+            .not_promotable
+            .push("its replay is paused".into());
         assert_eq!(best(&reports), (Some("b".to_owned()), ends));
     }
 

@@ -99,7 +99,7 @@ fn next_timeline(view: &ClusterView) -> TimelineId {
     let used = view
         .reports
         .values()
-        .map(|seen| &seen.report)
+        .map(|seen| &*seen.report)
         .filter(|report| system.is_some() && report.system_identifier == system)
         .flat_map(timelines_of)
         .filter(|timeline| timeline.0 <= highest.0.saturating_add(MAX_TIMELINES_SKIPPED))
