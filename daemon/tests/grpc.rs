@@ -813,7 +813,7 @@ async fn members_report_propose_and_renew() {
     let peers = peers(SECRET);
     let own = report("b", 2, standby(true, 0x3ff_0000));
     let view = peers.report(to, &own, LIMIT).await.expect("merged");
-    assert_eq!(view.reports[&name("b")].report, own);
+    assert_eq!(*view.reports[&name("b")].report, own);
     assert_eq!(view.verdicts[0].age, Duration::from_secs(7));
     let confirmed = peers.renew(to, &renewal(1), LIMIT).await.expect("answered");
     let lease = Duration::from_secs(3);
