@@ -27,8 +27,6 @@ const FILE: &str = "volumes.json";
 const DROP_GRACE: Duration = Duration::from_secs(2);
 /// How long an observation waits for the volumes before it uses the previous result.
 const OBSERVE_LIMIT: Duration = Duration::from_millis(100);
-/// How long a result stands while the server runs. Well below [`REPORTED_WITHIN`].
-const OBSERVE_INTERVAL: Duration = Duration::from_millis(700);
 /// The offsets of `state` and `checkPoint` in `pg_control`, and the state of a primary. Source:
 /// `pg_control.h`, versions 13 to 18.
 const STATE_OFFSET: u64 = 16;
@@ -38,7 +36,6 @@ const IN_PRODUCTION: u32 = 6;
 #[derive(Default)]
 struct History {
     was_running: bool,
-    observed_at: Option<Instant>,
     missing_since: Option<Instant>,
     /// The link of a tablespace that may be being dropped, and since when.
     emptied: Option<(PathBuf, Instant)>,
@@ -133,14 +130,7 @@ impl Volumes {
     /// The missing volume, if any. If the volumes hang or fail, the previous result stands: the write
     /// probe reports that, and operations call [`Volumes::require_all`].
     pub async fn missing(&self, is_running: bool) -> Option<MissingVolume> {
-        if let Ok(mut history) = Arc::clone(&self.history).try_lock_owned()
-            && !(is_running
-                && history.was_running
-                && history
-                    .observed_at
-                    .is_some_and(|at| at.elapsed() < OBSERVE_INTERVAL))
-        {
-            history.observed_at = Some(Instant::now());
+        if let Ok(mut history) = Arc::clone(&self.history).try_lock_owned() {
             let volumes = self.clone();
             let inspect = move || volumes.inspect(&mut history, is_running);
             if let Ok(Ok(Err(error))) =
