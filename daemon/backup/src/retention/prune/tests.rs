@@ -137,6 +137,23 @@ async fn concurrent_restore_aborts_prune_and_keeps_its_backup() {
 }
 
 #[tokio::test]
+async fn concurrent_verification_of_a_kept_backup_does_not_abort_prune() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = filled(dir.path()).await;
+    let inventory = read_inventory(&repository, DATABASE).await.expect("read");
+    let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
+    holds::take(&repository, &inventory.backups[1], &lease("b6"))
+        .await
+        .expect("taken");
+    let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
+    perform(&repository, DATABASE, &inventory, &plan, record)
+        .await
+        .expect("pruned");
+    let left = read_inventory(&repository, DATABASE).await.expect("read");
+    assert_eq!(left.backups, inventory.backups[1..]);
+}
+
+#[tokio::test]
 async fn lease_on_pruned_backup_is_rejected_and_pins_are_set_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
