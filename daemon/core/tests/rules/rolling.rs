@@ -9,6 +9,7 @@ use cluster_core::model::cluster::parameters::{
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::operations::request::{RequestOutcome, Step};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange};
 
 use crate::cluster::{commit, must_apply, name};
@@ -139,6 +140,26 @@ fn restarts_standbys_then_switches_over_and_reports_summary() {
     };
     assert_eq!(commit_next(&mut fixture), end);
     assert!(fixture.passes());
+}
+
+#[test]
+fn waits_for_a_member_whose_report_predates_the_settings() {
+    let mut fixture = waiting();
+    let revision = fixture.state.settings_revision();
+    fixture.settings(Mode::Strict, 1, 1, &[]);
+    for member in ["a", "b", "c"] {
+        set_pending(&mut fixture, member, &[]);
+    }
+    for (revision, waits) in [(revision, true), (fixture.state.settings_revision(), false)] {
+        fixture
+            .report("c")
+            .health
+            .settings_effect
+            .get_or_insert_default()
+            .revision = Some(revision);
+        let verdict = fixture.with_view(&[], restart_pending);
+        assert_eq!(verdict == Verdict::Pass, waits, "{verdict:?}");
+    }
 }
 
 #[test]

@@ -353,6 +353,14 @@ fn pending<'a>(
     if let Some(slot) = unprepared_slot(view, report) {
         return Err(not_ready(&format!("is still preparing slot {slot}")));
     }
+    let revision = report
+        .health
+        .settings_effect
+        .as_ref()
+        .and_then(|it| it.revision);
+    if revision.is_some_and(|revision| revision < view.state.settings_revision()) {
+        return Err(not_ready("has not loaded the latest settings"));
+    }
     let known = report.health.pending_restart.as_ref();
     match known.filter(|known| known.of_unix_ms == started_unix_ms) {
         Some(known) => Ok(known.what.iter().collect()),
