@@ -9,7 +9,6 @@ use cluster_core::model::cluster::parameters::{
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::operations::request::{RequestOutcome, Step};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange};
 
 use crate::cluster::{commit, must_apply, name};
@@ -146,7 +145,19 @@ fn restarts_standbys_then_switches_over_and_reports_summary() {
 fn waits_for_a_member_whose_report_predates_the_settings() {
     let mut fixture = waiting();
     let revision = fixture.state.settings_revision();
-    fixture.settings(Mode::Strict, 1, 1, &[]);
+    let mut change = Box::<SettingsChange>::default();
+    change
+        .parameters
+        .insert("shared_buffers".to_owned(), Some("1GB".to_owned()));
+    let (expected, by) = (None, "root@db1".to_owned());
+    must_apply(
+        &mut fixture.state,
+        Command::ChangeSettings {
+            change,
+            expected,
+            by,
+        },
+    );
     for member in ["a", "b", "c"] {
         set_pending(&mut fixture, member, &[]);
     }
