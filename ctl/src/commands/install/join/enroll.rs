@@ -18,6 +18,20 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Another join can move the Raft leadership, which interrupts proposals for an election.
 const ADD_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a member may take to apply a token that another one has just issued.
+const TOKEN_DELAY: Duration = Duration::from_secs(2);
+
+/// Repeats a request once if its token is refused, which changes nothing.
+async fn with_new_token<T>(request: impl AsyncFn() -> Result<T, CliError>) -> Result<T, CliError> {
+    match Box::pin(request()).await {
+        Err(error) if error.kind == ExitKind::NotAllowed => {
+            tokio::time::sleep(TOKEN_DELAY).await;
+            Box::pin(request()).await.map_err(explain)
+        }
+        result => result,
+    }
+}
+
 /// Rewords a refusal of the token, which the user knows only as part of the string.
 fn explain(error: CliError) -> CliError {
     if error.kind != ExitKind::NotAllowed {
@@ -32,7 +46,7 @@ fn explain(error: CliError) -> CliError {
 
 /// Returns the status of a member that has a quorum.
 pub(super) async fn status(client: &Client) -> Result<v1::Status, CliError> {
-    let status = client.status().await.map_err(explain)?;
+    let status = with_new_token(async || client.status().await).await?;
     if status.is_stale() || status.cluster.is_empty() {
         let text = format!(
             "{} has no quorum, so no host can join now",
@@ -59,8 +73,7 @@ pub(super) async fn fetch(
     };
     let call =
         |channel, request| async move { EnrollmentClient::new(channel).enroll(request).await };
-    let reply = Box::pin(client.change_on(None, message, call)).await;
-    reply.map_err(explain)
+    with_new_token(async || client.change_on(None, message.clone(), call).await).await
 }
 
 /// Like [`fetch`], and verifies that the cluster reaches this very host at its address.
