@@ -113,7 +113,10 @@ impl Review {
                 self.problems.push(line("security.tls_ca", authority, text));
             }
         }
+        // Clients may use another of its names, so this never prevents a reload.
+        let known = self.problems.len();
         self.add_name(config, certificate, new, defect.as_ref());
+        self.warnings.extend(self.problems.drain(known..));
         self.add_own(certificate, defect, may_be_untrusted);
     }
 
@@ -143,7 +146,7 @@ impl Review {
     }
 
     /// Where only clients verify the certificate, it may be for a name that only they know. One for
-    /// another member's host is a mistake.
+    /// another member's host is probably a mistake.
     fn add_name(&mut self, config: &Config, path: &Path, chain: &Chain, known: Option<&Defect>) {
         let host = |address: &String| Some(address.parse::<Address>().ok()?.host().to_owned());
         let unnamed = host(&config.advertise.peer).filter(|own| !chain.names(own));
