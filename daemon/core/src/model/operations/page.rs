@@ -72,6 +72,13 @@ impl PageFormat {
     }
 }
 
+/// The hash by which backups compare blocks. It is here, and not inlined, because this crate is
+/// optimized in debug builds too.
+#[inline(never)]
+pub fn content_hash(block: &[u8]) -> u128 {
+    twox_hash::XxHash3_128::oneshot(block)
+}
+
 fn checksum(page: &[u8], block: u32) -> u32 {
     let (rows, _) = page.as_chunks::<ROW_BYTES>();
     let mut first = rows[0];
