@@ -8,20 +8,21 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::format::{digest, names, time};
 
-/// The manifest format version of full backups.
+/// The format version of tar archives, which every release reads.
 pub(crate) const FORMAT: u32 = 1;
-/// The version for block-level backups. Full backups keep version 1, which release 0.1.0 reads.
+/// The version of the incremental backups of release 0.2.0.
 pub(crate) const BLOCKS_FORMAT: u32 = 2;
+/// The version of packs and their index; see [`crate::blocks`].
+pub(crate) const PACKED_FORMAT: u32 = 3;
 /// A manifest that describes more than 4 PiB is damaged. The limit keeps sums over many backups
 /// from overflowing.
 const MAX_BYTES: u64 = 1 << 52;
 
-/// One file of a backup: a tar archive or PostgreSQL's `backup_manifest`.
+/// One file of a backup: a tar archive or a JSON document.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredFile {
-    /// The name that `pg_basebackup` gave it: `base.tar`, `pg_wal.tar`, `<oid>.tar` or
-    /// `backup_manifest`.
+    /// Such as `base.tar`, `pg_wal.tar`, `<oid>.tar` or `backup_manifest`.
     pub name: String,
     /// The uncompressed size in bytes.
     pub bytes: u64,
@@ -61,6 +62,40 @@ impl StoredFile {
     }
 }
 
+/// The packs of a backup of format 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Packed {
+    /// One for each attempt, oldest first.
+    pub layers: Vec<Layer>,
+    /// The uncompressed size of all packs.
+    pub bytes: u64,
+    /// Restored sizes in bytes, under the names that the archives of format 1 would have.
+    pub sizes: BTreeMap<String, u64>,
+    /// The stored sizes of the pieces of each of the manifest's files.
+    pub stored: BTreeMap<String, Vec<u64>>,
+}
+
+/// The blocks that differ from all earlier layers of the chain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Layer {
+    /// The stored size of each pack.
+    pub packs: Vec<u64>,
+    /// In the order of path and block.
+    pub index: Vec<IndexPiece>,
+}
+
+/// One object of a layer's index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct IndexPiece {
+    /// The stored size in bytes.
+    pub stored: u64,
+    /// The SHA-256 of the uncompressed content.
+    pub sha256: String,
+}
+
 /// Whether a backup is full or incremental.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -76,7 +111,7 @@ pub enum Extent {
     Blocks {
         /// From the full backup to the parent.
         since: Vec<String>,
-        /// Restored sizes in bytes, under the names that the archives of a full backup would have.
+        /// In format 2, what [`Packed::sizes`] is in format 3.
         sizes: BTreeMap<String, u64>,
     },
     /// An incremental pgBackRest backup, with a description. pgBackRest resolves the chain itself.
@@ -148,6 +183,12 @@ pub struct Manifest {
     pub extent: Extent,
     /// The files of the backup.
     pub files: Vec<StoredFile>,
+    /// Present in format 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packed: Option<Packed>,
+    /// The member's integrity findings when the backup was taken. They mark the backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<String>,
 }
 
 /// The backup file with the WAL that makes the backup consistent.
@@ -165,9 +206,9 @@ fn total(sizes: impl Iterator<Item = u64>) -> u64 {
 }
 
 impl Manifest {
-    /// Whether it is a block-level incremental or differential backup.
+    /// Whether it has format 2 or 3.
     pub fn has_blocks(&self) -> bool {
-        matches!(self.extent, Extent::Blocks { .. })
+        self.packed.is_some() || matches!(self.extent, Extent::Blocks { .. })
     }
 
     /// The IDs of this backup's ancestors, starting with the full backup.
@@ -201,8 +242,8 @@ impl Manifest {
     /// The bytes that a restore writes, by archive name. For a block-level backup this includes the
     /// blocks that come from its ancestors.
     pub fn restored_sizes(&self) -> Vec<(&str, u64)> {
-        match &self.extent {
-            Extent::Blocks { sizes, .. } => sizes
+        match (&self.packed, &self.extent) {
+            (Some(Packed { sizes, .. }), _) | (None, Extent::Blocks { sizes, .. }) => sizes
                 .iter()
                 .map(|(name, bytes)| (name.as_str(), *bytes))
                 .collect(),
@@ -232,7 +273,8 @@ impl Manifest {
 
     /// The uncompressed size of the backup's own files, in bytes.
     pub fn bytes(&self) -> u64 {
-        total(self.files.iter().map(|file| file.bytes))
+        let packs = self.packed.as_ref().map(|packed| packed.bytes);
+        total(self.files.iter().map(|file| file.bytes).chain(packs))
     }
 
     /// The backup's entry in the replicated catalog.
@@ -255,14 +297,65 @@ impl Manifest {
     /// The object names and content hashes of a file, in order.
     pub fn objects(&self, file: &StoredFile) -> Vec<(String, String)> {
         match file.pieces.as_slice() {
-            [] => vec![(self.object(&file.name), file.sha256.clone())],
+            [] => vec![(self.piece_object(&file.name, None), file.sha256.clone())],
             pieces => (0..)
                 .zip(pieces)
                 .map(|(number, piece)| {
-                    let object = self.object(&names::chunk_name(&file.name, number));
+                    let object = self.piece_object(&file.name, Some(number));
                     (object, piece.sha256.clone())
                 })
                 .collect(),
+        }
+    }
+
+    /// The layers of format 3, oldest first.
+    pub fn layers(&self) -> &[Layer] {
+        self.packed.as_ref().map_or(&[], |packed| &packed.layers)
+    }
+
+    /// Every object except the manifest itself, with its stored size if the format records it.
+    pub fn stored_objects(&self) -> Vec<(String, Option<u64>)> {
+        let mut all = Vec::new();
+        for file in &self.files {
+            let sizes = self
+                .packed
+                .as_ref()
+                .and_then(|it| it.stored.get(&file.name));
+            let mut sizes = sizes.into_iter().flatten().copied();
+            all.extend(
+                self.objects(file)
+                    .into_iter()
+                    .map(|(name, _)| (name, sizes.next())),
+            );
+        }
+        for (layer, Layer { packs, index }) in self.layers().iter().enumerate() {
+            for (number, bytes) in packs.iter().enumerate() {
+                all.push((self.pack_object(layer, number), Some(*bytes)));
+            }
+            for (number, piece) in index.iter().enumerate() {
+                all.push((self.index_object(layer, number), Some(piece.stored)));
+            }
+        }
+        all
+    }
+
+    pub(crate) fn pack_object(&self, layer: usize, number: usize) -> String {
+        self.object(&format!("pack.{layer}.{number:04}"))
+    }
+
+    pub(crate) fn index_object(&self, layer: usize, number: usize) -> String {
+        self.object(&format!("index.{layer}.{number:04}"))
+    }
+
+    /// Objects are immutable, so each attempt stores its files under other names.
+    pub(crate) fn piece_object(&self, file: &str, number: Option<u64>) -> String {
+        let file = match self.layers().len() {
+            0 | 1 => file.to_owned(),
+            attempt => format!("attempt{attempt}.{file}"),
+        };
+        match number {
+            Some(number) => self.object(&names::chunk_name(&file, number)),
+            None => self.object(&file),
         }
     }
 
@@ -298,12 +391,14 @@ pub(crate) fn parse(name: &str, text: &[u8]) -> Result<Manifest, Error> {
         .max(manifest.bytes())
         .max(manifest.restored_bytes());
     match manifest.format {
-        FORMAT | BLOCKS_FORMAT if largest > MAX_BYTES => {
+        FORMAT..=PACKED_FORMAT if largest > MAX_BYTES => {
             Err(invalid(format!("implausible size of {largest} bytes")))
         }
-        FORMAT | BLOCKS_FORMAT => Ok(manifest),
+        FORMAT | BLOCKS_FORMAT if manifest.packed.is_none() => Ok(manifest),
+        PACKED_FORMAT if !manifest.layers().is_empty() => Ok(manifest),
+        FORMAT..=PACKED_FORMAT => Err(invalid("its layers do not match its format".to_owned())),
         other => Err(invalid(format!(
-            "unsupported format {other}; this version supports {FORMAT} and {BLOCKS_FORMAT}"
+            "unsupported format {other}; this version supports {FORMAT} to {PACKED_FORMAT}"
         ))),
     }
 }

@@ -262,6 +262,8 @@ mod tests {
             began_unix_ms: ended_unix_ms - 5000,
             ended_unix_ms,
             key: None,
+            packed: None,
+            findings: Vec::new(),
             extent: Extent::Full,
             files: vec![StoredFile {
                 pieces: Vec::new(),

@@ -58,6 +58,8 @@ fn backup(number: usize, timeline: TimelineId, start: Lsn, end: Lsn, ended: i64)
         began_unix_ms: ended - 1000,
         ended_unix_ms: ended,
         key: None,
+        packed: None,
+        findings: Vec::new(),
         extent: Extent::Full,
         files: Vec::new(),
     }

@@ -99,6 +99,8 @@ mod tests {
             began_unix_ms: 0,
             ended_unix_ms: 0,
             key: None,
+            packed: None,
+            findings: Vec::new(),
             extent,
             files: Vec::new(),
         }

@@ -76,6 +76,8 @@ impl Fixture {
             began_unix_ms: 1000,
             ended_unix_ms: 2000,
             key: None,
+            packed: None,
+            findings: Vec::new(),
             extent: Extent::Full,
             files: Vec::new(),
         };
@@ -309,6 +311,8 @@ fn detects_backup_manifest_modified_before_upload() {
         began_unix_ms: 0,
         ended_unix_ms: 0,
         key: None,
+        packed: None,
+        findings: Vec::new(),
         extent: Extent::Full,
         files: Vec::new(),
     };

@@ -99,6 +99,8 @@ impl Fixture {
             began_unix_ms: 1_700_000_000_000,
             ended_unix_ms: 1_700_000_005_000,
             key: None,
+            packed: None,
+            findings: Vec::new(),
             extent: Extent::Full,
             files: Vec::new(),
         };

@@ -37,6 +37,8 @@ async fn fill(dir: &Path, repository: Repository) -> Repository {
             began_unix_ms: now() - age * HOUR,
             ended_unix_ms: now() - age * HOUR,
             key: None,
+            packed: None,
+            findings: Vec::new(),
             extent: Extent::Full,
             files: Vec::new(),
         };

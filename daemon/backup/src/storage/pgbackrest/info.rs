@@ -164,6 +164,8 @@ impl Backup {
             // pgBackRest reports whole seconds, so round up.
             ended_unix_ms: (self.timestamp.stop + 1) * 1000,
             key: None,
+            packed: None,
+            findings: Vec::new(),
             extent: match &self.prior {
                 None => Extent::Full,
                 Some(prior) => Extent::OfEngine(format!("since {prior}")),

@@ -35,6 +35,8 @@ fn backup(timeline: u32, number: u64) -> Manifest {
         began_unix_ms: 0,
         ended_unix_ms: i64::try_from(number).expect("small") * 1000,
         key: None,
+        packed: None,
+        findings: Vec::new(),
         extent: Extent::Full,
         files: vec![StoredFile::of(manifest::OWN_WAL, Vec::new())],
     }

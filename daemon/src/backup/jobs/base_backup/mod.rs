@@ -218,6 +218,8 @@ impl Backups {
             began_unix_ms,
             ended_unix_ms: 0,
             key: None,
+            packed: None,
+            findings: Vec::new(),
             extent: Extent::Full,
             files: Vec::new(),
         };
