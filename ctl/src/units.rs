@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use cluster_core::model::Estimate;
+pub use cluster_core::model::progress::{format_bytes, format_duration};
 use cluster_core::model::units;
 pub use cluster_proto::json::format_timestamp;
 
@@ -15,22 +16,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, units::InvalidQuantity> {
     units::duration_or_seconds(text)
 }
 
-/// Formats a duration: `250 ms`, `2.7 s`, `12 min`, `3 h 5 min`, `2 d 4 h`.
-pub fn format_duration(ms: u64) -> String {
-    let seconds = ms / 1000;
-    let pair = |big: u64, big_unit: &str, small: u64, small_unit: &str| match small {
-        0 => format!("{big} {big_unit}"),
-        small => format!("{big} {big_unit} {small} {small_unit}"),
-    };
-    match seconds {
-        0 => format!("{ms} ms"),
-        1..60 => format!("{seconds}.{} s", ms % 1000 / 100),
-        60..3600 => pair(seconds / 60, "min", seconds % 60, "s"),
-        3600..86_400 => pair(seconds / 3600, "h", seconds % 3600 / 60, "min"),
-        _ => pair(seconds / 86_400, "d", seconds % 86_400 / 3600, "h"),
-    }
-}
-
 /// Formats a duration with its precision: `at least 2.5 s`.
 pub fn format_estimate(estimate: Estimate) -> String {
     match estimate {
@@ -38,24 +23,6 @@ pub fn format_estimate(estimate: Estimate) -> String {
         Estimate::AtLeast(ms) => format!("at least {}", format_duration(ms)),
         Estimate::AtMost(ms) => format!("at most {}", format_duration(ms)),
         Estimate::Unknown => "unknown".to_owned(),
-    }
-}
-
-/// Formats a size in powers of 1024, as PostgreSQL does: `17 kB`, `4 MB`, `1.5 GB`.
-pub fn format_bytes(count: u64) -> String {
-    let units = ["kB", "MB", "GB", "TB"];
-    if count < 1024 {
-        return format!("{count} B");
-    }
-    let mut tenths = count * 10 / 1024;
-    let mut unit = 0;
-    while tenths >= 10_240 && unit + 1 < units.len() {
-        tenths /= 1024;
-        unit += 1;
-    }
-    match tenths % 10 {
-        0 => format!("{} {}", tenths / 10, units[unit]),
-        rest => format!("{}.{rest} {}", tenths / 10, units[unit]),
     }
 }
 

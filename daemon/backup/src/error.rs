@@ -191,6 +191,18 @@ pub enum Error {
     Aborted(&'static str),
 }
 
+type Cause = dyn std::error::Error + 'static;
+
+/// An error and its causes, including those inside an I/O error, which `source` skips.
+pub(crate) fn causes(error: &Cause) -> impl Iterator<Item = &Cause> {
+    std::iter::successors(Some(error), |&error| {
+        match error.downcast_ref::<io::Error>() {
+            Some(error) => error.get_ref().map(|inner| inner as &Cause),
+            None => error.source(),
+        }
+    })
+}
+
 impl Error {
     /// Converts an I/O error on a local file.
     pub(crate) fn file(verb: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + use<> {
@@ -224,6 +236,22 @@ impl Error {
                 source: source.into(),
             })
         }
+    }
+
+    /// Whether an object store could not be reached or could not serve the request. This says
+    /// nothing about the object.
+    pub fn is_outage(&self) -> bool {
+        causes(self).any(|cause| cause.is::<object_store::client::HttpError>())
+    }
+
+    /// Whether the object does not exist.
+    pub fn is_missing(&self) -> bool {
+        causes(self).any(|cause| {
+            matches!(
+                cause.downcast_ref(),
+                Some(object_store::Error::NotFound { .. })
+            )
+        })
     }
 
     /// Whether an object store refused the request for lack of permission.

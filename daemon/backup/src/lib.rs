@@ -5,7 +5,7 @@
 //! manifest does, which is written last. Readers rely on the manifest's file list, and check every
 //! object against the hash of its content.
 //!
-//! The modules are layers, and each imports only from those before it: `error`, `format`, `local`,
+//! The modules are layers, and each imports only from those before it: `error`, `progress`, `format`, `local`,
 //! `codec`, `storage`, `wal`, `unpack`, `blocks`, `restore`, and then `mirror`, `retention`,
 //! `snapshot` and `verify`.
 
@@ -15,6 +15,7 @@ mod error;
 pub mod format;
 pub mod local;
 pub mod mirror;
+pub mod progress;
 pub mod restore;
 pub mod retention;
 pub mod snapshot;

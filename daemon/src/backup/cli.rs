@@ -75,6 +75,8 @@ pub struct BackupCli {
     pub server: String,
     /// Directory reserved for verification restores.
     pub scratch: PathBuf,
+    /// The flags for this member's jobs and bandwidth limit.
+    pub limits: Vec<String>,
 }
 
 impl BackupCli {
@@ -142,7 +144,7 @@ impl BackupCli {
         settings: &RecoverySettings,
     ) -> Result<PrunePlan, CliError> {
         let mut command = self.prune_command(database, settings);
-        run(command.arg("--dry-run"), AUDIT_LIMIT).await
+        run(command.args(["--dry-run", "--retry-for=0s"]), AUDIT_LIMIT).await
     }
 
     /// Deletes this database's backups and WAL that `settings` no longer require.
@@ -196,6 +198,7 @@ impl BackupCli {
     pub async fn copy(&self, database: u64, to: &MirrorTarget) -> Result<Copied, CliError> {
         let mut command = Command::new(&self.binary);
         command.args(["copy", "--repository", &self.repository]);
+        command.args(&self.limits);
         command.args(["--database", &database.to_string(), "--json"]);
         command.args(["--to", &to.repository]).kill_on_drop(true);
         for (flag, file) in [
@@ -246,6 +249,7 @@ impl BackupCli {
     ) -> Command {
         let mut command = Command::new(&self.binary);
         command.args([subcommand, "--repository", &self.repository]);
+        command.args(&self.limits);
         if let Some(database) = database.into() {
             command.args(["--database", &database.to_string()]);
         }

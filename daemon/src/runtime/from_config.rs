@@ -138,6 +138,11 @@ fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::Ba
             postgres.port,
             postgres.superuser
         ),
+        limits: config
+            .backup
+            .iter()
+            .flat_map(|backup| backup.options.limit_arguments())
+            .collect(),
         scratch: config.state_dir.join("postgres/verify"),
     })
 }

@@ -1,15 +1,23 @@
-//! Corrects how the object store library handles conditional writes, at the HTTP level.
+//! Corrects how the object store library handles conditional writes and retries, at the HTTP level.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    ReqwestConnector,
 };
 use object_store::{ClientConfigKey, ClientOptions};
-use reqwest::header::{HeaderValue, IF_NONE_MATCH};
+use reqwest::header::{ETAG, HeaderValue, IF_NONE_MATCH, LAST_MODIFIED};
 use reqwest::{Method, StatusCode};
+
+use crate::error::causes;
+use crate::storage::outage::Outage;
+
+/// Where the library asks for the host's role if it has no credentials.
+const METADATA_HOSTS: [&str; 2] = ["169.254.169.254", "metadata.google.internal"];
 
 /// Azure's error codes for a 409 that does mean that the blob exists.
 const BLOB_EXISTS: [&str; 3] = [
@@ -31,6 +39,7 @@ impl InDoubt {
 #[derive(Debug)]
 pub(crate) struct Connector {
     pub is_s3: bool,
+    pub retry_for: Duration,
 }
 
 impl HttpConnector for Connector {
@@ -48,6 +57,8 @@ impl HttpConnector for Connector {
         Ok(HttpClient::new(Service {
             inner,
             is_s3: self.is_s3,
+            outage: (!self.retry_for.is_zero()).then(|| Outage::new(self.retry_for)),
+            has_answered: AtomicBool::new(false),
         }))
     }
 }
@@ -56,11 +67,64 @@ impl HttpConnector for Connector {
 struct Service {
     inner: HttpClient,
     is_s3: bool,
+    /// `None` if requests are to fail promptly.
+    outage: Option<Outage>,
+    has_answered: AtomicBool,
 }
 
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_for_role = METADATA_HOSTS.contains(&request.uri().host().unwrap_or_default());
+        let outcome = self.attempt(request).await;
+        let Some(outage) = &self.outage else {
+            return outcome;
+        };
+        let Err(error) = outcome else {
+            self.has_answered.store(true, Ordering::Relaxed);
+            outage.end();
+            return outcome;
+        };
+        // Outside a cloud, this means that the credentials file was forgotten.
+        let has_no_role = is_for_role
+            && error.kind() != HttpErrorKind::Request
+            && !self.has_answered.load(Ordering::Relaxed);
+        let cause = causes(&error)
+            .last()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        // The library retries the first kind for any request, and never the second. Repeating a
+        // write is safe, because it is conditional.
+        let kind = if !has_no_role && !is_permanent(&error) && outage.failed(&cause) {
+            HttpErrorKind::Request
+        } else {
+            HttpErrorKind::Unknown
+        };
+        Err(HttpError::new_boxed(kind, cause.into()))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the store answered {status}: {body}")]
+struct Refusal {
+    status: StatusCode,
+    body: String,
+}
+
+/// A refused certificate, protocol, URL or operation, which waiting does not cure.
+fn is_permanent(error: &HttpError) -> bool {
+    causes(error).any(|cause| {
+        let request = cause.downcast_ref::<reqwest::Error>();
+        cause.is::<rustls::Error>()
+            || (cause.is::<Refusal>() && error.kind() == HttpErrorKind::Unknown)
+            || request.is_some_and(|it| it.is_builder() || it.is_redirect())
+    })
+}
+
+impl Service {
+    /// Sends a request once. A status that asks for a retry becomes an [`HttpError`], which is the
+    /// only one of the library's request errors that callers can recognize.
+    async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let in_doubt = request.extensions().get::<InDoubt>().cloned();
         let response = self.send(request).await;
         if let Some(in_doubt) = in_doubt
@@ -70,19 +134,36 @@ impl HttpService for Service {
         {
             in_doubt.0.store(true, Ordering::Relaxed);
         }
-        let mut response = response?;
+        let (head, body) = response?.into_parts();
         // The library takes every 409 for "already exists". S3 and GCS use 412 for that, and 409 for a
-        // request that has stored nothing. The library retries a 503, and reports the original body.
-        let code = response.headers().get("x-ms-error-code");
+        // request that has stored nothing.
+        let code = head.headers.get("x-ms-error-code");
         let exists = code.is_some_and(|code| BLOB_EXISTS.iter().any(|known| code == known));
-        if response.status() == StatusCode::CONFLICT && !exists {
-            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-        }
-        Ok(response)
+        let kind = match head.status {
+            // The library would retry these like any server error.
+            StatusCode::NOT_IMPLEMENTED | StatusCode::INSUFFICIENT_STORAGE => {
+                HttpErrorKind::Unknown
+            }
+            StatusCode::CONFLICT if !exists => HttpErrorKind::Request,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => HttpErrorKind::Request,
+            status if status.is_server_error() => HttpErrorKind::Request,
+            // The library resumes an object that is cut short, but not a listing.
+            _ if head.headers.contains_key(ETAG) || head.headers.contains_key(LAST_MODIFIED) => {
+                return Ok(HttpResponse::from_parts(head, body));
+            }
+            _ => return Ok(HttpResponse::from_parts(head, body.bytes().await?.into())),
+        };
+        let body = body.bytes().await.unwrap_or_default();
+        let body = String::from_utf8_lossy(&body).into_owned();
+        Err(HttpError::new(
+            kind,
+            Refusal {
+                status: head.status,
+                body,
+            },
+        ))
     }
-}
 
-impl Service {
     /// Makes S3's CompleteMultipartUpload conditional, where the store implements that.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let completes = request

@@ -25,8 +25,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// abort the download of a large backup.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// No retry starts after this. With [`READ_TIMEOUT`], a request ends within about a minute, before
-/// `archive_command` times out (two minutes).
+/// For prompt requests, no retry starts after this. With [`READ_TIMEOUT`], a request ends within
+/// about a minute, before `archive_command` times out (two minutes).
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 const MAX_RETRIES: usize = 5;
@@ -53,7 +53,7 @@ pub fn problems(location: &str, credentials: Option<&FilePath>) -> Vec<String> {
             .map(|reason| format!("credentials: {reason}"))
             .collect();
     }
-    match open(location, credentials) {
+    match open(location, credentials, Duration::ZERO) {
         Ok(opened) if opened.is_read_only && opened.stanza.is_none() => {
             vec![format!(
                 "repository: {}",
@@ -79,7 +79,11 @@ const DIRECTORY_WITH_CREDENTIALS: &str =
 ///
 /// # Errors
 /// Fails if the location or the credentials file is invalid.
-pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<OpenedStore, Error> {
+pub(crate) fn open(
+    location: &str,
+    credentials: Option<&FilePath>,
+    retry_for: Duration,
+) -> Result<OpenedStore, Error> {
     let invalid = |reason: String| Error::BadLocation {
         location: location.to_owned(),
         reason,
@@ -140,7 +144,7 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
     // is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let is_read_only = scheme == ObjectStoreScheme::Http;
-    let store = build(scheme, &url, &credentials).map_err(|error| match error {
+    let store = build(scheme, &url, &credentials, retry_for).map_err(|error| match error {
         // An option is missing, and there is no credentials file to name.
         Error::BadCredentials { path, problems } if path.as_os_str().is_empty() => {
             invalid(format!(
@@ -163,8 +167,8 @@ macro_rules! built {
     ($builder:ty, $url:expr, $kind:literal, $credentials:expr, $connector:expr) => {{
         let builder = <$builder>::new()
             .with_url($url)
+            .with_retry(retry($connector.retry_for))
             .with_http_connector($connector)
-            .with_retry(retry())
             .with_client_options(client());
         let options = $credentials.options($kind)?;
         let builder = options.into_iter().fold(builder, |builder, (key, value)| {
@@ -181,9 +185,11 @@ fn build(
     scheme: ObjectStoreScheme,
     url: &Url,
     credentials: &Credentials,
+    retry_for: Duration,
 ) -> Result<Arc<dyn ObjectStore>, Error> {
     let connector = Connector {
         is_s3: scheme == ObjectStoreScheme::AmazonS3,
+        retry_for,
     };
     match scheme {
         ObjectStoreScheme::AmazonS3 => {
@@ -232,15 +238,20 @@ fn client() -> ClientOptions {
         .with_read_timeout(READ_TIMEOUT)
 }
 
-fn retry() -> RetryConfig {
+fn retry(retry_for: Duration) -> RetryConfig {
+    let (max_retries, retry_timeout) = if retry_for.is_zero() {
+        (MAX_RETRIES, RETRY_TIMEOUT)
+    } else {
+        (usize::MAX, retry_for)
+    };
     RetryConfig {
         backoff: BackoffConfig {
             init_backoff: Duration::from_millis(100),
             max_backoff: Duration::from_secs(2),
             base: 2.0,
         },
-        max_retries: MAX_RETRIES,
-        retry_timeout: RETRY_TIMEOUT,
+        max_retries,
+        retry_timeout,
     }
 }
 

@@ -2,13 +2,11 @@
 //! part is stored, and a failed upload is aborted.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::MultipartUpload;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::{Error, Put, Repository};
 
@@ -37,7 +35,6 @@ pub(crate) struct PartWriter {
     to: mpsc::Sender<Step>,
     buffer: Vec<u8>,
     part: usize,
-    pace: RateLimiter,
 }
 
 impl Write for PartWriter {
@@ -48,7 +45,7 @@ impl Write for PartWriter {
             let full = std::mem::replace(&mut self.buffer, Vec::with_capacity(self.part));
             self.send(Step::Part(full))?;
         }
-        self.pace.wait_after(taken);
+
         Ok(taken)
     }
 
@@ -70,26 +67,6 @@ impl PartWriter {
     }
 }
 
-/// Limits the rate, in bytes per second.
-struct RateLimiter {
-    rate: Option<u64>,
-    began: Instant,
-    passed: u64,
-}
-
-impl RateLimiter {
-    fn wait_after(&mut self, bytes: usize) {
-        let Some(rate) = self.rate.filter(|rate| *rate > 0) else {
-            return;
-        };
-        self.passed += bytes as u64;
-        let millis = self.passed.saturating_mul(1000) / rate;
-        let due = self.began + Duration::from_millis(millis);
-        // This runs on a blocking thread.
-        std::thread::sleep(due.saturating_duration_since(Instant::now()));
-    }
-}
-
 /// Uploads what `write` writes; it must call `finish`. `expected` is the approximate size in bytes.
 ///
 /// # Errors
@@ -108,17 +85,12 @@ pub(crate) async fn upload<T: Send + 'static>(
             .unwrap_or(usize::MAX)
             .max(PART)
     };
-    let rate = repository.max_rate();
+
     let writing = tokio::task::spawn_blocking(move || {
         write(PartWriter {
             to,
             buffer: Vec::new(),
             part,
-            pace: RateLimiter {
-                rate,
-                began: Instant::now(),
-                passed: 0,
-            },
         })
     });
     // Report the store's error first: the writer would only see a closed channel.
@@ -146,17 +118,28 @@ async fn store(
     };
     repository.require_writable()?;
     if repository.is_directory() {
+        repository.throttle(name, first.len() as u64).await;
+        let (to, mut admitted) = mpsc::channel(1);
+        let admit = async move {
+            while let Some(step) = steps.recv().await {
+                let (Step::Part(part) | Step::Last(part)) = &step;
+                repository.throttle(name, part.len() as u64).await;
+                if to.send(step).await.is_err() {
+                    break;
+                }
+            }
+        };
         let write = move |file: &mut std::fs::File| {
             file.write_all(&first)?;
             loop {
-                match steps.blocking_recv() {
+                match admitted.blocking_recv() {
                     Some(Step::Part(part)) => file.write_all(&part)?,
                     Some(Step::Last(part)) => return file.write_all(&part).map(|()| true),
                     None => return Ok(false),
                 }
             }
         };
-        return repository.create_file(name, write).await;
+        return tokio::join!(repository.create_file(name, write), admit).0;
     }
     let path = repository.path(name);
     let created = repository
@@ -164,7 +147,7 @@ async fn store(
         .put_multipart_opts(&path, Default::default())
         .await;
     let mut upload = created.map_err(Error::store("store", name))?;
-    let outcome = match send(&mut upload, first, steps).await {
+    let outcome = match send(repository, name, &mut upload, first, steps).await {
         Ok(Some(bytes)) => complete(repository, name, &mut upload, bytes)
             .await
             .map(Some),
@@ -204,6 +187,8 @@ async fn complete(
 
 /// Returns the number of bytes sent, or `None` if the writer failed.
 async fn send(
+    repository: &Repository,
+    name: &str,
     upload: &mut Box<dyn MultipartUpload>,
     first: Vec<u8>,
     mut steps: mpsc::Receiver<Step>,
@@ -221,6 +206,7 @@ async fn send(
             }
         };
         sent += bytes.len() as u64;
+        repository.throttle(name, bytes.len() as u64).await;
         if !bytes.is_empty() {
             in_flight.spawn(upload.put_part(Bytes::from(bytes).into()));
         }
@@ -249,6 +235,10 @@ async fn join_one(in_flight: &mut JoinSet<object_store::Result<()>>) -> object_s
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::time::Instant;
+
     use super::*;
     use crate::Options;
 
@@ -275,7 +265,7 @@ mod tests {
             Ok(())
         });
         assert_eq!(stored.await.expect("stored").0, Put::Stored);
-        assert!(began.elapsed() >= Duration::from_millis(250));
+        assert!(began.elapsed() >= Duration::from_millis(200));
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ pub mod epoch;
 pub mod ids;
 mod keyword;
 pub mod operations;
+pub mod progress;
 pub mod replication;
 pub mod security;
 pub mod settings;

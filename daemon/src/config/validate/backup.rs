@@ -125,6 +125,7 @@ impl Validator<'_> {
                 identity: None,
                 max_rate: max_rate.filter(|rate| *rate > 0),
                 chunk_bytes: piece,
+                ..Options::default()
             },
             copies,
         }

@@ -26,10 +26,12 @@ use std::time::Duration;
 use clap::builder::TypedValueParser as _;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use cluster_backup::format::generation::ClusterGeneration;
+use cluster_backup::progress::{Meter, Progress};
 use cluster_backup::restore::Target;
 use cluster_backup::storage::identity;
+use cluster_backup::storage::repository::MAX_JOBS;
 use cluster_backup::{Options, Repository};
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::model::{Lsn, TimelineId, units};
 use cluster_host::manual;
 
 /// Recovery treats an ordinary failure of `restore_command` as a missing file and ends normally. An
@@ -71,6 +73,7 @@ enum Command {
     Confined(commands::confined::Flags),
     /// Initialize a directory or bucket as a repository. A new cluster does this automatically.
     #[command(visible_alias = "init-repository")]
+    #[command(mut_args(prompt))]
     Init {
         #[command(flatten)]
         repository: RepositoryArgs,
@@ -81,6 +84,7 @@ enum Command {
         owner: ownership::OwnerArgs,
     },
     /// List the backups in a repository.
+    #[command(mut_args(prompt))]
     List {
         #[command(flatten)]
         repository: RepositoryArgs,
@@ -99,12 +103,13 @@ enum Command {
     Rebuild(commands::rebuild::Flags),
     /// Find how far a standby can replay the archive. Started by clusterd.
     #[command(hide = true)]
+    #[command(mut_args(prompt))]
     Replayable(commands::replayable::Flags),
     /// Check or restore a cluster snapshot file.
     #[command(subcommand)]
     Snapshot(commands::snapshot::SnapshotCommand),
     /// Manage the keys of an encrypted repository.
-    #[command(subcommand)]
+    #[command(subcommand, mut_subcommands(|command| command.mut_args(prompt)))]
     Key(commands::key::KeyCommand),
     /// Verify a backup. Exits with 0 only if verification succeeds.
     Verify(commands::verify::Flags),
@@ -114,8 +119,10 @@ enum Command {
     /// Delete the backups and WAL that the retention policy no longer needs.
     Prune(commands::prune::Flags),
     /// Keep a backup regardless of its age.
+    #[command(mut_args(prompt))]
     Pin(commands::pin::PinFlags),
     /// Return a pinned backup to the retention policy.
+    #[command(mut_args(prompt))]
     Unpin {
         #[command(flatten)]
         repository: RepositoryArgs,
@@ -127,6 +134,7 @@ enum Command {
     },
     /// Test whether a store can serve as a repository, and what the credentials allow. Writes
     /// temporary objects.
+    #[command(mut_args(prompt))]
     Check {
         #[command(flatten)]
         repository: RepositoryArgs,
@@ -136,10 +144,12 @@ enum Command {
     /// Check the WAL archive for gaps since the oldest backup. Exits with 0 only if it finds no
     /// problem.
     #[command(visible_alias = "audit-archive")]
+    #[command(mut_args(prompt))]
     Audit(commands::audit::Flags),
     /// Copy missing objects to another repository, such as an off-site mirror.
     Copy(commands::copy::Flags),
     /// List the stored verification results.
+    #[command(mut_args(prompt))]
     Verifications {
         #[command(flatten)]
         repository: RepositoryArgs,
@@ -158,6 +168,18 @@ struct RepositoryArgs {
     /// access.
     #[arg(long, value_name = "FILE", env = "CLUSTERD_REPOSITORY_CREDENTIALS")]
     credentials: Option<PathBuf>,
+    /// Compress or decompress on this many threads [default: half the CPUs, from 2 to 8].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_JOBS)))]
+    jobs: Option<u16>,
+    /// Transfer at most this much per second, such as 50MB, counted as stored. 0 is unlimited.
+    #[arg(long, value_name = "SIZE", value_parser = units::bytes)]
+    max_rate: Option<u64>,
+    /// Share --max-rate with the other processes that use this file.
+    #[arg(long, hide = true)]
+    rate_file: Option<PathBuf>,
+    /// Keep retrying for this long while an object store is unavailable.
+    #[arg(long, value_name = "DURATION", default_value = "5min", value_parser = units::duration_or_seconds)]
+    retry_for: Duration,
 }
 
 #[derive(Args)]
@@ -167,7 +189,27 @@ struct IdentityArgs {
     identity: Option<PathBuf>,
 }
 
+/// For a command that answers a question or makes one small change, and so does not wait for a store.
+fn prompt(argument: clap::Arg) -> clap::Arg {
+    match argument.get_id().as_str() {
+        "retry_for" => argument.default_value("0s"),
+        "jobs" | "max_rate" => argument.hide(true),
+        _ => argument,
+    }
+}
+
 impl RepositoryArgs {
+    fn options(&self) -> Options {
+        Options {
+            credentials: self.credentials.clone(),
+            jobs: self.jobs.map(usize::from),
+            max_rate: self.max_rate,
+            rate_file: self.rate_file.clone(),
+            retry_for: self.retry_for,
+            ..Options::default()
+        }
+    }
+
     /// Opens a repository that must exist.
     async fn open(&self, unlock: &IdentityArgs) -> anyhow::Result<Repository> {
         let repository = self.open_unchecked(unlock)?;
@@ -177,9 +219,8 @@ impl RepositoryArgs {
 
     fn open_unchecked(&self, unlock: &IdentityArgs) -> anyhow::Result<Repository> {
         let options = Options {
-            credentials: self.credentials.clone(),
             identity: unlock.identity.clone(),
-            ..Options::default()
+            ..self.options()
         };
         Ok(Repository::open_with(&self.repository, options)?)
     }
@@ -219,6 +260,8 @@ fn repository_arguments(
             arguments.extend([flag.to_owned(), file]);
         }
     }
+    arguments.extend(args.options().limit_arguments());
+    arguments.push(format!("--retry-for={}ms", args.retry_for.as_millis()));
     Ok(arguments)
 }
 
@@ -317,6 +360,20 @@ fn main() -> ExitCode {
 
 fn escaped(text: std::fmt::Arguments<'_>) -> String {
     cluster_core::model::terminal::escape(&text.to_string())
+}
+
+/// Runs `work`, and prints its progress once it has any.
+fn with_progress<T>(
+    label: &str,
+    meter: &Meter,
+    work: impl Future<Output = T>,
+) -> impl Future<Output = T> {
+    let show = move |progress: Progress| {
+        if progress != Progress::default() {
+            eprintln!("{label}: {progress}");
+        }
+    };
+    meter.report(Duration::from_secs(5), show, work)
 }
 
 fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

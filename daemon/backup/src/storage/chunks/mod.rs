@@ -29,8 +29,6 @@ use crate::{Error, Put, Recipient, Repository};
 /// The approximate limit on chunks per backup, which keeps the manifest near 1 MB. Larger backups
 /// use larger chunks.
 const MAX_CHUNKS: u64 = 5_000;
-/// Compressing a chunk occupies one CPU, and one chunk can proceed while another is synced.
-const CONCURRENCY: usize = 3;
 
 /// How often the size of a growing file is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -190,7 +188,7 @@ impl BackupUpload {
         // The backlog must fit a complete chunk, or the writer and the upload would wait for each
         // other.
         let max_backlog = MAX_BACKLOG_BYTES.max(4 * self.piece);
-        let is_paced = repository.is_directory() && repository.max_rate().is_none();
+        let is_paced = repository.is_directory();
         let mut in_flight = FuturesUnordered::new();
         let mut failure = None;
         let mut number = 0;
@@ -373,11 +371,7 @@ impl BackupUpload {
 }
 
 fn concurrency(repository: &Repository) -> usize {
-    match repository.max_rate() {
-        // The rate limit applies to each upload separately.
-        Some(_) => 1,
-        None => CONCURRENCY,
-    }
+    repository.jobs()
 }
 
 /// Deallocates a stored chunk. If the file system cannot punch holes, the space is freed with the
