@@ -36,6 +36,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("Archive", NULLABLE, "failure"),
     ("ArchiveAudit", NULLABLE, "failure first_backup"),
     ("Backup", SKIP, "progress"),
+    ("Backup", NULLABLE, "condition condition_reason"),
     ("BackupRun", NULLABLE, "id failure"),
     ("BackupRun", OPTIONAL, "verification pruned"),
     ("Blocked", NULLABLE, "to command"),

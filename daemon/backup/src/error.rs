@@ -119,6 +119,14 @@ pub enum Error {
         /// The hash of the content that was read.
         found: String,
     },
+    /// An object was fetched, but cannot be decrypted, decompressed or parsed.
+    #[error("{name} is damaged: {reason}")]
+    Corrupt {
+        /// The object name.
+        name: String,
+        /// The cause.
+        reason: String,
+    },
     /// A page of the server that is being backed up is damaged. The wording is PostgreSQL's.
     #[error("checksum verification failed in file \"{file}\", block {block}")]
     InvalidPage {
@@ -204,6 +212,36 @@ pub(crate) fn causes(error: &Cause) -> impl Iterator<Item = &Cause> {
 }
 
 impl Error {
+    /// The object that this error shows to be damaged or missing. A fault of this host, the network
+    /// or the credentials says nothing about an object.
+    pub fn damaged_object(&self) -> Option<&str> {
+        causes(self).find_map(|cause| match cause.downcast_ref::<Error>()? {
+            Error::Damaged { name, .. } | Error::Corrupt { name, .. } => Some(name.as_str()),
+            error @ Error::Store { name, .. } if error.is_missing() => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
+    /// Whether the repository refused a write for lack of blocks, inodes or quota.
+    pub fn is_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        causes(self).any(|cause| match cause.downcast_ref::<io::Error>() {
+            Some(error) => matches!(error.kind(), StorageFull | QuotaExceeded),
+            // Object stores have no common code for this, and the library keeps only the text.
+            None => {
+                let text = cause.to_string().to_lowercase().replace([' ', '_'], "");
+                [
+                    "insufficientstorage",
+                    "storagefull",
+                    "quotaexceeded",
+                    "capexceeded",
+                ]
+                .iter()
+                .any(|code| text.contains(code))
+            }
+        })
+    }
+
     /// Converts an I/O error on a local file.
     pub(crate) fn file(verb: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + use<> {
         let path = path.to_owned();

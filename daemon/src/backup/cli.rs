@@ -8,10 +8,11 @@ use std::time::Duration;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::mirror::Copied;
 use cluster_backup::retention::reply::{PrunePlan, PruneReply};
-use cluster_backup::verify::{self, Level, Report};
+use cluster_backup::storage::damage;
+use cluster_backup::verify::Report;
 use cluster_backup::wal::gaps::AuditReport;
 use cluster_core::model::backup::restore::RestoreTarget;
-use cluster_core::model::backup::run::{BackupOutcome, Verdict, Verification};
+use cluster_core::model::backup::run::{BackupOutcome, Verification};
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::{AuditFindings, CataloguedBackup, ClusterState};
 use cluster_host::clock::now_unix_ms;
@@ -20,6 +21,9 @@ use tokio::process::Command;
 
 use super::error::BackupError;
 use crate::config::MirrorTarget;
+
+/// The directory, beside the scratch directory, for records of damage on their way to the repository.
+pub(super) const DAMAGE_SPOOL: &str = "backup-damage";
 
 /// Maximum number of problems kept in the replicated state; the log has all of them.
 const PROBLEMS_KEPT: usize = 5;
@@ -249,6 +253,10 @@ impl BackupCli {
     ) -> Command {
         let mut command = Command::new(&self.binary);
         command.args([subcommand, "--repository", &self.repository]);
+        command.env(
+            damage::SPOOL_VARIABLE,
+            self.scratch.with_file_name(DAMAGE_SPOOL),
+        );
         command.args(&self.limits);
         if let Some(database) = database.into() {
             command.args(["--database", &database.to_string()]);
@@ -305,6 +313,12 @@ fn findings(report: AuditReport) -> AuditFindings {
             .map(|first| (first.backup, unix_ms(first.at_unix_ms))),
         missing: report.missing as u64,
         names: report.names,
+        warnings: report
+            .marked
+            .into_iter()
+            .chain(report.replaced)
+            .take(PROBLEMS_KEPT)
+            .collect(),
         problems: report.problems.into_iter().take(PROBLEMS_KEPT).collect(),
     }
 }
@@ -321,17 +335,8 @@ pub(crate) fn verification(report: Report) -> Verification {
         tracing::warn!(problem, "backup verification found a problem");
     }
     Verification {
-        verdict: match report.verdict {
-            verify::Verdict::Successful => Verdict::Successful,
-            verify::Verdict::Failed => Verdict::Failed,
-            verify::Verdict::TimedOut => Verdict::TimedOut,
-        },
-        level: match report.level {
-            Level::Files => VerifyLevel::Files,
-            Level::Archive => VerifyLevel::Archive,
-            Level::Start => VerifyLevel::Start,
-            Level::Replay => VerifyLevel::Replay,
-        },
+        verdict: report.verdict,
+        level: report.level,
         bytes: report.measured.bytes,
         rto_ms: report.measured.rto_ms,
         rpo_ms: report.measured.rpo_ms,

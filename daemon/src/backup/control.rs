@@ -93,6 +93,8 @@ pub struct ListedBackups {
     pub repository: String,
     /// The backups, oldest first.
     pub backups: Vec<CataloguedBackup>,
+    /// Their conditions, if the repository could be read.
+    pub conditions: cluster_backup::storage::usability::Conditions,
     /// Set if the repository could not be read; `backups` then comes from the replicated catalog.
     pub read_error: Option<String>,
 }

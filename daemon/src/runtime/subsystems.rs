@@ -212,6 +212,7 @@ impl Subsystems<'_> {
             backups.runtime.spawn(restores.run(self.shutdown.clone()));
         }
         let catalog = backup::CatalogUpdater {
+            verifier: Arc::clone(&backups.verifier),
             updates: Arc::clone(&backups.catalog_updates),
             status: self.status.subscribe(),
             propose: self.proposer(),

@@ -227,6 +227,7 @@ pub fn describe_recovery_window(
                     now,
                 ),
                 _ if audit.backups == 0 => "nothing: no backup exists".to_owned(),
+                _ if audit.missing == 0 => "nothing: no backup is usable".to_owned(),
                 _ => "nothing after the WAL gap: take a new backup".to_owned(),
             },
         );
@@ -250,6 +251,12 @@ pub fn describe_recovery_window(
                 .problems
                 .iter()
                 .map(|problem| format!("ERROR: {problem}")),
+        );
+        parts.extend(
+            audit
+                .warnings
+                .iter()
+                .map(|warning| format!("WARNING: {warning}")),
         );
         parts.push(format!(
             "{} segments checked {} ago by {}",

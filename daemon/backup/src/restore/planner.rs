@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::TimelineId;
-use cluster_host::{disk_space, error_chain};
+use cluster_host::disk_space;
 
 use crate::format::manifest::{Manifest, tablespace};
 use crate::format::tablespaces::TablespaceDirs;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
 use crate::storage::chain;
-use crate::storage::manifest;
-use crate::storage::manifest::BackupListing;
+use crate::storage::usability::{Condition, Survey, survey};
 use crate::unpack::tablespaces;
 use crate::unpack::tablespaces::TablespaceLayout;
 use crate::{Error, Repository};
@@ -34,6 +33,8 @@ pub struct Plan {
     pub bytes: u64,
     /// Why other backups and timelines are not used.
     pub skipped: Vec<String>,
+    /// The condition of the chosen backup.
+    pub condition: Condition,
 }
 
 /// The parameters of a restore.
@@ -78,9 +79,16 @@ pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Resul
         .filter(|_| combine.is_some())
         .chain([chosen]);
     require_disk_space(request.into, bytes, all, &tablespaces)?;
-    let damaged = listed.damaged.iter().map(|error| error_chain(error));
-    let passed_over = damaged.chain(route.alternatives.clone()).collect();
+    let flawed = listed
+        .conditions
+        .iter()
+        .filter(|(id, condition)| **id != chosen.id && !condition.is_clean());
+    let passed_over = flawed
+        .map(|(id, condition)| condition.describe(id))
+        .chain(route.alternatives.clone())
+        .collect();
     Ok(Plan {
+        condition: listed.condition(&chosen.id).clone(),
         tablespaces,
         route,
         builds_on,
@@ -99,30 +107,35 @@ pub async fn route(repository: &Repository, request: RestoreRequest<'_>) -> Resu
 async fn choose(
     repository: &Repository,
     request: &RestoreRequest<'_>,
-) -> Result<(BackupListing, Route), Error> {
-    let mut listed = chain::retain_restorable(manifest::read_all(repository).await?);
-    let is_wanted = |backup: &Manifest| {
-        request
-            .database
-            .is_none_or(|database| database == backup.database)
-    };
-    listed.backups.retain(is_wanted);
+) -> Result<(Survey, Route), Error> {
+    let listed = survey(repository, request.database).await?;
     let backups = of_one_database(repository, &listed, request.backup)?;
-    let is_named = request.backup.is_some();
-    let route = target::choose(
-        repository,
-        backups,
-        is_named,
-        request.target.clone(),
-        request.timeline,
-    )
-    .await?;
+    let among = |backups| {
+        Box::pin(target::choose(
+            repository,
+            backups,
+            request.backup.is_some(),
+            request.target.clone(),
+            request.timeline,
+        ))
+    };
+    let mut clean = backups.clone();
+    let mut route = among(backups).await?;
+    // WAL does not carry the corruption of a file, so an older clean backup gives a better copy.
+    clean.retain(|backup| listed.condition(&backup.id).is_clean());
+    if !listed.condition(&route.backup.id).is_clean() && !clean.is_empty() {
+        match among(clean).await {
+            Ok(better) if better.timeline == route.timeline => route = better,
+            Ok(_) | Err(Error::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
     Ok((listed, route))
 }
 
 /// Returns the backup's ancestors, `pg_combinebackup` if it is needed, and the required disk space.
 fn chain_requirements(
-    listed: &BackupListing,
+    listed: &Survey,
     chosen: &Manifest,
     bin_dir: Option<&Path>,
 ) -> Result<(Vec<Manifest>, Option<PathBuf>, u64), Error> {
@@ -156,14 +169,14 @@ fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf,
     })
 }
 
-/// The candidate backups: the named one, or all of the only database. Never empty.
+/// The candidate backups: the named one in any condition, or the usable ones of the only database.
+/// Never empty.
 fn of_one_database(
     repository: &Repository,
-    listed: &BackupListing,
+    listed: &Survey,
     wanted: Option<&str>,
 ) -> Result<Vec<Manifest>, Error> {
-    let damaged = listed.damaged.iter();
-    let damaged: Vec<String> = damaged.map(|error| error_chain(error)).collect();
+    let damaged = listed.problems();
     let refused = |reason: String| {
         let reason = [&[reason][..], &damaged].concat().join("; ");
         Err(Error::Refused(reason))
@@ -181,7 +194,10 @@ fn of_one_database(
     let databases: BTreeSet<u64> = backups.iter().map(|backup| backup.database).collect();
     match databases.len() {
         0 => refused(format!("there is no backup in {}", repository.location())),
-        1 => Ok(backups.clone()),
+        1 if listed.usable().next().is_none() => {
+            refused("no backup is usable (--backup tries one regardless)".to_owned())
+        }
+        1 => Ok(listed.usable().cloned().collect()),
         _ => refused(format!(
             "the repository contains backups of several databases ({}): select \
              one with --backup",
@@ -299,6 +315,8 @@ mod tests {
             let name = names::of_backup(7, &manifest.id, names::MANIFEST);
             let text = serde_json::to_vec(&manifest).expect("encodes");
             repository.put_new(&name, text.into()).await.expect("put");
+            let object = manifest.object("base.tar");
+            repository.put_new(&object, "x".into()).await.expect("put");
         }
         repository
     }

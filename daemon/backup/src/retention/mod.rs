@@ -4,7 +4,11 @@
 //! Every recovery target in the retention window that was reachable before pruning stays reachable,
 //! on every timeline that was in use during the window, and every kept backup keeps the WAL it
 //! needs. If that cannot be established, nothing is deleted.
+//!
+//! Only a clean backup replaces a clean one: what is kept includes everything that would be kept if
+//! the others did not exist.
 
+mod inventory;
 pub mod prune;
 pub mod reply;
 
@@ -18,14 +22,11 @@ use crate::format::lineage::{Segment, SegmentSize, TimelineSpan};
 use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
-use crate::storage::chain;
-use crate::storage::holds::{Lease, Pin};
-use crate::wal::archive::Archive;
+use crate::storage::holds::Lease;
+use crate::storage::usability::{Condition, Conditions};
 use crate::wal::partial;
-
-/// A backup without a manifest counts as aborted once no object has been added for this many
-/// milliseconds.
-pub const ABORTED_AFTER_MS: i64 = 24 * 3600 * 1000;
+use inventory::aborted_backups;
+pub use inventory::{ABORTED_AFTER_MS, IncompleteBackup, Inventory};
 
 /// A retention policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,38 +38,6 @@ pub struct Policy {
     pub at_least: usize,
 }
 
-/// The objects of a backup that has no manifest.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IncompleteBackup {
-    /// The backup ID.
-    pub id: String,
-    /// The object names.
-    pub objects: Vec<String>,
-    /// When the newest object was stored, in Unix milliseconds.
-    pub newest_unix_ms: i64,
-}
-
-/// Everything that a repository holds for one database.
-#[derive(Clone, Debug, Default)]
-pub struct Inventory {
-    /// The complete backups.
-    pub backups: Vec<Manifest>,
-    /// The backups without a manifest.
-    pub incomplete: Vec<IncompleteBackup>,
-    /// Archived WAL.
-    pub archive: Archive,
-    /// The WAL segment size. `None` if there are no segments.
-    pub size: Option<SegmentSize>,
-    /// The object names of partial WAL chunks.
-    pub partial_wal: Vec<String>,
-    /// The pins.
-    pub pins: Vec<Pin>,
-    /// The leases, including expired ones.
-    pub leases: Vec<Lease>,
-    /// The data keys that an interrupted prune left behind.
-    pub orphaned_keys: Vec<String>,
-}
-
 /// What to keep and what to delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
@@ -78,6 +47,8 @@ pub struct Plan {
     pub backups: Vec<String>,
     /// The aborted backups to delete.
     pub aborted: Vec<String>,
+    /// The objects of interrupted attempts to delete.
+    pub leftovers: Vec<String>,
     /// The WAL files to delete.
     pub wal: Vec<WalName>,
     /// The partial WAL chunks to delete, because their segment is archived or no longer needed.
@@ -93,6 +64,7 @@ impl Plan {
     pub fn is_empty(&self) -> bool {
         self.backups.is_empty()
             && self.aborted.is_empty()
+            && self.leftovers.is_empty()
             && self.wal.is_empty()
             && self.partial_wal.is_empty()
             && self.keys.is_empty()
@@ -109,8 +81,12 @@ pub struct Refused(pub String);
 /// # Errors
 /// Returns [`Refused`] if the dependencies between backups and WAL cannot be determined.
 pub fn plan(inventory: &Inventory, policy: Policy, now_unix_ms: i64) -> Result<Plan, Refused> {
+    let conditions = inventory.evidence.judge(&inventory.backups);
+    require_readable(inventory, &conditions, now_unix_ms)?;
+    let since = now_unix_ms.saturating_sub(policy.window_ms);
     let mut plan = Plan {
-        aborted: aborted_backups(inventory, now_unix_ms),
+        aborted: aborted_backups(inventory, &conditions, since, now_unix_ms),
+        leftovers: inventory.leftovers.clone(),
         wal_kept: inventory.archive.objects.len(),
         ..Plan::default()
     };
@@ -119,9 +95,15 @@ pub fn plan(inventory: &Inventory, policy: Policy, now_unix_ms: i64) -> Result<P
         return Ok(plan);
     }
     let size = require_known(inventory)?;
-    let since = now_unix_ms.saturating_sub(policy.window_ms);
     let timelines = Timelines::of(inventory, since);
-    let keep = reasons(inventory, policy, since, now_unix_ms, &timelines)?;
+    let keep = reasons(
+        inventory,
+        &conditions,
+        policy,
+        since,
+        now_unix_ms,
+        &timelines,
+    )?;
     for backup in &inventory.backups {
         match keep.get(&backup.id) {
             Some(reason) => {
@@ -264,6 +246,7 @@ fn reaches(inventory: &Inventory, backup: &Manifest, timeline: TimelineId) -> bo
 /// The backups to keep, with the reasons.
 fn reasons<'a>(
     inventory: &'a Inventory,
+    conditions: &Conditions,
     policy: Policy,
     since: i64,
     now: i64,
@@ -271,13 +254,12 @@ fn reasons<'a>(
 ) -> Result<BTreeMap<&'a String, Vec<KeepReason>>, Refused> {
     let mut keep: BTreeMap<&String, Vec<KeepReason>> = BTreeMap::new();
     let mut add = |id: &'a String, text: String, is_base| {
-        keep.entry(id)
-            .or_default()
-            .push(KeepReason { text, is_base });
+        let reasons = keep.entry(id).or_default();
+        if reasons.iter().all(|reason| reason.text != text) {
+            reasons.push(KeepReason { text, is_base });
+        }
     };
-    // A backup with a missing ancestor expires like any other, but does not count toward the
-    // policy.
-    let is_complete = |backup: &Manifest| chain::resolve(&inventory.backups, backup).is_ok();
+
     let mut backups: Vec<&Manifest> = inventory.backups.iter().collect();
     backups.sort_by_key(|backup| (backup.ended_unix_ms, &backup.id));
     for backup in &backups {
@@ -285,39 +267,51 @@ fn reasons<'a>(
             add(&backup.id, "within the retention window".to_owned(), true);
         }
     }
-    for timeline in &timelines.in_use {
-        let mut before = backups.iter().rev();
-        let base = before.find(|backup| {
-            backup.ended_unix_ms <= since
-                && reaches(inventory, backup, *timeline)
-                && is_complete(backup)
-        });
-        if let Some(base) = base {
-            let reason = format!("needed for the start of the window on timeline {timeline}");
-            add(&base.id, reason, true);
-        }
-    }
-    let of_main: Vec<&&Manifest> = backups
-        .iter()
-        .rev()
-        .filter(|backup| reaches(inventory, backup, timelines.main) && is_complete(backup))
-        .take(policy.at_least.max(1))
-        .collect();
-    if of_main.is_empty() {
+    let newest_first = |counts: fn(&Condition) -> bool| -> Vec<&'a Manifest> {
+        let all = backups.iter().rev().copied();
+        all.filter(|backup| counts(&conditions[&backup.id]))
+            .collect()
+    };
+    let (clean, usable) = (
+        newest_first(Condition::is_clean),
+        newest_first(Condition::is_usable),
+    );
+    let leads_to_main = |backup: &&Manifest| reaches(inventory, backup, timelines.main);
+    let Some(newest) = usable.iter().copied().find(leads_to_main) else {
         return Err(Refused(format!(
-            "no backup leads to the newest timeline {}: take a backup first",
+            "no usable backup leads to the newest timeline {}: take a backup first",
             timelines.main
         )));
+    };
+    let at_least = policy.at_least.max(1);
+    // The second pass keeps marked backups too, which may be the only ones after a gap.
+    for counted in [&clean, &usable] {
+        for timeline in &timelines.in_use {
+            let base = counted.iter().find(|backup| {
+                backup.ended_unix_ms <= since && reaches(inventory, backup, *timeline)
+            });
+            if let Some(base) = base {
+                let reason = format!("needed for the start of the window on timeline {timeline}");
+                add(&base.id, reason, true);
+            }
+        }
+        for backup in counted.iter().copied().filter(leads_to_main).take(at_least) {
+            let condition = conditions[&backup.id].as_str();
+            add(
+                &backup.id,
+                format!("among the newest {at_least} {condition}"),
+                true,
+            );
+        }
     }
-    for (index, backup) in of_main.iter().enumerate() {
-        let reason = format!(
-            "number {} of the newest {}",
-            index + 1,
-            policy.at_least.max(1)
-        );
-        add(&backup.id, reason, true);
+    if let Some(last) = clean.first().filter(|_| !clean.iter().any(leads_to_main)) {
+        add(&last.id, "the last clean backup".to_owned(), true);
     }
     for backup in &backups {
+        // It may hold the only copy of recent data, and may yet be repaired.
+        if !conditions[&backup.id].is_usable() && backup.ended_unix_ms >= newest.ended_unix_ms {
+            add(&backup.id, "not replaced yet".to_owned(), true);
+        }
         for lease in &inventory.leases {
             if lease.backup == backup.id && lease.expires_unix_ms > now {
                 add(&backup.id, format!("{} by {}", lease.what, lease.by), true);
@@ -374,12 +368,32 @@ fn keys(inventory: &Inventory, plan: &Plan) -> Vec<String> {
     found.into_iter().collect()
 }
 
-/// The IDs of incomplete backups that are no longer being written.
-fn aborted_backups(inventory: &Inventory, now: i64) -> Vec<String> {
-    let is_old =
-        |parts: &&IncompleteBackup| now.saturating_sub(parts.newest_unix_ms) > ABORTED_AFTER_MS;
-    let old = inventory.incomplete.iter().filter(is_old);
-    old.map(|parts| parts.id.clone()).collect()
+/// Without its manifest, the ancestors and the WAL that a backup needs are unknown. That matters if
+/// a later version can read it, or if a reader has read it before an interrupted prune deleted it.
+fn require_readable(
+    inventory: &Inventory,
+    conditions: &Conditions,
+    now: i64,
+) -> Result<(), Refused> {
+    for IncompleteBackup { id, .. } in &inventory.incomplete {
+        if let Some(Condition::Unknown(why)) = conditions.get(id) {
+            return Err(Refused(format!(
+                "{why}: upgrade clusterd-backup, or remove that manifest"
+            )));
+        }
+        let mut readers = inventory
+            .leases
+            .iter()
+            .filter(|lease| !lease.is_for_writing());
+        if let Some(Lease { what, by, .. }) =
+            readers.find(|lease| lease.backup == *id && lease.expires_unix_ms > now)
+        {
+            return Err(Refused(format!(
+                "{what} by {by} still uses backup {id}, which has no manifest"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the timeline ancestry and the segment size are known.

@@ -5,6 +5,8 @@ use cluster_core::model::wal::timeline::HistoryLine;
 
 use super::*;
 use crate::Extent;
+use crate::storage::chain;
+use crate::storage::holds::Pin;
 
 const MIB: u64 = 1 << 20;
 const HOUR: i64 = 3_600_000;

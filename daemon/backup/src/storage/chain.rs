@@ -3,7 +3,7 @@
 
 use crate::format::manifest::{Extent, Manifest};
 use crate::format::names;
-use crate::storage::manifest::BackupListing;
+
 use crate::{Error, Repository};
 
 pub use crate::format::manifest::BackupType;
@@ -24,24 +24,8 @@ pub fn resolve<'a>(
     found.chain([Ok(last)]).collect()
 }
 
-/// Moves backups with a missing ancestor from `backups` to `damaged`.
-pub fn retain_restorable(listed: BackupListing) -> BackupListing {
-    let BackupListing {
-        backups,
-        mut damaged,
-    } = listed;
-    let broken = backups.iter().filter_map(|backup| {
-        let missing = resolve(&backups, backup).err()?;
-        Some(Error::Refused(missing_ancestor(&backup.id, missing)))
-    });
-    damaged.extend(broken.collect::<Vec<_>>());
-    let is_complete = |backup: &&Manifest| resolve(&backups, backup).is_ok();
-    let backups = backups.iter().filter(is_complete).cloned().collect();
-    BackupListing { backups, damaged }
-}
-
 /// Checks that a block-level backup, stored through `writer`, could be restored on top of `chain`.
-/// Only the names of objects are read.
+/// The backups must be usable.
 pub async fn require_extensible(
     reader: &Repository,
     writer: &Repository,
@@ -51,14 +35,6 @@ pub async fn require_extensible(
         let refuse = |reason: &str| Err(Error::Refused(format!("backup {} {reason}", backup.id)));
         if matches!(backup.extent, Extent::Since(_)) {
             return refuse("has the incremental format of version 0.1.0");
-        }
-        let present = reader
-            .list(&names::of_backup(backup.database, &backup.id, ""))
-            .await?;
-        for (object, _) in backup.files.iter().flat_map(|file| backup.objects(file)) {
-            if present.binary_search(&object).is_err() {
-                return refuse(&format!("is missing {object}"));
-            }
         }
         if backup.key.is_some() == writer.recipients().is_empty() {
             return refuse("was taken before encryption was turned on or off");
@@ -121,13 +97,7 @@ mod tests {
         let needed = resolve(&backups, &backups[2]).expect("whole");
         let ids: Vec<&str> = needed.iter().map(|backup| backup.id.as_str()).collect();
         assert_eq!(ids, ["a", "b", "c"]);
-        let damaged = Vec::new();
-        let listed = retain_restorable(BackupListing { backups, damaged });
-        assert_eq!(listed.backups.len(), 3);
-        assert_eq!(
-            listed.damaged[0].to_string(),
-            "backup d depends on backup x, which is missing"
-        );
+        assert_eq!(resolve(&backups, &backups[3]), Err("x"));
     }
 
     #[test]

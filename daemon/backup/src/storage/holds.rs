@@ -3,12 +3,23 @@
 //!
 //! A restore writes its lease and then rereads the manifest. Pruning deletes the manifests and then
 //! rereads the leases. At least one of them therefore sees the other.
+//!
+//! A full directory has no room for a lease. The reader then locks the backup's folder instead.
 
+use std::fs::{File, TryLockError};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use rustix::fs::{Mode, OFlags};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::format::manifest::Manifest;
+use crate::format::names;
 use crate::{Error, Put, Repository};
+
+/// The folders that this process has locked, with their lease IDs.
+static LOCKS: Mutex<Vec<(String, File)>> = Mutex::new(Vec::new());
 
 /// Keeps a backup until an operator unpins it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,12 +43,25 @@ pub struct Lease {
     pub id: String,
     /// The backup ID.
     pub backup: String,
-    /// The operation: `restore` or `verify`.
+    /// The operation: `restore`, `verify` or `backup`.
     pub what: String,
     /// The user and host that started the operation.
     pub by: String,
     /// When the lease expires, in Unix milliseconds.
     pub expires_unix_ms: i64,
+}
+
+impl Lease {
+    /// Whether it belongs to a backup in progress, which has no manifest yet.
+    pub fn is_for_writing(&self) -> bool {
+        self.what == "backup"
+    }
+}
+
+fn open_folder(repository: &Repository, database: u64, backup: &str) -> Option<File> {
+    let path = Path::new(repository.location()).join(names::of_backup(database, backup, ""));
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Some(rustix::fs::open(path, flags, Mode::empty()).ok()?.into())
 }
 
 fn pin_name(database: u64, backup: &str) -> String {
@@ -94,7 +118,23 @@ pub async fn pins(repository: &Repository, database: u64) -> Result<Vec<Pin>, Er
 /// # Errors
 /// Fails on a store error or an unreadable lease.
 pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>, Error> {
-    read_all(repository, &format!("{database}/lease")).await
+    let mut leases = read_all(repository, &format!("{database}/lease")).await?;
+    if !repository.is_directory() {
+        return Ok(leases);
+    }
+    for backup in repository.folders(&names::backups(database)).await? {
+        let tried = open_folder(repository, database, &backup).map(|folder| folder.try_lock());
+        if let Some(Err(TryLockError::WouldBlock)) = tried {
+            leases.push(Lease {
+                id: backup.clone(),
+                backup,
+                what: "read".to_owned(),
+                by: "a process that has locked its folder".to_owned(),
+                expires_unix_ms: i64::MAX,
+            });
+        }
+    }
+    Ok(leases)
 }
 
 /// Takes a lease, then checks that the backup still exists.
@@ -102,7 +142,20 @@ pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>
 /// # Errors
 /// Fails on a store error, such as read-only credentials, or if the backup has just been pruned.
 pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> Result<(), Error> {
-    put(repository, &lease_name(backup.database, &lease.id), lease).await?;
+    match put(repository, &lease_name(backup.database, &lease.id), lease).await {
+        Err(error) if error.is_full() && repository.is_directory() => {
+            // This blocks only for the instant in which `leases` tests the lock.
+            let folder = open_folder(repository, backup.database, &backup.id);
+            let folder = folder
+                .filter(|folder| folder.lock_shared().is_ok())
+                .ok_or(error)?;
+            LOCKS
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push((lease.id.clone(), folder));
+        }
+        stored => stored.map(drop)?,
+    }
     match crate::storage::manifest::read(repository, backup.database, &backup.id).await? {
         Some(_) => Ok(()),
         None => {
@@ -117,6 +170,10 @@ pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> 
 
 /// Releases a lease. One that cannot be deleted is left to expire.
 pub async fn release(repository: &Repository, database: u64, id: &str) {
+    LOCKS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .retain(|(lease, _)| lease != id);
     if let Err(error) = repository.delete(&lease_name(database, id)).await {
         tracing::debug!(%error, id, "could not release the backup lease; it will expire");
     }

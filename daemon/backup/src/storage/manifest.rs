@@ -7,52 +7,6 @@ use crate::{Error, Repository};
 
 pub use crate::format::manifest::id_of;
 
-/// The manifests in a repository.
-#[derive(Debug, Default)]
-pub struct BackupListing {
-    /// Every complete backup of every database, oldest first.
-    pub backups: Vec<Manifest>,
-    /// The errors for unreadable manifests, which must not prevent the use of other backups.
-    pub damaged: Vec<Error>,
-}
-
-/// Reads every manifest in the repository.
-///
-/// # Errors
-/// Fails on a store error.
-pub async fn read_all(repository: &Repository) -> Result<BackupListing, Error> {
-    let mut listed = BackupListing::default();
-    for database in repository.folders("").await? {
-        let Ok(database) = database.parse() else {
-            continue;
-        };
-        for id in repository.folders(&names::backups(database)).await? {
-            match read(repository, database, &id).await {
-                // A backup without a manifest is in progress or was aborted.
-                Ok(found) => listed.backups.extend(found),
-                Err(error @ Error::BadManifest { .. }) => listed.damaged.push(error),
-                Err(error) => return Err(error),
-            }
-        }
-    }
-    listed.backups.sort_by(|left: &Manifest, right| {
-        (left.ended_unix_ms, &left.id).cmp(&(right.ended_unix_ms, &right.id))
-    });
-    Ok(listed)
-}
-
-/// Lists every complete backup of every database, oldest first.
-///
-/// # Errors
-/// Fails on a store error or an unreadable manifest.
-pub async fn list(repository: &Repository) -> Result<Vec<Manifest>, Error> {
-    let listed = read_all(repository).await?;
-    match listed.damaged.into_iter().next() {
-        Some(error) => Err(error),
-        None => Ok(listed.backups),
-    }
-}
-
 /// Reads one manifest. Returns `None` if the backup is in progress, was aborted or was pruned.
 ///
 /// # Errors

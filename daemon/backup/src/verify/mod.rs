@@ -10,17 +10,15 @@ pub mod promotion;
 pub mod report;
 pub mod stored_reports;
 
-use cluster_host::error_chain;
-
 pub use report::{Findings, Level, Measurements, Outcome, Report, Verdict};
 
 use crate::format::manifest::Manifest;
-use crate::format::names;
+
 use crate::restore::Target;
-use crate::storage::manifest;
+use crate::storage::usability::survey;
 use crate::{Error, Repository};
 
-/// Chooses the named backup, or the one that a restore would use. An unreadable manifest is
+/// Chooses the named backup, or the newest in any condition. An unreadable manifest is
 /// returned as a problem, not as an error.
 ///
 /// # Errors
@@ -31,37 +29,20 @@ pub async fn choose(
     backup_id: Option<&str>,
     target: &Target,
 ) -> Result<(Option<Manifest>, Vec<String>), Error> {
-    let mut found = Vec::new();
+    let listed = survey(repository, only_database).await?;
+    let is_wanted = |id: &String| backup_id.is_none_or(|wanted| wanted == id);
     let mut problems = Vec::new();
-    for database in repository.folders("").await? {
-        let Ok(database) = database.parse() else {
-            continue;
-        };
-        if only_database.is_some_and(|only_database| only_database != database) {
-            continue;
-        }
-        for id in repository.folders(&names::backups(database)).await? {
-            if backup_id.is_some_and(|backup_id| backup_id != id) {
-                continue;
-            }
-            match manifest::read(repository, database, &id).await {
-                Ok(Some(manifest)) if (manifest.database, &manifest.id) == (database, &id) => {
-                    found.push(manifest);
-                }
-                Ok(Some(manifest)) => problems.push(format!(
-                    "the manifest of {id} is damaged: it describes backup {} of database {}",
-                    manifest.id, manifest.database
-                )),
-                // The backup is in progress or was aborted.
-                Ok(None) if backup_id.is_none() => {}
-                Ok(None) => problems.push(format!(
-                    "backup {id} has no manifest: it is in progress, was aborted or was pruned"
-                )),
-                Err(error) => problems.push(error_chain(&error)),
-            }
+    for id in listed.incomplete.iter().filter(|id| is_wanted(id)) {
+        match listed.conditions.get(id) {
+            Some(condition) => problems.push(condition.describe(id)),
+            None if backup_id.is_none() => {}
+            None => problems.push(format!(
+                "backup {id} has no manifest: it is in progress, was aborted or was pruned"
+            )),
         }
     }
-    found.sort_by_key(|backup: &Manifest| backup.ended_unix_ms);
+    let mut found = listed.backups;
+    found.retain(|backup| is_wanted(&backup.id));
     let databases: std::collections::BTreeSet<u64> =
         found.iter().map(|backup| backup.database).collect();
     if databases.len() > 1 {

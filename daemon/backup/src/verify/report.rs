@@ -1,65 +1,22 @@
 //! The report of a verification, as it is printed and stored.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use cluster_core::model::{Lsn, TimelineId};
 use cluster_host::clock::millis;
+use cluster_host::error_chain;
 use serde::{Deserialize, Serialize};
 
 use crate::format::time::format_time;
+use crate::storage::damage::{self, DamageLog, Kind, Record};
+use crate::{Error, Manifest};
+
+pub use cluster_core::model::backup::run::Verdict;
+pub use cluster_core::model::settings::recovery::VerifyLevel as Level;
 
 /// The format version of [`Report`].
 pub const FORMAT: u32 = 1;
-
-/// The depth of a verification. Each level includes the earlier ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Level {
-    /// Every object of the backup exists and matches its hash.
-    Files,
-    /// The archive has continuous WAL from the backup to the target.
-    Archive,
-    /// PostgreSQL starts from the backup and reaches the target, and its tables and indexes are
-    /// intact.
-    Start,
-    /// The restored tables match those of a running standby at the same LSN.
-    Replay,
-}
-
-impl Level {
-    /// The name used on the command line.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Level::Files => "files",
-            Level::Archive => "archive",
-            Level::Start => "start",
-            Level::Replay => "replay",
-        }
-    }
-}
-
-/// The overall result of a verification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum Verdict {
-    /// Every requested level passed.
-    Successful,
-    /// A check failed or could not be run.
-    Failed,
-    /// The time limit expired.
-    TimedOut,
-}
-
-impl Verdict {
-    /// The name used in output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Verdict::Successful => "SUCCESSFUL",
-            Verdict::Failed => "FAILED",
-            Verdict::TimedOut => "TIMED_OUT",
-        }
-    }
-}
 
 /// The result of one level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,9 +46,35 @@ pub struct Findings {
     pub skipped: Vec<String>,
     /// The problems found.
     pub problems: Vec<String>,
+    /// The backups that are at fault, rather than this host, the store or the archive, each with
+    /// its first problem.
+    #[serde(skip)]
+    pub blamed: BTreeMap<(String, Kind), String>,
 }
 
 impl Findings {
+    /// Adds an error, and blames the backup whose damage it shows.
+    pub fn fail(&mut self, error: &Error) {
+        match damage::blamed_by(error) {
+            Some((_, backup)) => self.blame(backup, error_chain(error)),
+            None => self.problems.push(error_chain(error)),
+        }
+    }
+
+    /// Adds a problem that makes a backup unusable.
+    pub fn blame(&mut self, backup: &str, problem: String) {
+        self.blamed
+            .entry((backup.to_owned(), Kind::Damaged))
+            .or_insert_with(|| problem.clone());
+        self.problems.push(problem);
+    }
+
+    /// Marks a backup whose restored database is corrupt.
+    pub fn mark(&mut self, backup: &str, reason: &str) {
+        self.blamed
+            .insert((backup.to_owned(), Kind::Marked), reason.to_owned());
+    }
+
     /// The findings of a level that has not run yet.
     pub fn new(level: Level) -> Findings {
         Findings {
@@ -101,6 +84,7 @@ impl Findings {
             checked: Vec::new(),
             skipped: Vec::new(),
             problems: Vec::new(),
+            blamed: BTreeMap::new(),
         }
     }
 
@@ -192,6 +176,34 @@ impl Report {
             (false, true) => Verdict::Successful,
             (false, false) => Verdict::Failed,
         };
+    }
+
+    /// Records the damage found in `backup` and its ancestors, and clears the records that stood
+    /// `before` the verification and that it has disproved.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be written.
+    pub async fn record(
+        &self,
+        log: DamageLog<'_>,
+        backup: &Manifest,
+        before: &[Record],
+    ) -> Result<(), Error> {
+        for findings in &self.levels {
+            for ((id, kind), reason) in &findings.blamed {
+                log.add(id, findings.level, *kind, reason).await?;
+            }
+            for record in before {
+                // Only the first level reads all of the ancestors.
+                let was_read = record.backup == backup.id
+                    || record.level == Level::Files && backup.builds_on().contains(&record.backup);
+                if was_read && record.level == findings.level && findings.outcome == Outcome::Passed
+                {
+                    log.clear(record).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Formats the report as one line of a list.

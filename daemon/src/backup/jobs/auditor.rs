@@ -10,8 +10,9 @@ use std::time::Duration;
 use cluster_backup::codec::keys;
 use cluster_backup::format::manifest::Manifest;
 use cluster_backup::format::names::{self, WalName};
+use cluster_backup::storage::damage::{DamageLog, Record};
 use cluster_backup::storage::pgbackrest;
-use cluster_backup::wal::gaps;
+use cluster_backup::storage::usability::survey;
 use cluster_core::decide::leader::backups;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{ArchiveAudit, AuditFindings, CataloguedBackup, MemberName};
@@ -34,7 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Retries take at most this fraction of the time, because a large archive is slow to list.
 const RETRY_SHARE: u32 = 10;
-/// The same for the listings of WAL between audits.
+/// A warning may last for days, so it is checked this many times less often.
+const WARNING_FACTOR: u32 = 6;
+/// Like `RETRY_SHARE`, for the listings of WAL between audits.
 const LISTING_SHARE: u32 = 100;
 
 /// The task that audits the WAL archive.
@@ -70,7 +73,7 @@ impl Auditor {
         // Remember the latest archived segment, because a restarted daemon on the primary forgets
         // it. Names sort by timeline, then by position.
         let mut archived: Option<String> = None;
-        let mut retry = RETRY_INTERVAL;
+        let (mut retry, mut surveyed) = (RETRY_INTERVAL, Instant::now());
         let (mut outline, mut next_listing) = (None, Instant::now());
         let (config, interval) = (&self.config, self.config.audit_interval);
         loop {
@@ -87,14 +90,21 @@ impl Auditor {
                 self.publish(Err(error));
             }
             // The check `repository` reports an error, and put-only credentials always cause one.
-            let changed = || Box::pin(self.changed_backups(&status, database));
+            let changed = |is_due| Box::pin(self.changed_backups(&status, database, is_due));
             if key.is_err() || !status.own.health.reads_repository {
-                if let Ok(Some(backups)) = changed().await {
+                let is_due = surveyed.elapsed() >= interval;
+                if is_due {
+                    surveyed = Instant::now();
+                }
+                if let Ok(Some(backups)) = changed(is_due).await {
                     self.catalog_updates.found(&status.state.catalogue, backups);
                 }
                 continue;
             }
             let (age, is_clean) = self.last_audit(&status);
+            // A new backup or a prune may end a warning.
+            let found = status.audit().and_then(|(_, audit)| audit.found);
+            let has_warning = found.is_some_and(|found| !found.warnings.is_empty());
             let newest = status.newest_archived().filter(|name| is_segment(name));
             archived = archived.max(newest.map(str::to_owned));
             let (began, mut has_wal_changed) = (Instant::now(), false);
@@ -111,7 +121,8 @@ impl Auditor {
             }
             if age >= interval
                 || has_wal_changed
-                || age >= retry && (!is_clean || matches!(changed().await, Ok(Some(_))))
+                || has_warning && age >= retry * WARNING_FACTOR
+                || age >= retry && (!is_clean || matches!(changed(false).await, Ok(Some(_))))
             {
                 let began = Instant::now();
                 let found = self.cli.audit(database, archived.as_deref()).await;
@@ -129,33 +140,36 @@ impl Auditor {
         }
     }
 
-    /// `None` for pgBackRest, which would need a process.
+    /// What an audit must follow when it changes. `None` for pgBackRest, which would need a process.
     async fn list_wal(
         &self,
         database: u64,
         archived: Option<&str>,
-    ) -> Result<Option<WalOutline>, BackupError> {
+    ) -> Result<Option<(WalOutline, Vec<Record>)>, BackupError> {
         if pgbackrest::is_stanza_location(&self.cli.repository) {
             return Ok(None);
         }
         let repository = self.verifier.reader().await?;
+        let damage = DamageLog::of(&repository, database).standing().await?;
         let objects = repository.list(&names::wal(database)).await?;
         let files = objects.iter().filter_map(|name| name.rsplit('/').nth(1));
-        Ok(Some(WalOutline::of(files, archived)))
+        Ok(Some((WalOutline::of(files, archived), damage)))
     }
 
-    /// The restorable backups, if the catalog's newest one is gone, or the catalog is wrongly empty.
+    /// The usable backups, if they differ from the catalog. Unless a survey `is_due`, it is enough
+    /// that the catalog's newest backup exists.
     /// This normally takes one or two requests, but pgBackRest would need a process.
     async fn changed_backups(
         &self,
         status: &LocalStatus,
         database: u64,
+        is_due: bool,
     ) -> Result<Option<Vec<CataloguedBackup>>, BackupError> {
         if pgbackrest::is_stanza_location(&self.cli.repository) || !status.all_support_catalog() {
             return Ok(None);
         }
         let (repository, known) = (self.verifier.reader().await?, &status.state.catalogue);
-        if let Some(newest) = known.iter().max_by_key(|backup| backup.ended_unix_ms) {
+        if !is_due && let Some(newest) = known.iter().max_by_key(|backup| backup.ended_unix_ms) {
             let mut exists = true;
             for id in newest.builds_on.iter().take(1).chain([&newest.id]) {
                 let manifest = names::of_backup(database, id, names::MANIFEST);
@@ -165,11 +179,14 @@ impl Auditor {
                 return Ok(None);
             }
         }
-        let all = gaps::backups(&repository, database).await?;
-        let exists = |id: &String| all.iter().any(|backup| backup.id == *id);
-        let mut found: Vec<_> = all.iter().map(Manifest::entry).collect();
-        found.retain(|backup| backup.builds_on.iter().all(exists));
-        Ok((found != *known).then_some(found))
+        let found: Vec<_> = survey(&repository, Some(database))
+            .await?
+            .usable()
+            .map(Manifest::entry)
+            .collect();
+        let is_same =
+            found.len() == known.len() && found.iter().all(|backup| known.contains(backup));
+        Ok((!is_same).then_some(found))
     }
 
     /// The age of the latest audit by any member, and whether it found nothing wrong.

@@ -1,19 +1,25 @@
-//! Records the list of backups in the replicated catalog: those taken here and those found by an
-//! audit. This lets `clusterctl backup list` work when the repository is write-only or unreachable.
+//! Keeps the usable backups in the replicated catalog: adds those taken here or found by an audit,
+//! and removes those found damaged. A member that cannot read the repository relies on it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_backup::storage::damage::{DamageLog, Kind};
 use cluster_core::change::Command;
 use cluster_core::model::backup::catalog::{BACKUPS_KEPT, CataloguedBackup};
 use cluster_host::error_chain;
 use tokio::sync::{Notify, watch};
 
+use crate::backup::error::BackupError;
+use crate::backup::identity::RepositoryVerifier;
 use crate::status::model::{LocalStatus, Propose};
 
-/// Delay before retrying a failed update.
+/// Delay before retrying a failed update, and between looks at the spool of damage.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// How long an unreachable repository may delay the catalog.
+const FORWARD_LIMIT: Duration = Duration::from_secs(15);
 
 /// The most backups in one command, so that it fits in a Raft entry even with long chains.
 const BACKUPS_PER_COMMAND: usize = 50;
@@ -81,6 +87,8 @@ impl CatalogUpdates {
 pub struct CatalogUpdater {
     /// The pending updates.
     pub updates: Arc<CatalogUpdates>,
+    /// Opens the repository.
+    pub verifier: Arc<RepositoryVerifier>,
     /// The latest status.
     pub status: watch::Receiver<Arc<LocalStatus>>,
     /// Proposes commands to the leader.
@@ -99,7 +107,15 @@ impl CatalogUpdater {
     async fn update_loop(&self) {
         loop {
             let Some(change) = self.updates.next() else {
-                self.updates.added.notified().await;
+                let added = tokio::time::timeout(RETRY_DELAY, self.updates.added.notified()).await;
+                if added.is_err()
+                    && self.verifier.damage_spool().exists()
+                    && let Ok(Err(error)) =
+                        tokio::time::timeout(FORWARD_LIMIT, Box::pin(self.forward_damage())).await
+                {
+                    let why = error_chain(&error);
+                    tracing::debug!(why, "could not record a damaged backup; will retry");
+                }
                 continue;
             };
             if self.propose_change(change).await {
@@ -108,6 +124,32 @@ impl CatalogUpdater {
                 tokio::time::sleep(RETRY_DELAY).await
             }
         }
+    }
+
+    /// Publishes what verifications and restores on this member have found. They run with the
+    /// credentials for reading.
+    async fn forward_damage(&self) -> Result<(), BackupError> {
+        let status = Arc::clone(&self.status.borrow());
+        let database = status
+            .state
+            .system_identifier
+            .ok_or(BackupError::NotBootstrapped)?;
+        let writer = self
+            .verifier
+            .repository()
+            .await?
+            .with_damage_spool(Some(self.verifier.damage_spool()));
+        let log = DamageLog::of(&writer, database);
+        let mut usable = status.state.catalogue.clone();
+        for record in log.spooled()? {
+            if record.kind == Kind::Damaged {
+                usable.retain(|backup| {
+                    backup.id != record.backup && !backup.builds_on.contains(&record.backup)
+                });
+            }
+        }
+        self.updates.found(&status.state.catalogue, usable);
+        Ok(log.forward().await?)
     }
 
     /// Proposes one change and returns whether it was applied.

@@ -86,6 +86,7 @@ pub fn audit((member, audit): (&MemberName, ArchiveAudit)) -> v1::ArchiveAudit {
         missing: result.missing,
         missing_names: result.names,
         problems: result.problems,
+        warnings: result.warnings,
         ..encoded
     }
 }

@@ -18,6 +18,19 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
     if let Some(audit) = status.audit.as_ref().filter(|audit| audit.missing > 0) {
         judge_gap(audit, findings);
     }
+    if let Some(audit) = status
+        .audit
+        .as_ref()
+        .filter(|audit| !audit.warnings.is_empty())
+    {
+        findings.warnings.push(problem(
+            "backup-not-clean",
+            "",
+            "A backup is damaged or marked",
+            audit.warnings.join("; "),
+            "see `clusterctl backup list`; pruning removes it once it is replaced and has expired",
+        ));
+    }
     for objective in &status.objectives {
         judge_objective(objective, findings);
     }
@@ -64,7 +77,7 @@ fn audit(audit: &v1::ArchiveAudit) -> Option<v1::Problem> {
         problem(
             "archive-audit",
             "",
-            "The WAL archive could not be verified",
+            "The backups or the WAL archive did not pass their audit",
             errors.join("; "),
             "check the repository; `clusterctl dr status` shows what can be restored",
         )

@@ -222,7 +222,9 @@ impl RepositoryArgs {
             identity: unlock.identity.clone(),
             ..self.options()
         };
-        Ok(Repository::open_with(&self.repository, options)?)
+        let spool = std::env::var_os(cluster_backup::storage::damage::SPOOL_VARIABLE);
+        Ok(Repository::open_with(&self.repository, options)?
+            .with_damage_spool(spool.map(PathBuf::from)))
     }
 }
 

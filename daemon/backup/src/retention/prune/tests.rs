@@ -90,7 +90,7 @@ async fn prune_records_deletions_and_leaves_the_rest_intact() {
     let deleted = perform(&repository, DATABASE, &inventory, &plan, record).await;
     // A manifest, its file, five segments.
     assert_eq!(deleted.expect("deleted"), 7);
-    let left = manifest::list(&repository).await.expect("listed");
+    let left = survey(&repository, None).await.expect("listed").backups;
     let left: Vec<&str> = left.iter().map(|backup| backup.id.as_str()).collect();
     assert_eq!(left, ["b6"]);
     let wal = repository
@@ -125,12 +125,15 @@ async fn concurrent_restore_aborts_prune_and_keeps_its_backup() {
     holds::take(&repository, &inventory.backups[0], &lease("b2"))
         .await
         .expect("taken");
-    let before = manifest::list(&repository).await.expect("listed");
+    let before = survey(&repository, None).await.expect("listed").backups;
     let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
     let refused = perform(&repository, DATABASE, &inventory, &plan, record).await;
     let reason = refused.expect_err("refused").to_string();
     assert!(reason.contains("started during pruning"), "{reason}");
-    assert_eq!(manifest::list(&repository).await.expect("listed"), before);
+    assert_eq!(
+        survey(&repository, None).await.expect("listed").backups,
+        before
+    );
     let wal = repository
         .list(&names::wal(DATABASE))
         .await
@@ -159,7 +162,7 @@ async fn concurrent_verification_of_a_kept_backup_does_not_abort_prune() {
 async fn lease_on_pruned_backup_is_rejected_and_pins_are_set_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
-    let backups = manifest::list(&repository).await.expect("listed");
+    let backups = survey(&repository, None).await.expect("listed").backups;
     let name = names::of_backup(DATABASE, "b2", names::MANIFEST);
     repository.delete(&name).await.expect("deleted");
     let refused = holds::take(&repository, &backups[0], &lease("b2")).await;
@@ -216,7 +219,7 @@ async fn prune(repository: &Repository, at: i64) -> usize {
 async fn prune_deletes_backup_key_and_keeps_the_rest_readable() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled_encrypted(dir.path()).await;
-    let backups = manifest::list(&repository).await.expect("listed");
+    let backups = survey(&repository, None).await.expect("listed").backups;
     let key = |at: usize| backups[at].key.clone().expect("encrypted");
     let (pruned_key, kept_key) = (key(0), key(1));
     assert_eq!(wrapped(&repository, &pruned_key).await, 1);
@@ -240,7 +243,7 @@ async fn prune_deletes_backup_key_and_keeps_the_rest_readable() {
 async fn next_prune_deletes_only_keys_orphaned_by_interruption() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled_encrypted(dir.path()).await;
-    let backups = manifest::list(&repository).await.expect("listed");
+    let backups = survey(&repository, None).await.expect("listed").backups;
     let key = backups[0].key.clone().expect("encrypted");
     let name = names::wrapped_keys(DATABASE, &key);
     let name = repository.list(&name).await.expect("listed").remove(0);

@@ -15,7 +15,7 @@ use crate::format::lineage::SegmentSize;
 use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
-use crate::storage::manifest;
+use crate::storage::usability::{Conditions, Evidence, survey};
 use crate::storage::{chain, holds};
 use crate::wal::archive;
 use crate::wal::archive::{Archive, IN_FLIGHT};
@@ -51,7 +51,13 @@ pub struct AuditReport {
     /// The first files that do not belong in the repository. They are ignored.
     #[serde(default)]
     pub stray: Vec<String>,
-    /// The catalog entries of the backups, oldest first.
+    /// The unusable backups that a later usable one has replaced. Others are `problems`.
+    #[serde(default)]
+    pub replaced: Vec<String>,
+    /// Set if the newest usable backup is marked.
+    #[serde(default)]
+    pub marked: Option<String>,
+    /// The catalog entries of the usable backups, oldest first.
     #[serde(default)]
     pub catalogue: Vec<CataloguedBackup>,
 }
@@ -70,7 +76,32 @@ pub struct EarliestTarget {
 impl AuditReport {
     /// Whether the audit found no gap and no other problem.
     pub fn is_good(&self) -> bool {
-        self.missing == 0 && self.problems.is_empty()
+        self.missing == 0 && self.problems.is_empty() && self.replaced.is_empty()
+    }
+
+    fn add_conditions(&mut self, backups: &[Manifest], conditions: &Conditions) {
+        // An ID gives the second in which a backup began, also if its manifest is unreadable.
+        let mut by_time = Vec::from_iter(conditions);
+        by_time.sort_by_key(|&(id, _)| {
+            (
+                id.split('-').next(),
+                backups.iter().position(|backup| backup.id == *id),
+            )
+        });
+        let mut is_replaced = false;
+        for (id, condition) in by_time.into_iter().rev() {
+            match (condition.is_usable(), is_replaced) {
+                (false, false) => self
+                    .problems
+                    .push(format!("{} (take a new backup)", condition.describe(id))),
+                (false, true) => self.replaced.push(condition.describe(id)),
+                (true, false) if !condition.is_clean() => {
+                    self.marked = Some(condition.describe(id))
+                }
+                (true, _) => {}
+            }
+            is_replaced |= condition.is_usable();
+        }
     }
 }
 
@@ -79,6 +110,8 @@ impl AuditReport {
 pub struct RepositoryContents {
     /// Complete backups.
     pub backups: Vec<Manifest>,
+    /// What is known against them.
+    pub evidence: Evidence,
     /// The backups that are kept without their later WAL, because of a pin or for an incremental
     /// backup.
     pub pinned: BTreeSet<String>,
@@ -91,7 +124,7 @@ pub struct RepositoryContents {
 /// Audits the archive. `archived` is the newest file that was reported to the server as archived.
 ///
 /// # Errors
-/// Fails on a store error, an unreadable manifest or pin, or if the backups change during every
+/// Fails on a store error, an unreadable pin, or if the backups change during every
 /// attempt.
 pub async fn audit_archive(
     repository: &Repository,
@@ -100,15 +133,20 @@ pub async fn audit_archive(
 ) -> Result<AuditReport, Error> {
     for _ in 0..MAX_ATTEMPTS {
         // List backups before WAL, the order in which pruning deletes them.
-        let backups = backups(repository, database).await?;
+        let listed = survey(repository, Some(database)).await?;
+        let catalogue = listed.usable().map(Manifest::entry).collect();
         let pins = holds::pins(repository, database).await?;
         let archive = Archive::read(repository, database).await?;
         let mut contents = RepositoryContents {
-            backups,
+            backups: listed.backups,
+            evidence: listed.evidence,
             pinned: pins.into_iter().map(|pin| pin.backup).collect(),
             size: archive.segment_size(repository).await?,
             archive,
         };
+        contents
+            .archive
+            .ignore_orphans(&contents.backups, contents.size);
         exempt_pruned_bases(repository, &mut contents).await?;
         // Without the server's progress, only waiting distinguishes a gap from a running upload.
         let newest = contents
@@ -131,10 +169,10 @@ pub async fn audit_archive(
         if any_found {
             (found, _) = evaluate(&contents, archived);
         }
-        let is_settled = found.missing == 0
-            || ids(&self::backups(repository, database).await?) == ids(&contents.backups);
+        let is_settled = found.is_good()
+            || ids(&survey(repository, Some(database)).await?.backups) == ids(&contents.backups);
         if is_settled {
-            found.catalogue = contents.backups.iter().map(Manifest::entry).collect();
+            found.catalogue = catalogue;
             let files = repository
                 .list_all(&database.to_string())
                 .await?
@@ -190,18 +228,6 @@ fn ids(backups: &[Manifest]) -> BTreeSet<&str> {
     backups.iter().map(|backup| backup.id.as_str()).collect()
 }
 
-/// The complete backups of a database. Reading them needs no private key.
-///
-/// # Errors
-/// Fails on a store error or an unreadable manifest.
-pub async fn backups(repository: &Repository, database: u64) -> Result<Vec<Manifest>, Error> {
-    let mut found = Vec::new();
-    for id in repository.folders(&names::backups(database)).await? {
-        found.extend(manifest::read(repository, database, &id).await?);
-    }
-    Ok(found)
-}
-
 /// Looks up missing segments individually and adds those that exist. Returns whether any did.
 async fn recheck_missing(
     repository: &Repository,
@@ -230,13 +256,8 @@ pub fn evaluate(
         ..AuditReport::default()
     };
     let mut all_missing = BTreeSet::new();
-    for backup in &contents.backups {
-        if let Err(missing) = chain::resolve(&contents.backups, backup) {
-            found
-                .problems
-                .push(chain::missing_ancestor(&backup.id, missing));
-        }
-    }
+    let conditions = contents.evidence.judge(&contents.backups);
+    found.add_conditions(&contents.backups, &conditions);
     // Without segments, any size gives the same result.
     let Some(size) = contents.size.or_else(|| SegmentSize::new(16 << 20)) else {
         return (found, Vec::new());
@@ -295,7 +316,9 @@ pub fn evaluate(
         let missing: Vec<WalName> = missing.collect();
         if timeline == main {
             let gap = missing.last().and_then(number);
-            let after = bases.iter();
+            let after = bases
+                .iter()
+                .filter(|backup| conditions[&backup.id].is_usable());
             let first = after
                 .filter(|backup| gap.is_none_or(|gap| size.number(backup.end) > gap))
                 .min_by_key(|backup| backup.ended_unix_ms);

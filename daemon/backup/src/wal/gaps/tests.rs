@@ -62,6 +62,7 @@ fn sample_contents() -> RepositoryContents {
     RepositoryContents {
         backups: vec![backup(3, 35), backup(1, 5), backup(1, 20)],
         pinned: BTreeSet::new(),
+        evidence: Evidence::default(),
         archive,
         size: Some(size()),
     }

@@ -32,6 +32,9 @@ pub struct AuditFindings {
     pub names: Vec<String>,
     /// The first other problems found.
     pub problems: Vec<String>,
+    /// The first backups that are not clean, although the latest commit can be restored.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl ArchiveAudit {

@@ -25,7 +25,7 @@ pub(super) fn backup(backup: &CataloguedBackup) -> v1::Backup {
         major: backup.major,
         kind: backup.kind.clone(),
         builds_on: backup.builds_on.clone(),
-        progress: None,
+        ..v1::Backup::default()
     }
 }
 

@@ -351,27 +351,24 @@ impl BackupControl for Backups {
         let verifier = Arc::clone(&self.verifier);
         let read = async move {
             let repository = verifier.reader().await?;
-            let listed = manifest::read_all(&repository).await?;
-            for error in &listed.damaged {
-                tracing::warn!(
-                    error = error_chain(error),
-                    "a backup in the repository is damaged"
-                );
-            }
-            Ok::<_, BackupError>(listed.backups.iter().map(Manifest::entry).collect())
+            Ok::<_, BackupError>(
+                cluster_backup::storage::usability::survey(&repository, None).await?,
+            )
         };
         let read = self.runtime.spawn(read).await;
         let read = read.unwrap_or_else(|error| Err(error.into()));
         let repository = self.verifier.location().to_owned();
         match read {
-            Ok(backups) => Listed {
+            Ok(listed) => Listed {
                 repository,
-                backups,
+                backups: listed.backups.iter().map(Manifest::entry).collect(),
+                conditions: listed.conditions,
                 read_error: None,
             },
             Err(error) => Listed {
                 repository,
                 backups: self.status.borrow().state.catalogue.clone(),
+                conditions: Default::default(),
                 read_error: Some(error_chain(&error)),
             },
         }

@@ -118,10 +118,9 @@ impl Backups {
         repository: &Repository,
         state: &ClusterState,
     ) -> Result<Vec<Manifest>, BackupError> {
-        let listed = manifest::read_all(repository).await?;
-        let mut backups = chain::retain_restorable(listed).backups;
-        backups.retain(|backup| Some(backup.database) == state.system_identifier);
-        Ok(backups)
+        let listed =
+            cluster_backup::storage::usability::survey(repository, state.system_identifier).await?;
+        Ok(listed.usable().cloned().collect())
     }
 
     /// Fails if the parent was pruned while `stored` was being taken. Put-only credentials cannot check.

@@ -1,4 +1,4 @@
-//! `clusterd-backup audit`: reports gaps in the WAL archive.
+//! `clusterd-backup audit`: reports unusable backups, and gaps in the WAL archive.
 
 use std::process::ExitCode;
 
@@ -58,7 +58,7 @@ fn render(report: &AuditReport) -> String {
             report.backups
         ),
         _ if report.backups == 0 => "There is no backup.\n".to_owned(),
-        _ => "No backup has continuous WAL to the end of the archive: take a new backup.\n"
+        _ => "No usable backup has continuous WAL to the end of the archive: take a new backup.\n"
             .to_owned(),
     };
     if report.missing > 0 {
@@ -72,7 +72,10 @@ fn render(report: &AuditReport) -> String {
             report.names.join(", ")
         ));
     }
-    for problem in &report.problems {
+    if let Some(marked) = &report.marked {
+        text.push_str(&format!("WARNING: {marked}\n"));
+    }
+    for problem in report.problems.iter().chain(&report.replaced) {
         text.push_str(&format!("PROBLEM: {problem}\n"));
     }
     for name in &report.stray {

@@ -5,7 +5,7 @@ use clap::Args;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::holds;
 use cluster_backup::storage::holds::Pin;
-use cluster_backup::storage::{identity, manifest};
+use cluster_backup::storage::{identity, usability};
 use cluster_host::clock::now_signed_ms;
 use cluster_host::user;
 
@@ -30,7 +30,7 @@ pub struct PinFlags {
 /// Pins a backup.
 pub async fn pin(flags: &PinFlags) -> Result<()> {
     let repository = flags.repository.open(&flags.unlock).await?;
-    let backups = manifest::list(&repository).await?;
+    let backups = usability::survey(&repository, None).await?.backups;
     let backup = backups.iter().find(|backup| backup.id == flags.id);
     let backup = backup.with_context(|| format!("there is no backup named {}", flags.id))?;
     let pin = Pin {

@@ -11,6 +11,7 @@ use cluster_backup::retention::prune;
 use cluster_backup::retention::reply::{Deletion, PrunePlan, PruneReply};
 use cluster_backup::retention::{self, Inventory, Plan, Policy};
 use cluster_backup::storage::holds::Pin;
+use cluster_backup::storage::identity;
 use cluster_backup::storage::pgbackrest::Stanza;
 use cluster_host::clock::now_signed_ms;
 use cluster_host::{system, user};
@@ -90,7 +91,7 @@ async fn apply_policy(
     // Plan every database before deleting anything.
     let mut plans = Vec::new();
     let mut summary = PrunePlan::default();
-    let mut databases = databases(repository).await?;
+    let mut databases = identity::databases(repository).await?;
     databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
     for database in databases {
         let mut inventory = prune::read_inventory(repository, database).await?;
@@ -178,6 +179,18 @@ fn describe_plan(
     for id in &plan.backups {
         writeln!(out, "  delete  {id}")?;
     }
+    for (id, condition) in inventory.evidence.judge(&inventory.backups) {
+        if !condition.is_clean() {
+            writeln!(out, "  note    {}", condition.describe(&id))?;
+        }
+    }
+    if !plan.leftovers.is_empty() {
+        writeln!(
+            out,
+            "  delete  {} of interrupted attempts",
+            counted(plan.leftovers.len(), "object")
+        )?;
+    }
     for id in &plan.aborted {
         writeln!(out, "  delete  {id}  (files of an aborted backup)")?;
     }
@@ -214,12 +227,4 @@ fn describe_plan(
         }
     }
     Ok(())
-}
-
-async fn databases(repository: &Repository) -> Result<Vec<u64>> {
-    let folders = repository.folders("").await?;
-    Ok(folders
-        .iter()
-        .filter_map(|name| name.parse().ok())
-        .collect())
 }

@@ -18,6 +18,16 @@ use crate::tool::{lines, output};
 const ROLE: &str = "clusterd_verify";
 const DATABASE: &str = "template0";
 
+/// `pg_amcheck` exits with 2 for corruption, but also after these errors of the verifying host.
+const HOST_FAULTS: [&str; 6] = [
+    "could not access file",
+    "could not load library",
+    "could not write",
+    "out of memory",
+    "server closed the connection",
+    "terminating connection",
+];
+
 const WRITE: &str =
     "CREATE SCHEMA clusterd_verify; CREATE TABLE clusterd_verify.probe AS SELECT 1 AS written";
 
@@ -85,15 +95,15 @@ impl<'a> Inspection<'a> {
         Ok(began.elapsed())
     }
 
-    /// Checks every table and B-tree index.
-    pub async fn check_tables(&self, findings: &mut Findings) -> Result<()> {
+    /// Checks every table and B-tree index. Returns whether it found corruption.
+    pub async fn check_tables(&self, findings: &mut Findings) -> Result<bool> {
         let binary = self.bin_dir.join("pg_amcheck");
         if !binary.exists() {
             findings.skipped.push(format!(
                 "{} is missing: tables and indexes were not checked",
                 binary.display()
             ));
-            return Ok(());
+            return Ok(false);
         }
         let has = "SELECT count(*)::text FROM pg_available_extensions WHERE name = 'amcheck'";
         if self.query_text(has).await? != "1" {
@@ -101,7 +111,7 @@ impl<'a> Inspection<'a> {
                 "the amcheck extension is not installed: tables and indexes were not checked"
                     .to_owned(),
             );
-            return Ok(());
+            return Ok(false);
         }
         let began = Instant::now();
         let mut command = Command::new(&binary);
@@ -123,7 +133,9 @@ impl<'a> Inspection<'a> {
         } else {
             findings.problems.extend(lines("pg_amcheck", &result))
         }
-        Ok(())
+        let printed = String::from_utf8_lossy(&result.stdout);
+        Ok(result.status.code() == Some(2)
+            && !HOST_FAULTS.iter().any(|words| printed.contains(words)))
     }
 
     pub async fn query_text(&self, sql: &str) -> Result<String> {

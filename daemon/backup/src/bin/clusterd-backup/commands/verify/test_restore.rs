@@ -27,6 +27,14 @@ use crate::recovery::{self, AtTarget, Prepared};
 use crate::tool::{lines, output};
 use crate::{IdentityArgs, RepositoryArgs};
 
+/// The messages of `pg_verifybackup` that are about the backup. Its exit code does not tell.
+const WRONG_CONTENT: [&str; 4] = [
+    "checksum mismatch",
+    "has size",
+    "is present in the manifest",
+    "WAL parsing failed",
+];
+
 /// A test restore.
 pub struct TestRestore<'a> {
     /// The repository arguments, for child processes.
@@ -102,9 +110,15 @@ impl TestRestore<'_> {
         measured.rto_ms = Some(millis(recovered + inspection.write().await?));
         *postgres = Some(inspection.query_text("SHOW server_version").await?);
         if let Some(digests) = self.digests {
-            *compared = Some(Self::compare(&inspection, digests).await);
+            *compared = Some(self.compare(&inspection, digests).await);
         }
-        inspection.check_tables(findings).await
+        if inspection.check_tables(findings).await? {
+            findings.mark(
+                &self.backup.id,
+                "pg_amcheck found corruption in the restored database",
+            );
+        }
+        Ok(())
     }
 
     async fn route(&self) -> Result<Route> {
@@ -177,16 +191,27 @@ impl TestRestore<'_> {
                 millis(began.elapsed())
             ))
         } else {
-            findings.problems.extend(lines("pg_verifybackup", &result))
+            for line in lines("pg_verifybackup", &result) {
+                if WRONG_CONTENT.iter().any(|words| line.contains(words)) {
+                    findings.blame(&self.backup.id, line);
+                } else {
+                    findings.problems.push(line);
+                }
+            }
         }
         Ok(())
     }
 
-    async fn compare(inspection: &Inspection<'_>, digests: &TableDigests) -> Findings {
+    async fn compare(&self, inspection: &Inspection<'_>, digests: &TableDigests) -> Findings {
         let began = Instant::now();
         let mut findings = Findings::new(Level::Replay);
         match digests::of_copy(&inspection.login(), digests.at).await {
-            Ok(copy) => findings.problems.extend(digests.differences(&copy)),
+            Ok(copy) => {
+                findings.problems.extend(digests.differences(&copy));
+                if !findings.problems.is_empty() {
+                    findings.mark(&self.backup.id, "its tables differ from those of a standby");
+                }
+            }
             Err(error) => findings
                 .problems
                 .push(format!("could not count the tables of the copy: {error:#}")),
