@@ -42,7 +42,7 @@ pub const WAL_COPY: u32 = 7;
 /// From this version on, members take their backup configuration from the cluster settings.
 pub const SHARED_BACKUP: u32 = 8;
 
-/// From this version on, members read backups with manifest version 3.
+/// From this version on, members read backups with manifest version 3, and compare relation files.
 pub const STREAMED_BACKUPS: u32 = 9;
 
 /// The recovery settings that a change carries, singly or in a whole document.

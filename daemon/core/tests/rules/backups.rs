@@ -180,8 +180,13 @@ impl BackupFixture {
             member,
             outcome: outcome.clone(),
         };
+        let other = if run.backup_member == name("a") {
+            "b"
+        } else {
+            "a"
+        };
         assert!(
-            self.commit(end(name("a"))).is_err(),
+            self.commit(end(name(other))).is_err(),
             "only the backup member may end a run"
         );
         self.commit(end(run.backup_member.clone()))
@@ -299,6 +304,66 @@ fn failed_backup_is_retried_then_waits_for_next_scheduled_time() {
     cluster.now += 24 * HOUR;
     cluster.begins();
     assert_eq!(cluster.state().backup_runs.last().expect("one").attempt, 1);
+}
+
+#[test]
+fn retries_go_to_the_member_that_failed_least_recently() {
+    for key in ["backup_schedule", "verify_schedule"] {
+        let mut cluster = BackupFixture::new("off");
+        cluster.change(key, "every 1h");
+        for member in ["c", "b", "a", "c"] {
+            assert_eq!(cluster.begins(), name(member), "{key}");
+            cluster.fails();
+            cluster.now += HOUR;
+        }
+    }
+}
+
+#[test]
+fn success_on_the_primary_returns_backups_to_the_standbys() {
+    let mut cluster = BackupFixture::new("every 1h");
+    for _ in 0..2 {
+        cluster.begins();
+        cluster.fails();
+        cluster.now += HOUR;
+    }
+    assert_eq!(cluster.begins(), name("a"));
+    cluster.is_stored();
+    cluster.now += HOUR;
+    assert_eq!(cluster.begins(), name("c"));
+}
+
+#[test]
+fn interrupted_backup_is_resumed_once_on_its_member() {
+    for is_restart in [true, false] {
+        let mut cluster = BackupFixture::new("daily 02:00");
+        for member in ["c", "c", "b"] {
+            assert_eq!(cluster.begins(), name(member));
+            cluster.fails();
+            let report = cluster.fixture.report(member);
+            if is_restart {
+                report.daemon_start.push('+');
+            } else {
+                report.health.failed_backup = Some(run::FailedBackup {
+                    at_unix_ms: cluster.now,
+                    is_resumable: true,
+                });
+            }
+            cluster.now += HOUR;
+        }
+    }
+}
+
+#[test]
+fn member_with_a_finding_is_the_last_choice() {
+    let mut cluster = BackupFixture::new("every 1h");
+    for (suspect, chosen) in [("c", "b"), ("b", "a"), ("a", "c")] {
+        let health = &mut cluster.fixture.report(suspect).health;
+        health.integrity.get_or_insert_default().suspect("an index");
+        assert_eq!(cluster.begins(), name(chosen));
+        cluster.is_stored();
+        cluster.now += HOUR;
+    }
 }
 
 #[test]

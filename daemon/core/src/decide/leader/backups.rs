@@ -10,7 +10,8 @@ use crate::model::backup::run::{BackupOutcome, BackupRun, MAX_RUN_ATTEMPTS, RunK
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::job::JobId;
 
-use super::snapshots::{UNREACHABLE_LIMIT, copy_cost};
+use super::runner::{self, CopyJob, copy_cost};
+use super::snapshots::UNREACHABLE_LIMIT;
 use super::{Verdict, propose};
 use crate::decide::reason::Reason;
 
@@ -53,18 +54,23 @@ fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
     let Some(due_unix_ms) = due_time(view, kind) else {
         return Verdict::Pass;
     };
-    match choose_runner(view, kind) {
-        Ok((backup_member, daemon_start)) => {
-            let begin = Command::BeginBackup {
-                what: kind,
-                due_unix_ms,
-                backup_member: backup_member.clone(),
-                daemon_start,
-            };
-            propose(begin, Reason::BackupDue(backup_member))
-        }
-        Err(cause) => Verdict::Wait(Reason::BackupWaits(format!("{}: {cause}", kind.key()))),
-    }
+    let Some(report) = runner::choose(view, CopyJob::Run(kind), None) else {
+        let access = match kind {
+            RunKind::Backup => "",
+            RunKind::Verify | RunKind::Prune => " that it can read ([backup] identity)",
+        };
+        return Verdict::Wait(Reason::BackupWaits(format!(
+            "{}: no reachable member has both a [backup] repository{access} and a running PostgreSQL",
+            kind.key()
+        )));
+    };
+    let begin = Command::BeginBackup {
+        what: kind,
+        due_unix_ms,
+        backup_member: report.member.clone(),
+        daemon_start: report.daemon_start.clone(),
+    };
+    propose(begin, Reason::BackupDue(report.member.clone()))
 }
 
 fn fail_if_unreachable(view: &ClusterView, run: &BackupRun) -> Verdict {
@@ -111,14 +117,15 @@ fn due_time(view: &ClusterView, kind: RunKind) -> Option<u64> {
     may_retry.then_some(newest.due_unix_ms)
 }
 
-/// The member that checks the WAL archive for gaps: the one that would run a verification. If none
+/// The member that checks the WAL archive for gaps: one that can run a verification. If none
 /// has the private key, another checks that the backups exist. Members with the same reports agree
 /// on the result.
 pub fn archive_checker(view: &ClusterView) -> Option<MemberName> {
-    choose_runner(view, RunKind::Verify)
-        .or_else(|_| choose_runner(view, RunKind::Backup))
-        .ok()
-        .map(|(name, _)| name)
+    let best = |kind| {
+        runner::able(view, CopyJob::Run(kind)).min_by_key(|report| runner::rank(view, report))
+    };
+    let checker = best(RunKind::Verify).or_else(|| best(RunKind::Backup))?;
+    Some(checker.member.clone())
 }
 
 /// The member that updates an off-site copy: one that has it configured, preferably a standby.
@@ -129,41 +136,4 @@ pub fn copier(view: &ClusterView, copy: &JobId) -> Option<MemberName> {
         Some((copy_cost(view, name)?, name))
     });
     able.min().map(|(_, name)| name.clone())
-}
-
-/// Chooses the member for a job: a streaming standby, preferably not the Raft leader, or else the
-/// primary. It needs a repository, and read access to it for verification and pruning.
-fn choose_runner(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), String> {
-    let all = view.state.databases();
-    let holder = view.state.granted().map(|epoch_state| &epoch_state.holder);
-    let can = all.filter_map(|(name, member)| {
-        let cost = copy_cost(view, name)?;
-        let report = view.fresh(name)?;
-        let leads = member.node == view.me;
-        let health = &report.health;
-        let can = health.has_repository
-            && match kind {
-                RunKind::Backup => {
-                    !health.is_corrupt() && (!health.backs_up_primary_only || holder == Some(name))
-                }
-                RunKind::Verify | RunKind::Prune => health.reads_repository,
-            };
-        can.then_some((
-            (health.is_corrupt(), cost),
-            leads,
-            name,
-            &report.daemon_start,
-        ))
-    });
-    let best = can.min();
-    best.map(|(_, _, name, start)| (name.clone(), start.clone()))
-        .ok_or_else(|| {
-            let requirement = match kind {
-                RunKind::Backup => "a [backup] repository",
-                RunKind::Verify | RunKind::Prune => {
-                    "a [backup] repository that it can read ([backup] identity)"
-                }
-            };
-            format!("no reachable member has both {requirement} and an intact, running PostgreSQL")
-        })
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use crate::change::conflicts::{self, Start};
 use crate::change::{Command, feature};
 use crate::model::cluster::view::ClusterView;
-use crate::model::operations::integrity::CorruptionPolicy;
+use crate::model::operations::integrity::{CorruptionPolicy, Reference};
 use crate::model::operations::request::Step;
 use crate::model::replication::delayed;
 use crate::model::settings::Mode;
 use crate::model::{
-    BackupOutcome, ClusterState, MemberName, MemberReport, Request, RequestId, RequestKind,
-    RequestOutcome, RunKind,
+    BackupOutcome, ClusterState, MemberName, MemberReport, PostgresStatus, Request, RequestId,
+    RequestKind, RequestOutcome, RunKind,
 };
 
 use super::requests::{self, STEP_LIMIT};
@@ -85,6 +85,63 @@ pub fn scrub_obstacle(report: &MemberReport) -> Option<String> {
         ))
     } else {
         None
+    }
+}
+
+/// The other members that have data, with delayed standbys last.
+pub fn references(view: &ClusterView, me: &MemberName) -> Vec<Reference> {
+    let report = |name| {
+        let seen = view.reports.get(name)?;
+        (seen.age <= view.times.lease).then_some(&*seen.report)
+    };
+    let is_attached = report(me).is_some_and(|own| is_in_history(view.state, own));
+    let mut found = Vec::new();
+    for (name, _) in view.state.databases().filter(|(name, _)| *name != me) {
+        let is_outdated = report(name)
+            .is_some_and(|other| other.health.feature_version < Some(feature::STREAMED_BACKUPS));
+        let obstacle = match report(name) {
+            None => Some("it is unreachable"),
+            Some(other) if matches!(other.postgres, PostgresStatus::Empty) => continue,
+            Some(_) if is_outdated => Some("it runs an older version"),
+            Some(other) if !is_in_history(view.state, other) => Some("it is not replicating"),
+            Some(_) => (!is_attached).then_some("this member is not replicating"),
+        };
+        let is_delayed = delayed::apply_delay(&view.state.settings, name).is_some()
+            || matches!(
+                        report(name).map(|other| &other.postgres),
+                        Some(PostgresStatus::Standby(standby)) if standby.is_archive_only || standby.replay_paused
+            );
+        found.push(Reference {
+            member: name.clone(),
+            epoch: view.state.epoch(),
+            is_outdated,
+            is_delayed,
+            obstacle,
+        });
+    }
+    found.sort_by_key(|reference| reference.is_delayed);
+    found
+}
+
+/// Whether the member runs, and its WAL has not diverged from the cluster's.
+fn is_in_history(state: &ClusterState, report: &MemberReport) -> bool {
+    let current = state.followable();
+    if let PostgresStatus::Primary(primary) = &report.postgres {
+        return current
+            .is_some_and(|it| it.holder == report.member && it.timeline == primary.timeline);
+    }
+    let PostgresStatus::Standby(standby) = &report.postgres else {
+        return false;
+    };
+    match current {
+        Some(current) => standby
+            .follows
+            .as_ref()
+            .is_some_and(|it| it.epoch == current.epoch),
+        None => state.standby_leader.as_ref().is_some_and(|leader| {
+            let streams = standby.receiver.as_ref().is_some_and(|it| it.is_streaming);
+            streams || standby.is_archive_only || *leader == report.member
+        }),
     }
 }
 

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use crate::change::Command;
+use crate::model::MemberName;
 use crate::model::cluster::view::ClusterView;
-use crate::model::{MemberName, PostgresStatus};
 
+use super::runner::{self, CopyJob};
 use super::{Verdict, propose};
 use crate::decide::reason::Reason;
 
@@ -43,8 +44,7 @@ pub fn fail_if_unreachable(view: &ClusterView) -> Verdict {
     )
 }
 
-/// Chooses the member that takes a snapshot: the requested one, or else a streaming standby to
-/// spare the primary the load, or else the primary.
+/// Chooses the member that takes a snapshot: the requested one, or else the best one.
 ///
 /// # Errors
 ///
@@ -56,49 +56,26 @@ pub fn choose_member(
     if view.state.followable().is_none() {
         return Err("cannot take a consistent snapshot while there is no primary".to_owned());
     }
-    let rank = |name: &MemberName| copy_cost(view, name).filter(|_| !view.is_corrupt(name));
+
     if let Some(name) = wanted {
         if !view.state.members.contains_key(name) {
             return Err(format!("{name} is not a cluster member"));
         }
-        return match rank(name) {
+        let is_avoided =
+            view.is_corrupt(name) && runner::has_intact_alternative(view, CopyJob::Snapshot, name);
+        return match runner::copy_cost(view, name) {
+            _ if is_avoided => Err(format!("the data of {name} is corrupt")),
             Some(_) => Ok(name.clone()),
-            None if view.is_corrupt(name) => Err(format!("the data of {name} is corrupt")),
             None => Err(format!(
                 "{name} is neither the primary nor a streaming standby"
             )),
         };
     }
-    let all = view.state.databases();
-    let eligible = all.filter_map(|(name, _)| Some((rank(name)?, name)));
-    let best = eligible.min();
-    best.map(|(_, name)| name.clone())
+    // The first standby wins a tie, so that the choice does not follow the Raft leader.
+    let first = runner::able(view, CopyJob::Snapshot)
+        .map(|report| &report.member)
+        .min_by_key(|name| runner::copy_cost(view, name));
+    runner::choose(view, CopyJob::Snapshot, first)
+        .map(|report| report.member.clone())
         .ok_or_else(|| "no member is available as a snapshot source".to_owned())
-}
-
-/// The relative cost of copying this member's database: lower for a streaming standby than for the
-/// primary. `None` if it cannot be copied now.
-pub(crate) fn copy_cost(view: &ClusterView, name: &MemberName) -> Option<u8> {
-    let epoch_state = view.state.followable()?;
-    match &view.fresh(name)?.postgres {
-        PostgresStatus::Standby(standby) => {
-            let follows = standby.follows.as_ref()?;
-            let streams = standby.receiver.as_ref()?.is_streaming;
-            // A copy of a delayed standby is as old as its delay.
-            let cost = if view.state.waits_to_replay(name, standby) {
-                2
-            } else {
-                0
-            };
-            (streams && follows.epoch == epoch_state.epoch).then_some(cost)
-        }
-        PostgresStatus::Primary(primary) => (primary.timeline == epoch_state.timeline).then_some(1),
-        PostgresStatus::Unknown { .. }
-        | PostgresStatus::Empty
-        | PostgresStatus::Unusable { .. }
-        | PostgresStatus::Stopped(_)
-        | PostgresStatus::Starting { .. }
-        | PostgresStatus::Unresponsive { .. }
-        | PostgresStatus::Stopping => None,
-    }
 }

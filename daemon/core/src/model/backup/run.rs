@@ -104,6 +104,15 @@ pub struct BackupRun {
     pub stage: BackupStage,
 }
 
+/// A member's latest backup attempt, scheduled or manual, if it failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedBackup {
+    /// When it failed, by the member's clock.
+    pub at_unix_ms: u64,
+    /// It was interrupted after storing data, and the next backup on this member continues it.
+    pub is_resumable: bool,
+}
+
 /// The progress of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -10,6 +10,7 @@ use super::parameters::{ParameterRefusal, PendingRestart, PendingRestartReport};
 use super::postgres::PostgresStatus;
 use super::volumes::MissingVolume;
 use crate::model::backup::archive_audit::ArchiveAudit;
+use crate::model::backup::run::FailedBackup;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
 use crate::model::operations::{integrity::IntegrityReport, job::JobRecords, open::ManualJob};
@@ -272,6 +273,9 @@ pub struct Health {
     /// The running manual jobs, and the last manual verification and prune that ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<ManualJob>,
+    /// Set if this daemon's latest backup failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_backup: Option<FailedBackup>,
 }
 
 /// A backup repository and the identifier in its marker.

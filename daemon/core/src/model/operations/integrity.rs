@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName};
 use crate::model::keyword::InvalidKeyword;
 use crate::model::settings::recurrence::Recurrence;
@@ -71,6 +72,21 @@ pub struct Damage {
     pub detail: String,
     /// A scrub found it in the current data directory. Otherwise it is only suspected.
     pub is_confirmed: bool,
+}
+
+/// Another member whose relation files show what this member must have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reference {
+    /// Its name.
+    pub member: MemberName,
+    /// The epoch that both members follow. LSNs are comparable only within its history.
+    pub epoch: Epoch,
+    /// Whether its version cannot compare files.
+    pub is_outdated: bool,
+    /// Whether it replays WAL late on purpose.
+    pub is_delayed: bool,
+    /// Why it cannot be compared now.
+    pub obstacle: Option<&'static str>,
 }
 
 /// What a scrub examined.
