@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use cluster_core::model::operations::integrity::Coverage;
+use cluster_core::model::operations::page::PageFormat;
 use cluster_postgres::{ScrubControl, ScrubError};
 
 use crate::place::{Server, on_every_major};
@@ -121,6 +122,10 @@ fn damaged_pages_are_found_while_the_server_has_intact_buffers() {
                 && coverage.amcheck_databases == 0
         );
 
+        let index = file(&server, "t_i", "").await?;
+        fs::write(&index, "")?;
+        assert_finds(&server, "of relation public.t_i is empty").await;
+
         fs::remove_file(&path)?;
         assert_finds(&server, "of relation public.t is missing").await;
         Ok(())
@@ -158,6 +163,35 @@ fn amcheck_finds_damage_behind_valid_checksums() {
             .await?;
         server.run("UPDATE pg_class SET relfrozenxid = txid_current()::text::xid WHERE oid = 't'::regclass").await?;
         assert_finds(&server, "precedes relation freeze threshold").await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_single_member_finds_a_short_segment_that_is_not_the_last() {
+    on_every_major(|bin| async move {
+        let server = filled(&bin).await?;
+        let mut page = fs::read(file(&server, "t", "").await?)?;
+        page.truncate(PAGE);
+        let next = file(&server, "t", ".1").await?;
+        // VACUUM leaves empty segments behind.
+        fs::write(&next, "")?;
+        server.postgres.scrubber().check_files().await?;
+
+        // The checksum depends on the block number, here by at most 2.
+        let format = PageFormat {
+            block_size: PAGE,
+            has_checksums: true,
+        };
+        let old = u16::from_ne_bytes([page[8], page[9]]);
+        assert!((-3..=3).any(|offset| {
+            page[8..10].copy_from_slice(&old.wrapping_add_signed(offset).to_ne_bytes());
+            format.verify(&page, 131_072).is_ok()
+        }));
+        fs::write(next.with_file_name("999999.1"), &page)?;
+        server.postgres.scrubber().check_files().await?;
+        fs::write(&next, &page)?;
+        assert_finds(&server, "the next segment has data").await;
         Ok(())
     });
 }

@@ -1,6 +1,6 @@
 //! Corruption is detected, avoided and repaired.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context as _, Result, ensure};
@@ -40,6 +40,11 @@ fn create_cold_table(cluster: &Cluster) -> Result<usize> {
         "CREATE TABLE cold WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 1000) i",
     )?;
     cluster.sql(primary, "VACUUM FREEZE cold")?;
+    flush(cluster, primary)?;
+    Ok(primary)
+}
+
+fn flush(cluster: &Cluster, primary: usize) -> Result<()> {
     cluster.sql(primary, "CHECKPOINT")?;
     let lsn = cluster
         .sql(primary, "SELECT redo_lsn FROM pg_control_checkpoint()")?
@@ -51,17 +56,17 @@ fn create_cold_table(cluster: &Cluster) -> Result<usize> {
             Ok(cluster.sql(member, &is_flushed)?.concat())
         })?;
     }
-    Ok(primary)
+    Ok(())
+}
+
+fn open(cluster: &Cluster, member: usize, table: &str) -> Result<File> {
+    let path = cluster.sql(member, &format!("SELECT pg_relation_filepath('{table}')"))?;
+    let path = cluster.members[member].data_dir().join(path.concat());
+    Ok(OpenOptions::new().write(true).open(path)?)
 }
 
 fn damage_page(cluster: &Cluster, member: usize) -> Result<()> {
-    let path = cluster
-        .sql(member, "SELECT pg_relation_filepath('cold')")?
-        .concat();
-    let file = OpenOptions::new()
-        .write(true)
-        .open(cluster.members[member].data_dir().join(path))?;
-    Ok(file.write_all_at(b"damaged", 8192 + 6000)?)
+    Ok(open(cluster, member, "cold")?.write_all_at(b"damaged", 8192 + 6000)?)
 }
 
 /// The exit code of `clusterctl scrub`, and each member's result.
@@ -210,5 +215,90 @@ fn backups_avoid_corrupt_members_or_name_the_verified_backup() -> Result<()> {
     for member in 0..3 {
         wait_event(&cluster, "corruption-cleared", member)?;
     }
+    cluster.finish()
+}
+
+#[test]
+fn lost_blocks_are_found_and_backups_avoid_or_mark_them() -> Result<()> {
+    let cluster = ClusterBuilder::new("lost-blocks").repository().start()?;
+    let primary = create_cold_table(&cluster)?;
+    let standbys: Vec<_> = (0..3).filter(|member| *member != primary).collect();
+    let back_up = || -> Result<(Value, String)> {
+        let output =
+            orphans::output(&mut cluster.ctl_command(&["backup", "create", "-o", "json"])?)?;
+        ensure!(output.status.success(), "{output:?}");
+        let backup: Value = serde_json::from_slice(&output.stdout)?;
+        Ok((backup["member"].clone(), String::from_utf8(output.stderr)?))
+    };
+
+    // No scrub has run.
+    open(&cluster, standbys[0], "cold")?.set_len(8192)?;
+    let (member, messages) = back_up()?;
+    ensure!(
+        member == cluster.members[standbys[1]].name && !messages.contains("warning"),
+        "{messages}"
+    );
+    wait_event(&cluster, "corruption-found", standbys[0])?;
+
+    // As when a truncated file has grown again.
+    open(&cluster, standbys[1], "cold")?.write_all_at(&[0; 8192], 8192)?;
+    // The standbys have this table only in their buffers.
+    cluster.sql(
+        primary,
+        "CREATE TABLE new WITH (autovacuum_enabled = off) AS TABLE cold",
+    )?;
+    cluster.sql(primary, "CHECKPOINT")?;
+    for standby in &standbys {
+        wait_text("1000", || {
+            Ok(cluster.sql(*standby, "SELECT count(*) FROM new")?.concat())
+        })?;
+    }
+    open(&cluster, primary, "new")?.set_len(0)?;
+    let results = scrub(&cluster, &[])?;
+    ensure!(
+        results == (Some(8), vec!["corrupt".into(); 3]),
+        "{results:?}"
+    );
+    let (_, messages) = back_up()?;
+    ensure!(messages.contains("relation public.cold"), "{messages}");
+    cluster.ctl(&["snapshot", "create", "--plain"])?;
+    wait_text("completed", || cluster.ctl(&["snapshot", "list"]))?;
+    cluster.finish()
+}
+
+#[test]
+fn files_that_differ_under_load_and_lag_are_not_findings() -> Result<()> {
+    const CHURN: [&str; 10] = [
+        "INSERT INTO churn SELECT generate_series(1, 5000)",
+        "CREATE INDEX CONCURRENTLY by_hash ON churn USING hash (i)",
+        "COPY churn FROM PROGRAM 'seq 20000'",
+        "CHECKPOINT",
+        "DELETE FROM churn",
+        "VACUUM churn",
+        "BEGIN; CREATE TABLE aborted AS TABLE cold; CHECKPOINT; ROLLBACK",
+        "DROP INDEX by_hash",
+        "VACUUM FULL cold",
+        "TRUNCATE churn",
+    ];
+    let cluster = ClusterBuilder::new("scrub-churn").start()?;
+    let primary = create_cold_table(&cluster)?;
+    cluster.sql(
+        primary,
+        "CREATE TABLE churn AS TABLE cold; CREATE UNLOGGED TABLE scratch AS TABLE cold",
+    )?;
+    flush(&cluster, primary)?;
+    set(&cluster, &["scrub_rate=1GB"])?;
+    let lagging = (primary + 1) % 3;
+    cluster.sql(lagging, "SELECT pg_wal_replay_pause()")?;
+    std::thread::scope(|scope| {
+        let scrubs = scope.spawn(|| (0..5).try_for_each(|_| cluster.ctl(&["scrub"]).map(drop)));
+        while !scrubs.is_finished() {
+            for statement in CHURN {
+                cluster.sql(primary, statement)?;
+            }
+        }
+        scrubs.join().expect("no panic")
+    })?;
+    cluster.sql(lagging, "SELECT pg_wal_replay_resume()")?;
     cluster.finish()
 }

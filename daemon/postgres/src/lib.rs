@@ -77,7 +77,7 @@ pub use replication::drill::{CommitProbe, ProbeCommit};
 pub use replication::links::intact_links;
 pub use replication::roles::Roles;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
-pub use scrub::{ScrubControl, ScrubError, Scrubber};
+pub use scrub::{OtherMembers, ScrubControl, ScrubError, Scrubber};
 pub use server::priority::Examined;
 pub use server::probe::Probed;
 pub use server::promote::Promotion;

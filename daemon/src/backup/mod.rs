@@ -18,6 +18,7 @@ mod lazy_repository;
 mod quorum_recovery;
 mod restore;
 pub mod snapshot;
+mod source;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -38,7 +39,7 @@ use archiving::progress::ArchiveProgress;
 use archiving::streamer::Streamer;
 pub use cli::BackupCli;
 pub use drills::CopyDrills;
-use error::BackupError;
+pub(crate) use error::BackupError;
 pub use handoff::{ProtectionError, Protector};
 pub(crate) use identity::access_remedy;
 pub use inheritance::Inheritance;

@@ -89,6 +89,7 @@ pub struct Peers {
     pub(super) secret: ClusterSecret,
     pub(super) tls: Option<Connector>,
     channels: Mutex<BTreeMap<String, Channel>>,
+    connection_timeout: Duration,
 }
 
 impl Peers {
@@ -99,6 +100,15 @@ impl Peers {
             secret,
             tls,
             channels: Mutex::default(),
+            connection_timeout: CONNECTION_TIMEOUT,
+        }
+    }
+
+    /// A client for large or slow calls. It has its own connections, so that it delays no lease renewal.
+    pub fn for_bulk_calls(&self) -> Peers {
+        Peers {
+            connection_timeout: Duration::from_secs(5),
+            ..Peers::new(self.me.clone(), self.secret.clone(), self.tls.clone())
         }
     }
 
@@ -243,6 +253,29 @@ impl Peers {
         Ok(self.call(to, "Peer/ReadWal", body, limit, send).await?.data)
     }
 
+    /// Sends one step of a comparison of relation files.
+    ///
+    /// # Errors
+    /// No usable answer within `limit`.
+    pub async fn compare_files(
+        &self,
+        to: Target<'_>,
+        request: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Vec<u8>, Error> {
+        let body = v1::CompareFilesRequest {
+            header: Some(self.header(to)),
+            request,
+        };
+        let send = |mut client: Client, request: Request<v1::CompareFilesRequest>| async move {
+            client.compare_files(request).await
+        };
+        let reply = self
+            .call(to, "Peer/CompareFiles", body, limit, send)
+            .await?;
+        Ok(reply.answer)
+    }
+
     fn header(&self, to: Target<'_>) -> v1::PeerHeader {
         v1::PeerHeader {
             cluster_id: to.identity.id.to_string(),
@@ -282,7 +315,7 @@ impl Peers {
         if let Some(channel) = channels.get(to.address) {
             return Ok(channel.clone());
         }
-        let channel = connect_lazily(to.address, self.tls.clone(), CONNECTION_TIMEOUT);
+        let channel = connect_lazily(to.address, self.tls.clone(), self.connection_timeout);
         let channel = channel.map_err(|error| {
             let (to, address) = (to.name.clone(), to.address.to_owned());
             Error::Unreachable {

@@ -154,4 +154,6 @@ pub trait PeerBackend: Send + Sync {
     async fn try_parameters(&self, settings: Settings) -> Vec<String>;
     /// Returns the first bytes of `tail`, if the leader has directed `from` to fetch it from this member.
     async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String>;
+    /// Answers one step of a comparison of relation files.
+    async fn compare_files(&self, request: Vec<u8>) -> Result<Vec<u8>, String>;
 }

@@ -74,6 +74,11 @@ impl PeerBackend for DeferredBackend {
         }
     }
 
+    async fn compare_files(&self, request: Vec<u8>) -> Result<Vec<u8>, String> {
+        let backend = self.inner.get().ok_or(NOT_JOINED)?;
+        backend.compare_files(request).await
+    }
+
     async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String> {
         self.inner
             .get()

@@ -30,7 +30,7 @@ use crate::peer::messages::MergedView;
 use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::actions::{ActionExecutor, Repository};
 use crate::reconcile::backend::{Backend, Reporter};
-use crate::reconcile::background::scrubber::Scrubber;
+use crate::reconcile::background::scrubber::{ComparedMembers, Scrubber};
 use crate::reconcile::background::sync_quorum::{QuorumApplier, QuorumStatus};
 use crate::reconcile::background::{BackgroundTasks, Findings, links, readiness};
 use crate::reconcile::durable::DurableRecord;
@@ -146,6 +146,10 @@ impl Subsystems<'_> {
                 findings: Arc::clone(&self.findings),
                 status: self.quorum_status.clone(),
             };
+            postgres.scrubber().compare_with(Arc::new(ComparedMembers {
+                peers: self.backend.peers.for_bulk_calls(),
+                status: self.status.subscribe(),
+            }));
             let scrubs = Box::pin(
                 Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()),
             );

@@ -593,6 +593,10 @@ impl ValidateSettings for World {
 
 #[async_trait]
 impl PeerBackend for World {
+    async fn compare_files(&self, _: Vec<u8>) -> Result<Vec<u8>, String> {
+        Err("this member has no files".to_owned())
+    }
+
     async fn read_wal(&self, _: MemberName, _: WalTail) -> Result<Vec<u8>, String> {
         Err("this member has no WAL".to_owned())
     }

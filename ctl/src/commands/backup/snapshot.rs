@@ -84,6 +84,14 @@ async fn create(context: &Context, args: &CreateSnapshot) -> Result<(), CliError
             SnapshotsClient::new(channel).create(request).await
         })
         .await?;
+    // The snapshot has begun, so a failure to read the status is not an error.
+    let cluster = context.status().await.unwrap_or_default();
+    if super::is_corrupt(&cluster, &snapshot.taker) {
+        eprintln!(
+            "warning: no intact member is available, so the snapshot of {} is marked as possibly corrupt",
+            snapshot.taker
+        );
+    }
     let (uuid, status) = (snapshot.id.as_str(), snapshot.status.as_str());
     let human = format!("uuid = {uuid}\nstatus = {status}\n");
     let report = Report::record(human, json!(snapshot), ["uuid", "status"], [uuid, status]);

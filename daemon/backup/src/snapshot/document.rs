@@ -73,6 +73,9 @@ pub struct Document {
     /// The original tablespace locations, by OID.
     #[serde(default, skip_serializing_if = "TablespaceDirs::is_empty")]
     pub tablespaces: TablespaceDirs,
+    /// The integrity findings of the member that was backed up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<String>,
     /// Every entry except this document and the footer.
     pub pieces: Vec<SnapshotEntry>,
 }

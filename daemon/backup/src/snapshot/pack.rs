@@ -45,6 +45,8 @@ pub struct SnapshotMetadata {
     pub ended_unix_ms: i64,
     /// The public keys to encrypt for. Empty disables encryption.
     pub recipients: Vec<Recipient>,
+    /// The integrity findings of the member that was backed up.
+    pub findings: Vec<String>,
 }
 
 /// A finished snapshot file.
@@ -123,6 +125,7 @@ pub fn pack(
             .map(ToString::to_string)
             .collect(),
         members: members(metadata),
+        findings: metadata.findings.clone(),
         tablespaces,
         pieces,
     };

@@ -29,6 +29,7 @@ fn metadata(recipients: Vec<Recipient>) -> SnapshotMetadata {
             system_identifier: Some(7),
             ..ClusterState::default()
         },
+        findings: Vec::new(),
         backup_member: "b".parse().expect("a name"),
         major: 15,
         timeline: TimelineId(1),

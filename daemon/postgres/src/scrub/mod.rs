@@ -1,20 +1,31 @@
-//! Checks a running server's data for corruption: first its pages on disk, then its relations.
+//! Checks a running server's data for corruption: its pages on disk, its relations, and lost blocks.
 
+mod compare;
 mod evidence;
+mod files;
 mod pages;
 mod relations;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use cluster_core::model::operations::integrity::Coverage;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_postgres::error::SqlState;
 
-use crate::{Error, Major, PostgresOptions, Sessions};
+use crate::{Error, Major, PostgresOptions, Sessions, lock};
+use compare::Comparison;
+pub use compare::OtherMembers;
+use files::Files;
+use relations::Catalog;
 
 /// The limit for connecting and for catalog queries.
 const QUERY_LIMIT: Duration = Duration::from_secs(60);
+/// How long a scrub, and the check before a backup, wait for a locked relation.
+const SCRUB_BUSY_LIMIT: Duration = Duration::from_secs(600);
+const BACKUP_BUSY_LIMIT: Duration = Duration::from_secs(30);
+/// How long a scrub waits for a member to compare with, as during a restart.
+const REFERENCE_WAIT: Duration = Duration::from_secs(10);
 
 /// What a scrub needs from its caller.
 pub trait ScrubControl: Sync {
@@ -42,6 +53,12 @@ impl From<Error> for ScrubError {
             _ if is_corruption(&error) => Self::Corrupt(error.server_message()),
             _ => Self::Incomplete(error.server_message()),
         }
+    }
+}
+
+impl From<serde_json::Error> for ScrubError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Incomplete(format!("invalid message: {error}"))
     }
 }
 
@@ -78,6 +95,7 @@ pub struct Scrubber {
     options: Arc<PostgresOptions>,
     major: Major,
     sessions: Sessions,
+    others: Arc<OnceLock<Arc<dyn OtherMembers>>>,
     /// Why a backup could not read the data, until the next scrub takes it.
     backup_read_error: Arc<Mutex<Option<String>>>,
 }
@@ -88,6 +106,7 @@ impl Scrubber {
             options: Arc::clone(options),
             major,
             sessions: sessions.clone(),
+            others: Arc::default(),
             backup_read_error: Arc::default(),
         }
     }
@@ -107,7 +126,63 @@ impl Scrubber {
             coverage,
             next_read: Instant::now(),
         };
-        run.check_pages().await?;
-        run.check_relations().await
+        let files = Files::of(self).await?;
+        let catalog = Catalog {
+            scrubber: self,
+            busy_limit: SCRUB_BUSY_LIMIT,
+        };
+        let zeroed = run.check_pages(&files).await?;
+        // A lost block can be why the relations cannot be checked.
+        let relations = match run.check_relations(catalog).await {
+            corrupt @ Err(ScrubError::Corrupt(_)) => return corrupt,
+            other => other,
+        };
+        let deadline = Instant::now() + REFERENCE_WAIT;
+        let mut others = self.references();
+        while !others.is_empty()
+            && others.iter().all(|it| it.obstacle.is_some())
+            && Instant::now() < deadline
+        {
+            sleep(Duration::from_secs(1)).await;
+            others = self.references();
+        }
+        Comparison::new(catalog, &files)
+            .run(&others, &zeroed)
+            .await
+            .and(relations)
+    }
+
+    /// Looks for missing and truncated files before a backup, without reading all pages. A finding
+    /// starts a scrub.
+    ///
+    /// # Errors
+    /// The data is corrupt, or could not be compared.
+    pub async fn check_files(&self) -> Result<(), ScrubError> {
+        let files = Files::of(self).await?;
+        let catalog = Catalog {
+            scrubber: self,
+            busy_limit: BACKUP_BUSY_LIMIT,
+        };
+        let mut others = self.references();
+        let is_alone = others.is_empty();
+        // A primary's backups matter most while its standbys are down, so that does not mark them.
+        let is_standby = !self.position().await?.is_primary;
+        others.retain(|it| {
+            !it.is_delayed && !it.is_outdated && (is_standby || it.obstacle.is_none())
+        });
+        if others.is_empty() && !is_alone {
+            tracing::warn!(
+                "could not compare relation files, because no other member is available"
+            );
+        }
+        let mut comparison = Comparison::new(catalog, &files);
+        let mut result = comparison.run(&others, &[]).await;
+        if result.is_ok() && (others.is_empty() || comparison.lacks_file) {
+            result = Box::pin(catalog.check_files()).await;
+        }
+        if let Err(ScrubError::Corrupt(detail)) = &result {
+            *lock(&self.backup_read_error) = Some(detail.clone());
+        }
+        result
     }
 }

@@ -4,18 +4,18 @@
 //! a torn page stays on disk until its buffer is flushed. It counts only if a checkpoint leaves it
 //! unchanged.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::operations::page::PageFormat;
-use cluster_host::files::{self, if_exists};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use tokio::time::{sleep, timeout};
 
+use super::files::{Files, Gap, Segment};
 use super::{Error, QUERY_LIMIT, ScrubError, ScrubRun};
 
 /// The size of one read; a multiple of every block size.
@@ -27,15 +27,14 @@ const REREAD_AFTER: Duration = Duration::from_millis(200);
 /// A delayed standby depends on checkpoints that the primary made earlier.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
 
-const LAYOUT: &str = "\
-SELECT database_block_size, blocks_per_segment, current_setting('data_checksums') = 'on', \
-  catalog_version_no FROM pg_control_init(), pg_control_system()";
+/// The most runs of zero pages that are compared with other members.
+const MAX_ZEROED: usize = 100_000;
 
-/// One segment file of a relation fork.
-struct Segment {
-    path: PathBuf,
-    number: u32,
-    bytes: u64,
+/// What is unusual in one read.
+#[derive(Default)]
+struct Chunk {
+    bad: Vec<BadPage>,
+    zero_blocks: Vec<u32>,
 }
 
 /// An invalid or unreadable page.
@@ -47,63 +46,66 @@ struct BadPage {
 }
 
 impl ScrubRun<'_> {
-    pub(super) async fn check_pages(&mut self) -> Result<(), ScrubError> {
-        let session = self.scrubber.sessions.shared().await?;
-        let row = session.query_one(QUERY_LIMIT, LAYOUT, &[]).await?;
-        drop(session);
-        let number = |column: usize| row.get::<_, i32>(column).unsigned_abs();
-        let format = PageFormat {
-            block_size: number(0) as usize,
-            has_checksums: row.get(2),
-        };
-        self.coverage.has_checksums = format.has_checksums;
-        let data_dir = &self.scrubber.options.data_dir;
-        let version = format!("PG_{}_{}", self.scrubber.major.0, number(3));
-        for directory in
-            blocking(data_dir, move |root| database_directories(root, &version)).await?
-        {
-            for segment in blocking(&directory, segments).await? {
-                let first_block = segment.number.wrapping_mul(number(1));
-                self.check_segment(&segment, format, first_block).await?;
-                self.coverage.bytes += segment.bytes;
-                if directory.starts_with(data_dir.join("pg_tblspc")) {
-                    self.coverage.tablespace_bytes += segment.bytes;
+    /// Returns the runs of zero pages, which are valid, but may have replaced data.
+    pub(super) async fn check_pages(&mut self, files: &Files) -> Result<Vec<Gap>, ScrubError> {
+        self.coverage.has_checksums = files.format.has_checksums;
+        let (mut after, mut zeroed) = (Segment::default(), Vec::new());
+        loop {
+            let listed = files
+                .blocking(move |files| files.list(after, |_| true))
+                .await?;
+            let Some((last, _)) = listed.last() else {
+                return Ok(zeroed);
+            };
+            after = *last;
+            for (segment, bytes) in listed {
+                self.check_segment(files, segment, bytes, &mut zeroed)
+                    .await?;
+                self.coverage.bytes += bytes;
+                if segment.is_outside_data_dir() {
+                    self.coverage.tablespace_bytes += bytes;
                 }
             }
         }
-        Ok(())
     }
 
     async fn check_segment(
         &mut self,
-        segment: &Segment,
-        format: PageFormat,
-        first_block: u32,
+        files: &Files,
+        segment: Segment,
+        bytes: u64,
+        zeroed: &mut Vec<Gap>,
     ) -> Result<(), ScrubError> {
-        for offset in (0..segment.bytes).step_by(CHUNK) {
+        let (format, first_block) = (
+            files.format,
+            segment.number.wrapping_mul(files.segment_blocks),
+        );
+        for offset in (0..bytes).step_by(CHUNK) {
             let length = CHUNK
-                .min((segment.bytes - offset) as usize)
+                .min((bytes - offset) as usize)
                 .next_multiple_of(format.block_size);
             self.throttle(length as u64).await;
             let read = || {
-                blocking(&segment.path, move |path| {
-                    bad_pages(path, (offset, length), format, first_block)
+                files.blocking(move |files| {
+                    let chunk = files.read(segment, |path| {
+                        read_chunk(path, (offset, length), format, first_block)
+                    })?;
+                    Ok(chunk.unwrap_or_default())
                 })
             };
-            if read().await?.is_empty() {
+            let chunk = read().await?;
+            for block in chunk.zero_blocks {
+                note_zero_page(zeroed, segment, block);
+            }
+            if chunk.bad.is_empty() {
                 continue;
             }
             sleep(REREAD_AFTER).await;
-            let before = read().await?;
+            let before = read().await?.bad;
             if before.is_empty() {
                 continue;
             }
-            let data_dir = &self.scrubber.options.data_dir;
-            let file = segment
-                .path
-                .strip_prefix(data_dir)
-                .unwrap_or(&segment.path)
-                .display();
+            let file = files.name(segment);
             timeout(CHECKPOINT_LIMIT, self.flush_buffers())
                 .await
                 .map_err(|_| {
@@ -111,7 +113,7 @@ impl ScrubRun<'_> {
                         "file {file} has an invalid page, and no checkpoint completed to confirm it"
                     ))
                 })??;
-            if let Some(page) = read().await?.iter().find(|page| before.contains(page)) {
+            if let Some(page) = read().await?.bad.iter().find(|page| before.contains(page)) {
                 let block = page.offset / format.block_size as u64;
                 return Err(ScrubError::Corrupt(format!(
                     "{} in block {block} of file {file}",
@@ -147,93 +149,57 @@ impl ScrubRun<'_> {
     }
 }
 
-async fn blocking<T: Send + 'static>(
-    path: &Path,
-    read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-) -> Result<T, Error> {
-    let owned = path.to_owned();
-    let result = tokio::task::spawn_blocking(move || read(&owned)).await;
-    result
-        .unwrap_or_else(|error| Err(error.into()))
-        .map_err(Error::file("read", path))
-}
-
-/// The entries of a directory whose name `parse` accepts.
-fn entries(directory: &Path, parse: fn(&str) -> Option<u32>) -> io::Result<Vec<(PathBuf, u32)>> {
-    let names = if_exists(files::names(directory))?.unwrap_or_default();
-    let numbered = |name: &String| Some((directory.join(name), parse(name)?));
-    Ok(names.iter().filter_map(numbered).collect())
-}
-
-fn database_directories(data_dir: &Path, version: &str) -> io::Result<Vec<PathBuf>> {
-    let oid = |name: &str| name.parse().ok();
-    let tablespaces = entries(&data_dir.join("pg_tblspc"), oid)?.into_iter();
-    let mut found = vec![data_dir.join("global")];
-    for parent in tablespaces
-        .map(|(link, _)| link.join(version))
-        .chain([data_dir.join("base")])
+fn note_zero_page(zeroed: &mut Vec<Gap>, segment: Segment, block: u32) {
+    if let Some(last) = zeroed.last_mut()
+        && (last.segment, last.blocks.end) == (segment, block)
     {
-        found.extend(entries(&parent, oid)?.into_iter().map(|(path, _)| path));
+        last.blocks.end += 1;
+    } else if segment.is_main_fork() && zeroed.len() < MAX_ZEROED {
+        zeroed.push(Gap {
+            segment,
+            blocks: block..block + 1,
+            is_zeroed: true,
+        });
     }
-    Ok(found)
 }
 
-fn segments(directory: &Path) -> io::Result<Vec<Segment>> {
-    let mut found = Vec::new();
-    for (path, number) in entries(directory, segment_number)? {
-        if let Some(metadata) = if_exists(fs::metadata(&path))? {
-            found.push(Segment {
-                path,
-                number,
-                bytes: metadata.len(),
-            });
-        }
-    }
-    Ok(found)
-}
-
-/// Parses `FILENODE[_FORK][.SEGMENT]`. Temporary relations and other files do not match.
-fn segment_number(name: &str) -> Option<u32> {
-    let (fork, segment) = name.split_once('.').unwrap_or((name, "0"));
-    let filenode = ["_fsm", "_vm", "_init"]
-        .iter()
-        .find_map(|suffix| fork.strip_suffix(suffix));
-    filenode.unwrap_or(fork).parse::<u32>().ok()?;
-    segment.parse().ok()
-}
-
-fn bad_pages(
+fn read_chunk(
     path: &Path,
     (offset, length): (u64, usize),
     format: PageFormat,
     first_block: u32,
-) -> io::Result<Vec<BadPage>> {
+) -> io::Result<Chunk> {
+    let mut chunk = Chunk::default();
     let mut buffer = vec![0; length + ALIGNMENT];
     let start = buffer.as_ptr().align_offset(ALIGNMENT);
     let buffer = &mut buffer[start..start + length];
-    let read = match if_exists(read_uncached(path, buffer, offset)) {
+    let read = match read_uncached(path, buffer, offset) {
         Err(error) if is_media_error(&error) => {
-            return Ok(vec![BadPage {
+            chunk.bad.push(BadPage {
                 offset,
                 cause: error.to_string(),
                 contents: Vec::new(),
-            }]);
+            });
+            0
         }
-        read => read?.unwrap_or(0),
+        read => read?,
     };
     let pages = buffer[..read]
         .chunks(format.block_size)
         .zip((offset..).step_by(format.block_size));
-    let bad = pages.filter_map(|(page, offset)| {
-        let block = first_block.wrapping_add((offset / format.block_size as u64) as u32);
-        let cause = format.verify(page, block).err()?.to_string();
-        Some(BadPage {
-            offset,
-            cause,
-            contents: page.to_vec(),
-        })
-    });
-    Ok(bad.collect())
+    for (page, offset) in pages {
+        let block = (offset / format.block_size as u64) as u32;
+        if page.iter().all(|byte| *byte == 0) {
+            chunk.zero_blocks.push(block);
+        } else if let Err(error) = format.verify(page, first_block.wrapping_add(block)) {
+            chunk.bad.push(BadPage {
+                offset,
+                cause: error.to_string(),
+                contents: page.to_vec(),
+            });
+        }
+    }
+    Ok(chunk)
 }
 
 fn is_media_error(error: &io::Error) -> bool {
@@ -263,30 +229,4 @@ fn read_uncached(path: &Path, buffer: &mut [u8], offset: u64) -> io::Result<usiz
         }
     }
     Ok(read)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::segment_number;
-
-    #[test]
-    fn only_relation_files_are_read() {
-        for (name, number) in [
-            ("16384", 0),
-            ("16384.12", 12),
-            ("16384_vm", 0),
-            ("16384_fsm.1", 1),
-        ] {
-            assert_eq!(segment_number(name), Some(number), "{name}");
-        }
-        for name in [
-            "t3_16384",
-            "PG_VERSION",
-            "pg_internal.init.77",
-            "16384.bak",
-            "16384_old",
-        ] {
-            assert_eq!(segment_number(name), None, "{name}");
-        }
-    }
 }

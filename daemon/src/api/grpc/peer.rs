@@ -150,6 +150,17 @@ impl v1::peer_server::Peer for PeerService {
         Ok(Response::new(wire::encode_renewal(attempt, &answer)))
     }
 
+    async fn compare_files(
+        &self,
+        request: Request<v1::CompareFilesRequest>,
+    ) -> Result<Response<v1::CompareFilesReply>, Status> {
+        let header = request.get_ref().header.as_ref();
+        self.authenticate(&request, header, "Peer/CompareFiles")?;
+        let answer = self.backend.compare_files(request.into_inner().request);
+        let answer = answer.await.map_err(Status::failed_precondition)?;
+        Ok(Response::new(v1::CompareFilesReply { answer }))
+    }
+
     async fn read_wal(
         &self,
         request: Request<v1::ReadWalRequest>,

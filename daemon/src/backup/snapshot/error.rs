@@ -7,6 +7,7 @@ use cluster_backup::codec::keys::KeyError;
 use cluster_core::model::backup::snapshot::PartStatus;
 use cluster_core::model::{Epoch, MemberName, TimelineId};
 
+use crate::backup::error::BackupError;
 use crate::status::model::ProposeError;
 
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +16,8 @@ pub(super) enum SnapshotError {
     Postgres(#[from] cluster_postgres::Error),
     #[error(transparent)]
     Pack(#[from] cluster_backup::Error),
+    #[error(transparent)]
+    Source(#[from] BackupError),
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error(transparent)]

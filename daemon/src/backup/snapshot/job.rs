@@ -8,6 +8,7 @@ use std::time::Duration;
 use cluster_backup::Recipient;
 use cluster_backup::snapshot::{self, SnapshotMetadata};
 use cluster_core::change::Command;
+use cluster_core::decide::leader::runner::CopyJob;
 use cluster_core::model::backup::snapshot::{Snapshot, SnapshotFile};
 use cluster_core::model::{ClusterState, SnapshotId};
 use cluster_host::clock::now_signed_ms;
@@ -15,6 +16,7 @@ use cluster_host::{disk_space, error_chain};
 use cluster_postgres::{Postgres, Progress};
 use tokio::sync::watch;
 
+use crate::backup::source;
 use crate::status::model::ProposeError;
 
 use super::error::SnapshotError;
@@ -128,6 +130,7 @@ impl SnapshotJob {
             .try_lock()
             .map_err(|_| SnapshotError::Busy(context.me.clone()))?;
         self.require_disk_space(postgres).await?;
+        let findings = source::findings(postgres, &context.status, CopyJob::Snapshot).await?;
         let spool = context.directory.join(steps::spool(&self.id));
         let copied = self.copy(postgres, &spool).await?;
         // Rounded up, so that the completion time is never too early.
@@ -149,6 +152,7 @@ impl SnapshotJob {
             began_unix_ms,
             ended_unix_ms,
             recipients,
+            findings,
         };
         let into = context.directory.join(steps::file(&self.id));
         let (major, start) = (facts.major, copied.start);

@@ -81,6 +81,12 @@ impl Content for v1::TryParametersRequest {
     }
 }
 
+impl Content for v1::CompareFilesRequest {
+    fn content(&self, add: &mut dyn FnMut(&[u8])) {
+        add(&self.request);
+    }
+}
+
 impl Content for v1::ReadWalRequest {
     fn content(&self, add: &mut dyn FnMut(&[u8])) {
         add(&self.timeline.to_be_bytes());

@@ -28,6 +28,13 @@ impl PeerBackend for Backend {
             .unwrap_or_else(|error| vec![format!("the validation was aborted: {error}")])
     }
 
+    async fn compare_files(&self, request: Vec<u8>) -> Result<Vec<u8>, String> {
+        let (postgres, io_runtime) = self.postgres.clone().ok_or("this member is a witness")?;
+        let task = io_runtime.spawn(async move { postgres.scrubber().answer(&request).await });
+        let answer = task.await.map_err(|error| error.to_string())?;
+        answer.map_err(|error| error.to_string())
+    }
+
     async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String> {
         self.serve_wal(&from, tail).await
     }

@@ -1,17 +1,23 @@
 //! Runs this member's scrubs and keeps its integrity report.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use cluster_core::decide::leader::corruption;
 use cluster_core::decide::leader::schedules::started;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::operations::integrity::{IntegrityReport, Scrub};
+use cluster_core::model::operations::integrity::{IntegrityReport, Reference, Scrub};
 use cluster_host::clock::now_unix_ms;
 use cluster_host::error_chain;
-use cluster_postgres::{ScrubControl, ScrubError};
+use cluster_postgres::{OtherMembers, ScrubControl, ScrubError};
 use tokio::sync::watch;
 
+use crate::fencing::lease::now;
+use crate::peer::client::{Peers, Target};
+use crate::status::model::LocalStatus;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
@@ -272,5 +278,40 @@ impl ScrubControl for Scrubber {
 
     fn request_checkpoint(&self) {
         self.update(|report| report.checkpoint_request = Some(now_unix_ms()));
+    }
+}
+
+/// Reaches the other members for a comparison of relation files.
+pub(crate) struct ComparedMembers {
+    pub peers: Peers,
+    pub status: watch::Receiver<Arc<LocalStatus>>,
+}
+
+#[async_trait]
+impl OtherMembers for ComparedMembers {
+    fn references(&self) -> Vec<Reference> {
+        let status = self.status.borrow();
+        status.with_view(now(), |view| corruption::references(view, &status.me))
+    }
+
+    async fn ask(
+        &self,
+        other: &Reference,
+        request: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Vec<u8>, String> {
+        let (state, name) = (Arc::clone(&self.status.borrow().state), &other.member);
+        let found = state.identity.as_ref().zip(state.members.get(name));
+        let (identity, member) = found.ok_or("it is not a member")?;
+        let target = Target {
+            identity,
+            name,
+            address: &member.addresses.peer,
+        };
+        let answer = self.peers.compare_files(target, request, limit).await;
+        if !self.references().contains(other) {
+            return Err("replication changed during the comparison".to_owned());
+        }
+        answer.map_err(|error| error_chain(&error))
     }
 }

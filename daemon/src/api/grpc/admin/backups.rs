@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::RunKind;
+use cluster_core::decide::leader::runner::{self, CopyJob};
+use cluster_core::model::{MemberName, RunKind};
 use cluster_host::error_chain;
 use cluster_proto::v1;
 use tokio::sync::mpsc;
@@ -11,18 +12,70 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::replies::backup;
+use crate::backup::BackupError;
 use crate::backup::control::{BackupControl, BackupProgress, RequestedBackupType, RunningJob};
+use crate::ops::handle::ClusterHandle;
 
-/// Error metadata key naming the only member that can take the backup. `clusterctl` reads the same
+/// Error metadata key naming the member that should take the backup. `clusterctl` reads the same
 /// key.
 const ONLY_MEMBER_KEY: &str = "clusterd-only-member";
 
 /// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long a failure may take to appear in this member's report.
+const REPORT_LIMIT: Duration = Duration::from_secs(3);
+
+/// Decides whether the client should ask another member.
+pub(super) struct Source {
+    pub cluster: ClusterHandle,
+    pub may_redirect: bool,
+}
+
+impl Source {
+    fn better_member(&self) -> Option<MemberName> {
+        let status = self.cluster.local_status();
+        status.with_view(status.merged_at, |view| {
+            let best = runner::choose(view, CopyJob::Run(RunKind::Backup), Some(&status.me))?;
+            (self.may_redirect && best.member != status.me).then(|| best.member.clone())
+        })
+    }
+
+    pub fn require_best(&self) -> Result<(), Status> {
+        // A member that only backs up as the primary explains that itself.
+        let is_free = !self.cluster.local_status().own.health.backs_up_primary_only;
+        self.better_member()
+            .filter(|_| is_free)
+            .map_or(Ok(()), |name| {
+                Err(refusal(format!("{name} is a better source"), Some(name)))
+            })
+    }
+
+    /// Waits until the failure affects the choice of member, so that an immediate retry goes elsewhere.
+    async fn explain(&self, error: BackupError, backups: &dyn BackupControl) -> Status {
+        let is_corrupt = matches!(error, BackupError::Corrupt(_));
+        let mut other = backups.required_member();
+        if other.is_none() && !matches!(error, BackupError::Busy(_)) {
+            let mut status = self.cluster.subscribe();
+            let reported = status.wait_for(|status| {
+                let health = &status.own.health;
+                if is_corrupt {
+                    health.is_corrupt()
+                } else {
+                    health.failed_backup.is_some()
+                }
+            });
+            let _ = tokio::time::timeout(REPORT_LIMIT, reported).await;
+            other = self.better_member().filter(|_| is_corrupt);
+        }
+        refusal(error_chain(&error), other)
+    }
+}
+
 /// Takes a backup in a separate task, so that it continues if the client disconnects.
 pub(super) fn create(
     backups: Arc<dyn BackupControl>,
+    source: Source,
     by: String,
     backup_type: RequestedBackupType,
 ) -> ReceiverStream<Result<v1::Backup, Status>> {
@@ -45,16 +98,18 @@ pub(super) fn create(
         };
         drop(job);
         let last = result.map(|manifest| backup(&manifest.entry()));
-        let last = last.map_err(|error| error_status(error_chain(&error), backups.as_ref()));
+        let last = match last {
+            Ok(stored) => Ok(stored),
+            Err(error) => Err(source.explain(error, backups.as_ref()).await),
+        };
         let _ = sender.send(last).await;
     });
     ReceiverStream::new(receiver)
 }
 
-fn error_status(error: String, backups: &dyn BackupControl) -> Status {
+fn refusal(error: String, other: Option<MemberName>) -> Status {
     let mut status = Status::failed_precondition(error);
-    let only = backups.required_member().map(|name| name.as_str().parse());
-    if let Some(Ok(name)) = only {
+    if let Some(Ok(name)) = other.map(|name| name.as_str().parse()) {
         status.metadata_mut().insert(ONLY_MEMBER_KEY, name);
     }
     status

@@ -75,7 +75,7 @@ pub fn run(command: &SnapshotCommand) -> ExitCode {
 
 fn describe(document: &Document) -> String {
     let origin = &document.origin;
-    format!(
+    let mut text = format!(
         "Snapshot {} of cluster {} ({}), taken from {} at {}: PostgreSQL {}, consistent at \
          {} on timeline {}, {} bytes unpacked.",
         origin.snapshot,
@@ -87,7 +87,11 @@ fn describe(document: &Document) -> String {
         origin.end,
         origin.timeline,
         document.bytes(),
-    )
+    );
+    for finding in &document.findings {
+        text += &format!("\nwarning: its data may be corrupt: {finding}");
+    }
+    text
 }
 
 fn show(document: &Document, json: bool) {

@@ -1,0 +1,36 @@
+//! Checks this member's data before a backup or a snapshot copies it.
+
+use std::sync::Arc;
+
+use cluster_core::decide::leader::runner::{CopyJob, has_intact_alternative};
+use cluster_postgres::{Postgres, ScrubError};
+use tokio::sync::watch;
+
+use super::error::BackupError;
+use crate::status::model::LocalStatus;
+
+/// The findings that mark the copy. Fails if the data is corrupt and an intact member can run the job.
+pub(crate) async fn findings(
+    postgres: &Postgres,
+    status: &watch::Receiver<Arc<LocalStatus>>,
+    job: CopyJob,
+) -> Result<Vec<String>, BackupError> {
+    let integrity = status.borrow().own.health.integrity.clone();
+    let checked = match integrity.and_then(|integrity| integrity.damage) {
+        Some(damage) => Err(ScrubError::Corrupt(damage.detail)),
+        None => Box::pin(postgres.scrubber().check_files()).await,
+    };
+    let Err(finding) = checked else {
+        return Ok(Vec::new());
+    };
+    let status = status.borrow();
+    if matches!(finding, ScrubError::Corrupt(_))
+        && status.with_view(status.merged_at, |view| {
+            has_intact_alternative(view, job, &status.me)
+        })
+    {
+        return Err(BackupError::Corrupt(status.me.clone()));
+    }
+    tracing::warn!(%finding, "copying data that may be corrupt");
+    Ok(vec![finding.to_string()])
+}
