@@ -28,6 +28,12 @@ pub fn object_store() -> Result<PathBuf> {
     existing(program).context("no object store (cargo xtask setup fetches it)")
 }
 
+/// The S3 server of the backup benchmark.
+pub fn seaweedfs() -> Result<PathBuf> {
+    let program = target_folder().join("seaweedfs/bin/weed");
+    existing(program).context("SeaweedFS is not installed (`cargo xtask bench backup` fetches it)")
+}
+
 /// The Nagios plugin for Patroni.
 pub fn check_patroni() -> Result<PathBuf> {
     let program = target_folder().join("check-patroni/bin/check_patroni");

@@ -165,7 +165,7 @@ enum Bench {
         #[arg(long, default_value = "lan")]
         preset: String,
     },
-    /// Compare backup and restore times with pgBackRest and pg_basebackup.
+    /// Compare backups, restores and WAL transfer with pgBackRest.
     Backup {
         /// Pass arguments to the benchmark, such as `--size 5120 --rounds 5` (size in megabytes).
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -97,16 +97,7 @@ pub fn distribution_servers() -> Vec<PathBuf> {
 
 fn fetch_from_conda_forge(number: u32) -> Result<()> {
     let folder = store()?.join("conda-forge").join(number.to_string());
-    if folder.exists() {
-        fs::remove_dir_all(&folder)
-            .with_context(|| format!("could not remove {}", folder.display()))?;
-    }
-    let mut create = Command::new(micromamba::find_or_fetch()?);
-    create.args(["create", "--quiet", "--yes", "--no-rc", "--prefix"]);
-    create.arg(&folder);
-    create.args(["--override-channels", "--channel", "conda-forge"]);
-    create.arg(format!("postgresql={number}"));
-    run(create)?;
+    micromamba::install(&format!("postgresql={number}"), &folder)?;
     make_world_readable(&folder)?;
     link(number, &folder)
 }

@@ -13,8 +13,21 @@ use crate::run::{capture_stdout, find_program, run, target_folder};
 
 const RELEASE: &str = "https://github.com/mamba-org/micromamba-releases/releases/download/2.9.0-0";
 
+/// Replaces `folder` by an environment with a package from conda-forge.
+pub fn install(package: &str, folder: &Path) -> Result<()> {
+    if folder.exists() {
+        fs::remove_dir_all(folder)
+            .with_context(|| format!("could not remove {}", folder.display()))?;
+    }
+    let mut create = Command::new(find_or_fetch()?);
+    create.args(["create", "--quiet", "--yes", "--no-rc", "--prefix"]);
+    create.arg(folder);
+    create.args(["--override-channels", "--channel", "conda-forge", package]);
+    run(create)
+}
+
 /// Returns the path of the program.
-pub fn find_or_fetch() -> Result<PathBuf> {
+fn find_or_fetch() -> Result<PathBuf> {
     let folder = target_folder().join("micromamba");
     let program = find_program("micromamba").unwrap_or_else(|| folder.join("bin/micromamba"));
     if program.exists() {

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{find_program, run, target_folder};
-use crate::{apt, image, majors, nextest, root};
+use crate::{apt, image, majors, micromamba, nextest, root};
 
 /// External software that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub enum Need {
     Python,
     /// An S3 server.
     ObjectStore,
+    /// An S3 server that is fast enough for benchmarks.
+    SeaweedFs,
     /// A newer Patroni than the distribution's, and etcd.
     RecentPatroni,
     /// Tools that build the Debian package.
@@ -71,7 +73,7 @@ impl Need {
             Need::Haproxy => &[("haproxy", "haproxy")],
             Need::Jdbc => &[("javac", "default-jdk-headless")],
             Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
-
+            Need::SeaweedFs => &[("curl", "curl")],
             Need::RecentPatroni => &[("etcd", "etcd-server")],
             Need::Ansible => &[
                 ("ansible-playbook", "ansible-core"),
@@ -119,6 +121,7 @@ impl Need {
     /// Fetches the parts that are not distribution packages.
     fn fetch(self) -> Result<()> {
         let grafana = target_folder().join("grafana");
+        let seaweedfs = target_folder().join("seaweedfs");
         let check_patroni = target_folder().join("check-patroni");
         match self {
             Need::CheckPatroni if !check_patroni.join("bin/check_patroni").exists() => {
@@ -126,6 +129,9 @@ impl Need {
             }
             Need::Major(number) => majors::fetch(number),
             Need::ObjectStore if !object_store().exists() => fetch_object_store(),
+            Need::SeaweedFs if !seaweedfs.join("bin/weed").exists() => {
+                micromamba::install("seaweedfs=4.18", &seaweedfs)
+            }
             Need::RecentPatroni => fetch_patroni(),
             Need::Image => image::build(),
             Need::Integrations if !grafana.join("bin/python").exists() => {

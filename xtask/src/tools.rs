@@ -88,7 +88,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
     match tool {
         "bench-failover" => needs.extend([Need::LibpqHeaders, Need::Haproxy]),
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
-        "bench-backup" => needs.push(Need::Pgbackrest),
+        "bench-backup" => needs.extend([Need::Pgbackrest, Need::SeaweedFs]),
         "health" => needs.extend([Need::Packaging, Need::Image]),
         _ => {}
     }
@@ -98,6 +98,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         .peekable();
     while let Some(flag) = words.next() {
         needs.extend(match (flag, words.peek().copied()) {
+            ("--interrupt", _) => Some(Need::ObjectStore),
             ("--router", _) => Some(Need::Haproxy),
             ("--control", Some("patroni")) => Some(Need::RecentPatroni),
             ("--major", Some(major)) => major.parse().ok().map(Need::Major),

@@ -21,7 +21,10 @@ impl Authority {
     /// Creates its key and self-signed certificate.
     pub(crate) fn create(cluster_dir: &Path) -> Result<Self> {
         let name = cluster_dir.file_name().unwrap_or_default().display();
-        Host::run(request(&cluster_dir.join("ca"), &format!("test-ca-{name}")))?;
+        Host::run(certificate_request(
+            &cluster_dir.join("ca"),
+            &format!("test-ca-{name}"),
+        ))?;
         Ok(Self(cluster_dir.to_owned()))
     }
 
@@ -31,7 +34,7 @@ impl Authority {
         fs::create_dir_all(&directory).context("create the TLS directory")?;
         fs::copy(self.0.join("ca.crt"), directory.join("ca.crt")).context("copy ca.crt")?;
         let name = dns_name(&host.name);
-        let mut sign = request(&directory.join("host"), &name);
+        let mut sign = certificate_request(&directory.join("host"), &name);
         sign.arg("-CA").arg(self.0.join("ca.crt"));
         sign.arg("-CAkey").arg(self.0.join("ca.key"));
         sign.args(["-addext", "basicConstraints=critical,CA:FALSE"]);
@@ -54,7 +57,7 @@ impl Authority {
 }
 
 /// The command that writes `STEM.key` and `STEM.crt`.
-fn request(stem: &Path, common_name: &str) -> Command {
+pub fn certificate_request(stem: &Path, common_name: &str) -> Command {
     let mut command = Command::new("openssl");
     command.args(["req", "-x509", "-nodes", "-newkey", "ec"]);
     command.args(["-pkeyopt", "ec_paramgen_curve:P-256"]);

@@ -1,304 +1,303 @@
-//! The benchmark fixture: one member with data, on which each tool is run.
+//! One member with data, and a repository for each tool.
 
+use std::fs;
+use std::io::Read as _;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::chown_to_postgres;
-use cluster_tests::{Cluster, ClusterBuilder, Member};
+use cluster_tests::cluster::write_private;
+use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT};
 
-use super::tool::{self, Tool};
-use super::{Arguments, Run};
+use super::seaweedfs::{ACCESS_KEY, REGION, SECRET_KEY, SeaweedFs};
+use super::{Arguments, Store, Tool};
 
-/// The approximate size of a row, in bytes.
-const ROW: u64 = 250;
-/// Rows per statement; few enough to stay within the client's timeout.
-const ROWS: u64 = 100_000;
-/// The required disk space as a multiple of the data: a staged copy, the repository, the restored
-/// copy and WAL.
-const SPACE_FACTOR: u64 = 6;
+/// The largest database, in megabytes. Larger sizes are copies of it, which write no WAL.
+const TENANT_SIZE: u64 = 256;
+const ORDERS_PER_MEGABYTE: u64 = 1450;
 
-/// A single-member cluster with data, and a working directory.
+/// Only the benchmark may change relation files or recycle WAL.
+const PARAMETERS: &str = "[postgres.parameters]
+autovacuum = \"off\"
+archive_timeout = \"1d\"
+checkpoint_timeout = \"1d\"
+max_wal_size = \"4GB\"
+";
+
 pub struct Fixture {
-    /// The cluster.
     pub cluster: Cluster,
-    folder: PathBuf,
-    /// The size of all databases, in bytes.
-    pub bytes: u64,
+    /// The approximate size of the data, in megabytes.
+    pub size: u64,
+    pub tenants: Vec<String>,
+    /// The number of rows in each table.
+    pub orders: u64,
+    /// Where the current repositories are.
+    pub store: Store,
+    /// Numbers the repositories, because the daemon refuses one that was emptied.
+    generation: u32,
+    /// The lines of `[backup]` that name the current repository.
+    location_config: String,
+    server: Option<SeaweedFs>,
 }
 
 impl Fixture {
-    /// Starts the cluster and loads text that compresses to about half, like typical tables.
-    pub fn fill(arguments: &Arguments) -> Result<Fixture> {
-        let builder = ClusterBuilder::new("bench-backup").members(1, 0);
-        let cluster = builder.repository().mode("async").start()?;
-        let folder = cluster.folder.join("bench");
-        std::fs::create_dir(&folder)?;
-        chown_to_postgres(&folder)?;
-        let volume = rustix::fs::statvfs(&folder)?;
-        let free = (volume.f_bavail * volume.f_frsize) >> 20;
+    /// Starts the servers and generates the data.
+    pub fn start(arguments: &Arguments, size: u64) -> Result<Self> {
+        let began = Instant::now();
+        let builder = ClusterBuilder::new("bench-backup")
+            .members(1, 0)
+            .preset("wan");
+        let cluster = builder.repository().mode("async").make()?;
+        let volume = rustix::fs::statvfs(&cluster.folder)?;
+        let (free, needed) = ((volume.f_bavail * volume.f_frsize) >> 20, 3 * size + 2048);
         ensure!(
-            free > SPACE_FACTOR * arguments.size,
-            "{} has {free} MB free, but {} MB are needed (set MATRIARCH_SCRATCH to use \
-             another volume)",
-            folder.display(),
-            SPACE_FACTOR * arguments.size
+            free > needed,
+            "{} has {free} MB free, but {needed} MB are needed (set MATRIARCH_SCRATCH to use another volume)",
+            cluster.folder.display()
         );
-        cluster.sql(
-            0,
-            "CREATE TABLE filler (number bigint PRIMARY KEY, text text)",
-        )?;
-        for from in (0..(arguments.size << 20) / ROW).step_by(ROWS as usize) {
-            cluster.sql(
-                0,
-                &format!(
-                    "INSERT INTO filler SELECT it, md5((5 * it)::text) || md5((5 * it + 1)::text) \
-                     || md5((5 * it + 2)::text) || md5((5 * it + 3)::text) || md5((5 * it + 4)::text) \
-                     FROM generate_series({from}, {}) AS it",
-                    from + ROWS - 1
-                ),
-            )?;
-        }
-        // These statements can be slow, so they run through psql without a timeout.
-        let mut fixture = Fixture {
+        let start_server = || SeaweedFs::start(&cluster, Duration::from_millis(arguments.latency));
+        let tenants = size.div_ceil(TENANT_SIZE);
+        let mut fixture = Self {
+            server: arguments
+                .store
+                .contains(&Store::S3)
+                .then(start_server)
+                .transpose()?,
+            location_config: format!("repository = \"{}\"", cluster.repository().display()),
             cluster,
-            folder,
-            bytes: 0,
+            size,
+            tenants: (0..tenants)
+                .map(|number| format!("tenant{number}"))
+                .collect(),
+            orders: size / tenants * ORDERS_PER_MEGABYTE,
+            store: Store::Directory,
+            generation: 0,
         };
-        for statement in ["VACUUM ANALYZE filler", "CHECKPOINT"] {
-            fixture.psql(&fixture.socket(), statement)?;
-        }
-        let size = "SELECT sum(pg_database_size(oid))::text FROM pg_database";
-        fixture.bytes = fixture.cluster.sql(0, size)?.concat().parse()?;
+        fixture.start_member(arguments)?;
+        fixture.fill()?;
+        fixture.add_files(arguments.files)?;
+        println!(
+            "{} MB in {tenants} databases and {} added files, generated in {:.0?}",
+            tree_bytes(&fixture.member().data_dir().join("base")) >> 20,
+            arguments.files,
+            began.elapsed()
+        );
         Ok(fixture)
     }
 
-    /// The WAL segment size, in bytes.
-    pub fn segment_bytes(&self) -> Result<u64> {
-        let size = "SELECT setting FROM pg_settings WHERE name = 'wal_segment_size'";
-        Ok(self.cluster.sql(0, size)?.concat().parse()?)
-    }
-
-    /// The working directory.
-    pub fn folder(&self) -> &Path {
-        &self.folder
-    }
-
-    /// The Matriarch repository.
-    pub fn repository(&self) -> PathBuf {
-        self.cluster.repository()
-    }
-
-    /// Runs SQL over a Unix socket, without a timeout.
-    pub fn psql(&self, socket: &Path, sql: &str) -> Result<()> {
-        self.query(socket, sql).map(drop)
-    }
-
-    /// Like [`Self::psql`], but returns the output.
-    pub fn query(&self, socket: &Path, sql: &str) -> Result<String> {
-        let member = self.member();
-        let mut psql = member.host.command_as_postgres(&member.bin.join("psql"));
-        psql.arg("-h").arg(socket);
-        psql.args(["-XqAt", "-d", "postgres", "-c", sql]);
-        Host::run(psql)
-    }
-
-    /// Stops an unmanaged server.
-    pub fn stop(&self, data: &Path) -> Result<()> {
-        let member = self.member();
-        let mut stop = member.host.command_as_postgres(&member.bin.join("pg_ctl"));
-        stop.arg("-D").arg(data).args(["-m", "immediate", "stop"]);
-        Host::run(stop).map(drop)
-    }
-
-    /// The member that is backed up.
-    pub fn member(&self) -> &Member {
-        &self.cluster.members[0]
-    }
-
-    /// Measures a backup and its restore, then removes both.
-    pub fn run(&self, tool: Tool, arguments: &Arguments) -> Result<Run> {
-        let (repository, copy) = (self.folder.join("repository"), self.folder.join("copy"));
-        self.prepare(tool, &repository, arguments)?;
-        let began = Instant::now();
-        self.back_up(tool, &repository, arguments)?;
-        let backup = began.elapsed().as_secs_f64();
-        // Matriarch and pgBackRest both need WAL from Matriarch's archive to reach consistency.
-        self.cluster.wait_archived()?;
-        let began = Instant::now();
-        self.restore(tool, &repository, &copy, arguments)?;
-        let result = self.query_copy(&copy)?;
-        let restore = began.elapsed().as_secs_f64();
-        ensure!(
-            result.trim() == "t",
-            "the restored copy is incomplete: {result}"
+    fn start_member(&mut self, arguments: &Arguments) -> Result<()> {
+        empty_directory(&self.scratch())?;
+        let credentials = format!(
+            "aws_endpoint = \"https://{}\"\naws_region = \"{REGION}\"\n\
+             aws_access_key_id = \"{ACCESS_KEY}\"\naws_secret_access_key = \"{SECRET_KEY}\"\n",
+            self.cluster.clients.address
         );
-        let stored = match tool {
-            Tool::Matriarch => self.cluster.repository(),
-            Tool::PgBackRest | Tool::BaseBackup => repository.clone(),
-        };
-        let stored = size_of(&stored, tool)?;
-        self.clear(tool, &repository, &copy)?;
-        Ok(Run {
-            backup,
-            restore,
-            stored,
-        })
+        write_private(&self.credentials(), &credentials)?;
+        chown_to_postgres(&self.credentials())?;
+        let variables = self
+            .environment()
+            .map(|(name, path)| format!("{name}={}", path.display()));
+        let cluster = &mut self.cluster;
+        cluster.members[0].wrapper = ["env".to_owned()].into_iter().chain(variables).collect();
+        let config = format!(
+            "wal_segment_size = \"{}MB\"\n{PARAMETERS}",
+            arguments.segment
+        );
+        cluster.edit_config(0, "[postgres.parameters]\n", &config)?;
+        if arguments.jobs > 0 {
+            cluster.edit_config(
+                0,
+                "[backup]\n",
+                &format!("[backup]\njobs = {}\n", arguments.jobs),
+            )?;
+        }
+        cluster.start_all()?;
+        cluster.wait_healthy(WAIT_TIMEOUT).map(drop)
     }
 
-    /// Creates the repository of a tool that needs one.
-    pub fn prepare(&self, tool: Tool, repository: &Path, arguments: &Arguments) -> Result<()> {
-        if tool == Tool::PgBackRest {
-            std::fs::create_dir(repository)?;
-            chown_to_postgres(repository)?;
-            let mut create = self.pgbackrest(repository, &self.member().data_dir(), arguments);
-            create.args(["--no-online", "stanza-create"]);
-            Host::run(create)?;
+    fn fill(&self) -> Result<()> {
+        let first = &self.tenants[0];
+        self.sql("postgres", &format!("CREATE DATABASE {first}"))?;
+        let script = self.cluster.folder.join("data.sql");
+        fs::write(&script, include_str!("data.sql"))?;
+        let mut psql = self.psql(&self.socket(), first);
+        psql.arg(format!("--set=orders={}", self.orders))
+            .arg("--file")
+            .arg(script);
+        Host::run(psql)?;
+        for tenant in &self.tenants[1..] {
+            self.sql(
+                "postgres",
+                &format!("CREATE DATABASE {tenant} TEMPLATE {first} STRATEGY file_copy"),
+            )?;
         }
         Ok(())
     }
 
-    fn back_up(&self, tool: Tool, repository: &Path, arguments: &Arguments) -> Result<()> {
-        let command = match tool {
-            Tool::Matriarch => return self.cluster.ctl(&["backup", "create", "--full"]).map(drop),
-            Tool::PgBackRest => {
-                let data = self.member().data_dir();
-                let mut command = self.pgbackrest(repository, &data, arguments);
-                command.arg(format!("--pg1-socket-path={}", self.socket().display()));
-                command.args([
-                    "--start-fast",
-                    "--no-archive-check",
-                    "--type=full",
-                    "backup",
-                ]);
-                command
-            }
-            Tool::BaseBackup => tool::base_backup(self.member(), &self.socket(), repository),
-        };
-        Host::run(command).map(drop)
-    }
-
-    fn restore(
-        &self,
-        tool: Tool,
-        repository: &Path,
-        copy: &Path,
-        arguments: &Arguments,
-    ) -> Result<()> {
-        let member = self.member();
-        match tool {
-            Tool::Matriarch => {
-                let program = self.cluster.backup_program();
-                let mut command = member.host.command_as_postgres(&program);
-                command.arg("restore").arg("--repository");
-                command
-                    .arg(self.cluster.repository())
-                    .arg("--into")
-                    .arg(copy);
-                command
-                    .args(["--latest", "--start", "--bin-dir"])
-                    .arg(&member.bin);
-                return Host::run(command).map(drop);
-            }
-            Tool::PgBackRest => {
-                std::fs::create_dir(copy)?;
-                chown_to_postgres(copy)?;
-                let mut command = self.pgbackrest(repository, copy, arguments);
-                command.arg("--type=default");
-                command.arg(format!(
-                    "--recovery-option=restore_command={}",
-                    self.restore_command()?
-                ));
-                command.arg("restore");
-                Host::run(command)?;
-            }
-            Tool::BaseBackup => drop(Host::run(tool::unpack(member, repository, copy))?),
+    /// Neither tool reads the catalog, so the files need no relations. Every fourth has one page.
+    fn add_files(&self, count: u32) -> Result<()> {
+        let table = self.sql(
+            &self.tenants[0],
+            "CHECKPOINT; SELECT pg_relation_filepath('orders')",
+        )?;
+        let table = self.member().data_dir().join(table);
+        let (owner, mut page) = (table.metadata()?, [0; 8192]);
+        fs::File::open(&table)?.read_exact(&mut page)?;
+        for number in 0..count {
+            let path = table.with_file_name((10_000_000 + number).to_string());
+            fs::write(&path, if number % 4 == 0 { &page[..] } else { &[] })?;
+            chown(&path, Some(owner.uid()), Some(owner.gid()))?;
         }
-        Host::run(tool::start(member, copy)).map(drop)
+        Ok(())
     }
 
-    /// pgBackRest with the options that all its commands share.
-    pub fn pgbackrest(
-        &self,
-        repository: &Path,
-        data: &Path,
-        arguments: &Arguments,
-    ) -> std::process::Command {
-        tool::pgbackrest(self.member(), repository, data, arguments.processes)
+    /// Replaces both repositories by empty ones, and restarts the daemon.
+    pub fn renew_repositories(&mut self, store: Store) -> Result<()> {
+        const TOOLS: [Tool; 2] = [Tool::Matriarch, Tool::PgBackRest];
+        self.cluster.wait_archived()?;
+        let old_buckets = self.s3().map(|_| TOOLS.map(|tool| self.bucket(tool)));
+        (self.store, self.generation) = (store, self.generation + 1);
+        if let Some(server) = self.s3() {
+            for tool in TOOLS {
+                server.create_bucket(&self.bucket(tool))?;
+            }
+        }
+        let mut config = format!("repository = \"{}\"", self.location());
+        if store == Store::S3 {
+            config += &format!("\ncredentials = \"{}\"", self.credentials().display());
+        }
+        self.cluster
+            .edit_config(0, &self.location_config, &config)?;
+        self.location_config = config;
+        self.cluster.members[0].terminate_daemon()?;
+        empty_directory(&self.cluster.repository())?;
+        empty_directory(&self.scratch())?;
+        for tool in TOOLS {
+            empty_directory(&self.directory(tool))?;
+        }
+        self.cluster.start_all()?;
+        if let (Some(server), Some(buckets)) = (&self.server, old_buckets) {
+            buckets
+                .iter()
+                .try_for_each(|bucket| server.remove_bucket(bucket))?;
+        }
+        self.cluster.wait_healthy(WAIT_TIMEOUT)?;
+        self.sql("postgres", "SELECT txid_current()")?;
+        self.cluster.wait_archived()
     }
 
-    /// A `restore_command` that reads Matriarch's archive.
-    fn restore_command(&self) -> Result<String> {
-        let database = "SELECT system_identifier::text FROM pg_control_system()";
-        Ok(format!(
-            "{} fetch --repository {} --database {} %f %p",
-            self.cluster.backup_program().display(),
-            self.cluster.repository().display(),
-            self.cluster.sql(0, database)?.concat()
-        ))
+    /// The size of a tool's repository in bytes, and the number of S3 requests for it so far.
+    pub fn repository_totals(&self, tool: Tool) -> Result<(u64, u64)> {
+        let bucket = self.bucket(tool);
+        Ok(match self.s3() {
+            Some(server) => (server.size(&bucket)?, server.requests(&bucket)?),
+            None => (tree_bytes(&self.directory(tool)), 0),
+        })
     }
 
-    /// The member's socket directory.
+    fn s3(&self) -> Option<&SeaweedFs> {
+        self.server.as_ref().filter(|_| self.store == Store::S3)
+    }
+
+    pub fn bucket(&self, tool: Tool) -> String {
+        format!("{tool:?}-{}", self.generation).to_lowercase()
+    }
+
+    pub fn directory(&self, tool: Tool) -> PathBuf {
+        self.cluster.repository().join(self.bucket(tool))
+    }
+
+    /// Matriarch's repository.
+    pub fn location(&self) -> String {
+        match self.store {
+            Store::Directory => self.directory(Tool::Matriarch).display().to_string(),
+            Store::S3 => format!("s3://{}/bench", self.bucket(Tool::Matriarch)),
+        }
+    }
+
+    pub fn credentials(&self) -> PathBuf {
+        self.cluster.folder.join("store.toml")
+    }
+
+    pub fn ca_file(&self) -> PathBuf {
+        self.cluster.folder.join("ca.crt")
+    }
+
+    /// The tools' temporary files and spool.
+    pub fn scratch(&self) -> PathBuf {
+        self.cluster.folder.join("scratch")
+    }
+
+    /// The directory for restored data and fetched WAL.
+    pub fn copies(&self) -> PathBuf {
+        self.cluster.folder.join("copies")
+    }
+
     pub fn socket(&self) -> PathBuf {
         self.member().state_dir().join("socket")
     }
 
-    /// Queries the restored copy for its data.
-    fn query_copy(&self, copy: &Path) -> Result<String> {
-        let member = self.member();
-        let mut command = member.host.command_as_postgres(&member.bin.join("psql"));
-        command.args(["-XAtc", "SELECT max(number) > 0 FROM filler"]);
-        command.arg(format!("host={} dbname=postgres", copy.display()));
-        Host::run(command)
+    pub fn member(&self) -> &Member {
+        &self.cluster.members[0]
     }
 
-    fn clear(&self, tool: Tool, repository: &Path, copy: &Path) -> Result<()> {
-        self.stop(copy)?;
-        std::fs::remove_dir_all(copy).context("remove the copy")?;
-        let stored = match tool {
-            Tool::Matriarch => backups(&self.cluster.repository())?,
-            Tool::PgBackRest | Tool::BaseBackup => repository.to_owned(),
-        };
-        std::fs::remove_dir_all(stored).context("remove the backup")
+    fn environment(&self) -> [(&'static str, PathBuf); 2] {
+        [
+            ("SSL_CERT_FILE", self.ca_file()),
+            ("TMPDIR", self.scratch()),
+        ]
     }
 
-    /// The daemon's peak resident memory, in bytes.
-    pub fn peak_memory(&self) -> Result<u64> {
-        let pid = self.member().daemon_pid()?;
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-        let kilobytes = line.and_then(|line| line.split_whitespace().next());
-        Ok(kilobytes.context("VmHWM")?.parse::<u64>()? << 10)
+    /// A command on the member's host, as `postgres`.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = self.member().host.command_as_postgres(program);
+        command.envs(self.environment()).current_dir("/");
+        command
     }
 
-    /// Tears down the cluster.
-    pub fn finish(self) -> Result<()> {
-        self.cluster.finish()
+    /// Runs SQL on the member, without a timeout.
+    pub fn sql(&self, database: &str, sql: &str) -> Result<String> {
+        self.sql_at(&self.socket(), database, sql)
+    }
+
+    pub fn sql_at(&self, socket: &Path, database: &str, sql: &str) -> Result<String> {
+        let mut psql = self.psql(socket, database);
+        psql.args(["-c", sql]);
+        Ok(Host::run(psql)?.trim().to_owned())
+    }
+
+    fn psql(&self, socket: &Path, database: &str) -> Command {
+        let mut psql = self.command(&self.member().bin.join("psql"));
+        psql.args(["-XqAt", "--set=ON_ERROR_STOP=on", "-d", database, "-h"])
+            .arg(socket);
+        psql
     }
 }
 
-/// The directory of the backups in a Matriarch repository.
-fn backups(repository: &Path) -> Result<PathBuf> {
-    let mut databases = std::fs::read_dir(repository)?.flatten();
-    let database = databases
-        .find(|entry| entry.path().is_dir())
-        .context("the repository has no database directory")?;
-    Ok(database.path().join("backup"))
+/// Creates or empties a directory that `postgres` owns.
+pub fn empty_directory(path: &Path) -> Result<()> {
+    if path.try_exists()? {
+        fs::remove_dir_all(path)?;
+    }
+    fs::create_dir(path)?;
+    chown_to_postgres(path)
 }
 
-/// The size of the backups in a repository, in bytes.
-pub fn size_of(repository: &Path, tool: Tool) -> Result<u64> {
-    let folder = match tool {
-        Tool::Matriarch => backups(repository)?,
-        Tool::PgBackRest | Tool::BaseBackup => repository.to_owned(),
+/// The size of the files in a directory tree, which may change meanwhile.
+pub fn tree_bytes(folder: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => tree_bytes(&entry.path()),
+        Ok(metadata) => metadata.len(),
+        Err(_) => 0,
     };
-    let mut command = std::process::Command::new("du");
-    command.arg("-sb").arg(folder);
-    let output = Host::run(command)?;
-    let bytes = output
-        .split_whitespace()
-        .next()
-        .context("unexpected output of du")?;
-    Ok(bytes.parse()?)
+    fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(size)
+        .sum()
 }

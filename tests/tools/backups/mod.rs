@@ -1,112 +1,111 @@
-//! `cargo xtask bench backup`: compares base backup time, restore time to the first query, and WAL
-//! archiving rate with pgBackRest and `pg_basebackup`.
+//! `cargo xtask bench backup`: compares backups, restores and WAL transfer with pgBackRest.
 //!
-//! All tools back up the same running server to the same volume with the same compression. Their
-//! order rotates, so that background load affects them equally. Results are meaningful only for a
-//! release build.
+//! `docs/internals/testing.md` describes the method. Results are meaningful only for a release build.
 
-mod backlog;
+mod commands;
 mod fixture;
-mod incremental;
+mod latency;
+mod meter;
 mod report;
-mod tool;
+mod round;
+mod seaweedfs;
 
-use anyhow::{Result, ensure};
-use clap::Parser;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::Result;
+use clap::{Parser, ValueEnum, value_parser};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::measure::benchmarks;
 
 use fixture::Fixture;
-use tool::Tool;
+use report::Report;
 
-/// Compare backup and restore performance with other tools.
+/// Compare backups, restores and WAL transfer with pgBackRest. Lists are separated by commas.
 #[derive(Debug, Parser)]
 #[command(override_usage = "cargo xtask bench backup [OPTIONS]")]
 pub struct Arguments {
-    /// Generate about this many megabytes of data. Needs six times as much disk space; set
-    /// MATRIARCH_SCRATCH to use another volume.
-    #[arg(long, default_value_t = 5120)]
-    size: u64,
-    /// Measure this many rounds, after one warm-up round.
-    #[arg(long, default_value_t = 5)]
-    rounds: usize,
-    /// Run pgBackRest with this many processes.
-    #[arg(long, default_value_t = 2)]
-    processes: u32,
-    /// Measure only these tools.
-    #[arg(long, value_enum)]
+    /// Generate about this many megabytes of data. Needs three times as much disk space, plus 2 GB;
+    /// set MATRIARCH_SCRATCH to use another volume.
+    #[arg(long, value_delimiter = ',', default_value = "512,5120", value_parser = value_parser!(u64).range(16..))]
+    size: Vec<u64>,
+    /// Add this many small relation files to the data.
+    #[arg(long, default_value_t = 0)]
+    files: u32,
+    /// Use these kinds of repository.
+    #[arg(long, value_delimiter = ',', default_value = "directory,s3")]
+    store: Vec<Store>,
+    /// Measure only these operations, and those that they build on.
+    #[arg(long, value_delimiter = ',')]
+    operation: Vec<Operation>,
+    /// Measure these tools.
+    #[arg(long, value_delimiter = ',', default_value = "matriarch,pgbackrest")]
     tool: Vec<Tool>,
-    /// Compare incremental backups with pgBackRest's instead. Every round counts.
-    #[arg(long, conflicts_with = "tool")]
-    incremental: bool,
-    /// Print the report without updating docs/internals/benchmarks.md.
-    #[arg(long)]
-    dry_run: bool,
+    /// Repeat each measurement this many times.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Set Matriarch's jobs and pgBackRest's process-max; 0 leaves both at their defaults.
+    #[arg(long, default_value_t = 2)]
+    jobs: u32,
+    /// Add this many milliseconds to each round trip to the S3 server.
+    #[arg(long, default_value_t = 50)]
+    latency: u64,
+    /// Use WAL segments of this many megabytes.
+    #[arg(long, default_value_t = 4)]
+    segment: u64,
+    /// Run this pgBackRest, 2.45 or later, which user postgres must be able to execute.
+    #[arg(long, default_value = "/usr/bin/pgbackrest")]
+    pgbackrest: PathBuf,
 }
 
-/// The measurements of one backup and its restore.
-#[derive(Clone, Copy, Debug)]
-pub struct Run {
-    /// The backup duration, in seconds.
-    pub backup: f64,
-    /// The time from the restore command to the first query result, in seconds.
-    pub restore: f64,
-    /// The size in the repository, in bytes.
-    pub stored: u64,
+impl Arguments {
+    fn selects_any(&self, operations: &[Operation]) -> bool {
+        let mut selected = self.operation.iter();
+        self.operation.is_empty() || selected.any(|operation| operations.contains(operation))
+    }
 }
 
-/// All rounds of one tool.
-#[derive(Debug)]
-pub struct Campaign {
-    /// The tool.
-    pub tool: Tool,
-    /// The measured rounds.
-    pub runs: Vec<Run>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Tool {
+    Matriarch,
+    #[value(name = "pgbackrest")]
+    PgBackRest,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Store {
+    Directory,
+    S3,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Operation {
+    Full,
+    Incremental,
+    Restore,
+    Delta,
+    Push,
+    Fetch,
 }
 
 /// Runs the command.
-pub fn run(arguments: Arguments) -> Result<()> {
-    ensure!(arguments.rounds > 0, "--rounds must be at least 1");
-    let tools = if arguments.tool.is_empty() {
-        Tool::ALL.to_vec()
-    } else {
-        arguments.tool.clone()
-    };
-    let fixture = Fixture::fill(&arguments)?;
-    if arguments.incremental {
-        let (heading, text) = incremental::compare(&fixture, &arguments)?;
-        println!("{text}");
-        if !arguments.dry_run {
-            cluster_tests::measure::benchmarks::write_section(&heading, &text)?;
-        }
-        return fixture.finish();
-    }
-    let mut campaigns: Vec<Campaign> = tools
-        .iter()
-        .map(|tool| Campaign {
-            tool: *tool,
-            runs: Vec::new(),
-        })
-        .collect();
-    for round in 0..=arguments.rounds {
-        for turn in 0..tools.len() {
-            let campaign = &mut campaigns[(round + turn) % tools.len()];
-            let run = fixture.run(campaign.tool, &arguments)?;
-            eprintln!("round {round}: {}: {run:?}", campaign.tool.name());
-            if round > 0 {
-                campaign.runs.push(run);
+pub fn run(mut arguments: Arguments) -> Result<()> {
+    let mut version = Command::new(&arguments.pgbackrest);
+    version.arg("version");
+    let machine = format!("one server and Matriarch or {}", Host::run(version)?.trim());
+    for &size in &arguments.size {
+        let mut fixture = Fixture::start(&arguments, size)?;
+        let mut report = Report::default();
+        for _ in 0..arguments.rounds {
+            for &store in &arguments.store {
+                fixture.renew_repositories(store)?;
+                round::run(&fixture, &arguments, &mut report)?;
             }
+            arguments.tool.reverse();
         }
+        report.print();
+        println!("Machine: {}.\n", benchmarks::machine(&machine, None));
+        fixture.cluster.finish()?;
     }
-    let archives = if tools.contains(&Tool::Matriarch) && tools.contains(&Tool::PgBackRest) {
-        fixture
-            .compare_archives(arguments.rounds, arguments.processes)?
-            .to_vec()
-    } else {
-        Vec::new()
-    };
-    let text = report::text(&arguments, &fixture, &campaigns, &archives)?;
-    println!("{text}");
-    if !arguments.dry_run {
-        report::write(&text)?;
-    }
-    fixture.finish()
+    Ok(())
 }

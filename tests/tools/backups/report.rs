@@ -1,86 +1,93 @@
-//! Formats the backup section of `docs/internals/benchmarks.md`.
+//! Prints each measurement as it arrives, and a Markdown table of all at the end.
 
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
 
-use anyhow::Result;
-use cluster_tests::measure::benchmarks;
+use super::meter::Cost;
+use super::{Operation, Store, Tool};
 
-use super::fixture::Fixture;
-use super::tool::{LEVEL, Tool};
-use super::{Arguments, Campaign, Run};
+const MEGABYTE: f64 = (1 << 20) as f64;
 
-const HEADING: &str = "## Backup and restore\n";
+/// The heading, the number of decimals and the value.
+type Column = (&'static str, usize, fn(&Cost) -> f64);
 
-/// Renders the section.
-pub fn text(
-    arguments: &Arguments,
-    fixture: &Fixture,
-    campaigns: &[Campaign],
-    archives: &[(Tool, Vec<f64>)],
-) -> Result<String> {
-    let mut text = String::new();
-    let _ = writeln!(text, "{HEADING}");
-    let _ = writeln!(
-        text,
-        "Full backup of a running primary with {} MB, and restore until the first query \
-         result, in seconds: median (minimum to maximum) of {} rounds after one warm-up \
-         round. The order of the tools rotates. All use the same server and volume, zstd \
-         level {LEVEL} (Matriarch uses level 1 where that compresses as well) and no \
-         encryption; pgBackRest uses {} processes. Matriarch and pgBackRest replay all WAL \
-         from the same archive; `pg_basebackup` includes its own WAL and is unpacked with \
-         `zstd` and `tar`.\n",
-        fixture.bytes >> 20,
-        arguments.rounds,
-        arguments.processes
-    );
-    let machine = benchmarks::machine("the server and one tool at a time", None);
-    let _ = writeln!(text, "Machine: {machine}.\n");
-    let _ = writeln!(
-        text,
-        "| tool | backup | restore | stored, MB |\n|---|---|---|---|"
-    );
-    for campaign in campaigns {
-        let of = |value: fn(&Run) -> f64| spread(campaign.runs.iter().map(value).collect());
-        let _ = writeln!(
-            text,
-            "| {} | {} | {} | {} |",
-            campaign.tool.name(),
-            of(|run| run.backup),
-            of(|run| run.restore),
-            campaign.runs.last().map_or(0, |run| run.stored >> 20)
-        );
-    }
-    for (tool, rates) in archives {
-        let _ = writeln!(
-            text,
-            "\n{} archives a WAL backlog at {} MB/s, measured before compression.",
-            tool.name(),
-            spread(rates.clone())
-        );
-    }
-    if campaigns
-        .iter()
-        .any(|campaign| campaign.tool == Tool::Matriarch)
-    {
-        let peak = fixture.peak_memory()? >> 20;
-        let _ = writeln!(text, "\nPeak memory of `clusterd`: {peak} MiB.");
-    }
-    Ok(text)
+const COLUMNS: [Column; 7] = [
+    ("Seconds", 2, |cost| cost.seconds),
+    ("CPU seconds", 1, |cost| cost.cpu_seconds),
+    ("Stored MB", 1, |cost| cost.stored as f64 / MEGABYTE),
+    ("Requests", 0, |cost| cost.requests as f64),
+    ("Workers MiB", 0, |cost| {
+        cost.worker_memory as f64 / MEGABYTE
+    }),
+    ("Daemon MiB", 0, |cost| cost.daemon_memory as f64 / MEGABYTE),
+    ("Scratch MB", 0, |cost| cost.scratch as f64 / MEGABYTE),
+];
+
+/// The measurements at one size.
+#[derive(Default)]
+pub struct Report {
+    /// The WAL that is pushed and fetched in each round.
+    pub wal_megabytes: u64,
+    rows: BTreeMap<(Store, Operation), BTreeMap<Tool, Vec<Cost>>>,
 }
 
-fn spread(mut values: Vec<f64>) -> String {
-    values.sort_by(f64::total_cmp);
-    match values.as_slice() {
-        [] => "–".to_owned(),
-        [min, ..] => {
-            let median = values[values.len() / 2];
-            let max = values[values.len() - 1];
-            format!("{median:.1} ({min:.1} to {max:.1})")
+impl Report {
+    pub fn add(&mut self, store: Store, operation: Operation, tool: Tool, cost: Cost) {
+        let row = self.rows.entry((store, operation)).or_default();
+        row.entry(tool).or_default().push(cost);
+        let cells = COLUMNS
+            .map(|(heading, decimals, value)| format!("{heading} {:.decimals$}", value(&cost)));
+        println!(
+            "{store:?} {operation:?} {tool:?}: {}, Speedup {}",
+            cells.join(", "),
+            speedup(row)
+        );
+    }
+
+    pub fn print(&self) {
+        println!(
+            "\nMedians, as Matriarch / pgBackRest. The speedup is pgBackRest's time divided by Matriarch's.\n"
+        );
+        let headings = COLUMNS.map(|(heading, ..)| heading).join(" | ");
+        println!("| Store | Operation | Speedup | {headings} | WAL MB/s |");
+        println!("|---|---|{}", "--:|".repeat(COLUMNS.len() + 2));
+        for ((store, operation), row) in &self.rows {
+            let cell = |decimals: usize, value: &dyn Fn(&Cost) -> f64| {
+                let medians = row
+                    .values()
+                    .map(|costs| format!("{:.decimals$}", median(costs, value)));
+                medians.collect::<Vec<_>>().join(" / ")
+            };
+            let cells = COLUMNS
+                .map(|(_, decimals, value)| cell(decimals, &value))
+                .join(" | ");
+            let rate = match operation {
+                Operation::Push | Operation::Fetch => {
+                    cell(0, &|cost| self.wal_megabytes as f64 / cost.seconds)
+                }
+                _ => String::new(),
+            };
+            println!(
+                "| {store:?} | {operation:?} | {} | {cells} | {rate} |",
+                speedup(row)
+            );
         }
+        println!();
     }
 }
 
-/// Replaces the section in `docs/internals/benchmarks.md`.
-pub fn write(text: &str) -> Result<()> {
-    benchmarks::write_section(HEADING, text)
+fn speedup(row: &BTreeMap<Tool, Vec<Cost>>) -> String {
+    let seconds = |tool| {
+        row.get(&tool)
+            .map(|costs| median(costs, |cost| cost.seconds))
+    };
+    match (seconds(Tool::Matriarch), seconds(Tool::PgBackRest)) {
+        (Some(ours), Some(theirs)) => format!("{:.2}", theirs / ours),
+        _ => "–".to_owned(),
+    }
+}
+
+fn median(costs: &[Cost], value: impl Fn(&Cost) -> f64) -> f64 {
+    let mut values: Vec<f64> = costs.iter().map(value).collect();
+    values.sort_by(f64::total_cmp);
+    values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
 }
