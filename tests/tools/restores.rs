@@ -15,6 +15,10 @@ pub struct Arguments {
     /// Rounds of backups, a parameter change, a failover, an outage, a restore and pruning.
     #[arg(long, default_value_t = 2)]
     rounds: u32,
+    /// Instead, interrupt every backup and restore with a kill or an outage of the object store, while a
+    /// relation grows and shrinks across 1 GB.
+    #[arg(long, conflicts_with = "points")]
+    interrupt: bool,
     /// The major version of PostgreSQL [default: the distribution's]
     #[arg(long)]
     major: Option<u32>,
@@ -28,16 +32,21 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let Arguments {
         points,
         rounds,
+        interrupt,
         major,
         seed,
     } = arguments;
-    let events = Event::schedule(rounds, seed);
-    let outcome = restore_campaign::run(&Campaign {
-        events,
-        points,
-        major,
-        seed,
-    })?;
+    let outcome = if interrupt {
+        restore_campaign::run_interrupted(rounds, major, seed)?
+    } else {
+        let events = Event::schedule(rounds, seed);
+        restore_campaign::run(&Campaign {
+            events,
+            points,
+            major,
+            seed,
+        })?
+    };
     for (category, count) in &outcome.counts {
         println!("{count:4}  {category}");
     }
@@ -49,6 +58,6 @@ pub fn run(arguments: Arguments) -> Result<()> {
         "{} findings with seed {seed}",
         outcome.findings.len()
     );
-    println!("All {points} targets were exact or refused with the true reason.");
+    println!("All targets were exact or refused with the true reason.");
     Ok(())
 }

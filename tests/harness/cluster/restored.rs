@@ -22,22 +22,38 @@ impl Cluster {
     /// Restores a copy into the directory `name` and starts it. On failure, the error includes the
     /// command's output and the archive's contents.
     pub fn restore(&self, name: &str, target: &[&str]) -> Result<Restored<'_>> {
-        let home = self.folder.join("restored");
-        std::fs::create_dir_all(&home)?;
-        chown_to_postgres(&home)?;
-        let folder = home.join(name);
-        let mut command = self.clients.command_as_postgres(&self.backup_program());
-        command.arg("restore").args(self.repository_arguments());
-        command.arg("--into").arg(&folder);
-        command.arg("--start").arg("--bin-dir");
-        command.arg(&self.members[0].bin).args(target);
+        let mut command = self.restore_command(name)?;
+        command.args(target);
         let output =
             Host::run(command).with_context(|| format!("in the archive: {:?}", self.archived()))?;
-        Ok(Restored {
+        Ok(self.restored(name, output))
+    }
+
+    pub(crate) fn restored_folder(&self, name: &str) -> PathBuf {
+        self.folder.join("restored").join(name)
+    }
+
+    /// The command that restores and starts the copy `name`.
+    pub(crate) fn restore_command(&self, name: &str) -> Result<std::process::Command> {
+        let home = self.restored_folder("");
+        std::fs::create_dir_all(&home)?;
+        chown_to_postgres(&home)?;
+        let mut command = self.clients.command_as_postgres(&self.backup_program());
+        command.arg("restore").args(self.repository_arguments());
+        command.arg("--into").arg(home.join(name));
+        command
+            .args(["--start", "--bin-dir"])
+            .arg(&self.members[0].bin);
+        Ok(command)
+    }
+
+    /// The copy that [`Self::restore_command`] started.
+    pub(crate) fn restored(&self, name: &str, output: String) -> Restored<'_> {
+        Restored {
             cluster: self,
-            folder,
+            folder: self.restored_folder(name),
             output,
-        })
+        }
     }
 
     /// Waits until all WAL written so far is archived. Checking the newest segment suffices,
@@ -96,11 +112,16 @@ impl Restored<'_> {
 
     /// Stops the copy and removes its directory.
     pub fn remove(self) -> Result<()> {
+        self.stop()?;
+        std::fs::remove_dir_all(&self.folder).context("remove the copy")
+    }
+
+    /// Stops the copy and keeps its directory.
+    pub fn stop(&self) -> Result<()> {
         let mut stop = self.command("pg_ctl");
         stop.arg("-D").arg(&self.folder);
         stop.args(["-m", "immediate", "stop"]);
-        Host::run(stop)?;
-        std::fs::remove_dir_all(&self.folder).context("remove the copy")
+        Host::run(stop).map(drop)
     }
 
     fn command(&self, program: &str) -> std::process::Command {

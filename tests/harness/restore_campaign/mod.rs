@@ -3,6 +3,8 @@
 
 mod content;
 mod events;
+mod faults;
+mod interruptions;
 mod inventory;
 mod oracle;
 mod recorder;
@@ -17,9 +19,10 @@ use rand::seq::SliceRandom;
 
 use crate::clients::writer::clock;
 use crate::production::{Application, Profile};
-use crate::{Cluster, ClusterBuilder};
+use crate::{Cluster, ClusterBuilder, Writers};
 use content::Content;
 pub use events::Event;
+pub use interruptions::run_interrupted;
 use inventory::Inventory;
 use oracle::{Kind, Point};
 use recorder::Recorder;
@@ -56,20 +59,8 @@ const FROM_INCREMENTAL: &str = "exact, from an incremental backup";
 /// # Errors
 /// The history could not be built. A wrong restore is a finding, not an error.
 pub fn run(campaign: &Campaign) -> Result<Outcome> {
-    let mut builder = ClusterBuilder::new("restores")
-        .repository()
-        .production(Profile {
-            long_seconds: 2,
-            ..Profile::from_seed(campaign.seed)
-        });
-    builder.major = campaign.major;
-    let cluster = builder.start()?;
-    cluster.ctl(&["settings", "set", "--yes", "incrementals=6"])?;
-    cluster.make_table()?;
-    let mut options = cluster.writer_options(2);
-    options.pause = Duration::from_millis(100);
-    let (writers, application) = (cluster.writers(&options), Application::start(&cluster)?);
-    let mut recorder = Recorder::new(cluster, StdRng::seed_from_u64(campaign.seed))?;
+    let builder = ClusterBuilder::new("restores").repository();
+    let (mut recorder, writers, application) = start(builder, campaign.major, campaign.seed)?;
     for &event in &campaign.events {
         log(&format!("{event:?}"));
         recorder
@@ -107,6 +98,30 @@ pub fn run(campaign: &Campaign) -> Result<Outcome> {
         recorder.cluster.finish()?;
     }
     Ok(outcome)
+}
+
+/// Starts the production-like fixture and its load.
+fn start(
+    mut builder: ClusterBuilder,
+    major: Option<u32>,
+    seed: u64,
+) -> Result<(Recorder, Writers, Application)> {
+    builder.major = major;
+    let profile = Profile {
+        long_seconds: 2,
+        ..Profile::from_seed(seed)
+    };
+    let cluster = builder.production(profile).start()?;
+    cluster.ctl(&["settings", "set", "--yes", "incrementals=6"])?;
+    cluster.make_table()?;
+    let mut options = cluster.writer_options(2);
+    options.pause = Duration::from_millis(100);
+    let (writers, application) = (cluster.writers(&options), Application::start(&cluster)?);
+    Ok((
+        Recorder::new(cluster, StdRng::seed_from_u64(seed))?,
+        writers,
+        application,
+    ))
 }
 
 fn log(line: &str) {

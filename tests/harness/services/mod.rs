@@ -4,3 +4,4 @@ pub mod haproxy;
 pub mod keepalived;
 pub mod object_store;
 pub mod patroni;
+pub(crate) mod transfer_gate;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -10,6 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
+use super::transfer_gate::TransferGate;
 use crate::clients::http;
 use crate::cluster::host::Host;
 use crate::cluster::member::chown_to_postgres;
@@ -56,6 +58,7 @@ pub struct Store {
     server: Child,
     fault: watch::Sender<StoreFault>,
     address: SocketAddr,
+    pub(crate) gate: TransferGate,
 }
 
 impl Drop for Store {
@@ -80,6 +83,7 @@ impl Store {
             server: child.context("start the object store")?,
             fault: fault_sender,
             address: proxy_address.parse()?,
+            gate: TransferGate::default(),
         };
         wait_until("the object store answers", WAIT_TIMEOUT, || {
             let (server, limit) = (server.clone(), WAIT_TIMEOUT);
@@ -92,34 +96,64 @@ impl Store {
         })?;
         let address = store.address;
         let listener = runtime.block_on(runtime.spawn(TcpListener::bind(address)));
-        runtime.spawn(serve(listener??, server, fault_receiver));
+        runtime.spawn(serve(
+            listener??,
+            server,
+            fault_receiver,
+            store.gate.clone(),
+        ));
         Ok(store)
     }
 }
 
-async fn serve(listener: TcpListener, server: String, fault: watch::Receiver<StoreFault>) {
+async fn serve(
+    listener: TcpListener,
+    server: String,
+    fault: watch::Receiver<StoreFault>,
+    gate: TransferGate,
+) {
     while let Ok((client, _)) = listener.accept().await {
         if *fault.borrow() != StoreFault::Refuses {
-            tokio::spawn(forward(client, server.clone(), fault.clone()));
+            tokio::spawn(forward(client, server.clone(), fault.clone(), gate.clone()));
         }
     }
 }
 
 /// Forwards one connection until either side closes it or a fault ends it.
-async fn forward(client: TcpStream, server: String, mut fault: watch::Receiver<StoreFault>) {
+async fn forward(
+    client: TcpStream,
+    server: String,
+    mut fault: watch::Receiver<StoreFault>,
+    gate: TransferGate,
+) {
     let Ok(server) = TcpStream::connect(server).await else {
         return;
     };
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
+    let (gate, is_gated, response_fault) = (&gate, &AtomicBool::new(false), fault.clone());
     let responses = async move {
-        // The reason for the end of the stream does not matter.
-        let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(read @ 1..) = from_server.read(&mut buffer).await {
+            if is_gated.load(Ordering::Relaxed) {
+                gate.pass(read).await;
+            }
+            let is_refused = *response_fault.borrow() == StoreFault::Refuses;
+            if is_refused || to_client.write_all(&buffer[..read]).await.is_err() {
+                break;
+            }
+        }
         to_client
     };
     let requests = async move {
         let (mut buffer, mut since_broken) = (vec![0; 64 << 10], 0);
         while let Ok(read @ 1..) = from_client.read(&mut buffer).await {
+            if let Some(applies) = TransferGate::applies_to(&buffer[..read]) {
+                is_gated.store(applies, Ordering::Relaxed);
+            }
+            if is_gated.load(Ordering::Relaxed) {
+                gate.pass(read).await;
+            }
             // A stalled request continues when the fault is cleared, if the client is still
             // waiting.
             if fault
