@@ -131,7 +131,9 @@ impl RestoreControl for RestorePlanner {
         self.require_replaceable().await?;
         let into = self.postgres.data().restored_path();
         let mut command = self.command(database, target, backup, &into);
-        command.arg("--dry-run").kill_on_drop(true);
+        command
+            .args(["--dry-run", "--retry-for=0s"])
+            .kill_on_drop(true);
         let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
         let output = output
             .map_err(|_| RestoreError::PlanTimedOut { limit: PLAN_LIMIT })?

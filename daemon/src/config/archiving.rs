@@ -74,6 +74,9 @@ impl Archives {
         if let Some(file) = &from.identity {
             command += &format!(" --identity {}", quote_path(file));
         }
+        for argument in self.sources.own.options.limit_arguments() {
+            command += &format!(" {}", quote(&argument));
+        }
         command
     }
 }

@@ -109,7 +109,9 @@ tables! {
         /// The public keys for which backups and WAL are encrypted.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub recipients: Vec<String>,
-        /// Bandwidth limit for uploading base backups, per second.
+        /// Threads that compress or decompress in each backup, restore or WAL transfer.
+        pub jobs: Option<u16>,
+        /// Bandwidth limit for the sum of this member's transfers, per second.
         pub max_rate: Option<String>,
         /// Large files in base backups are stored in chunks of this size.
         pub piece_size: Option<String>,

@@ -563,7 +563,7 @@ fn all_repository_errors_are_reported_at_once() {
     let store = fixture.path("store").display().to_string();
     let table = format!(
         "[backup]\nrepository = \"s3://bucket/prefix\"\ncredentials = \"{store}\"\n\
-         recipients = [\"{key}\", \"age1short\", \"AGE-SECRET-KEY-1HUSH\"]\nmax_rate = \"fast\"\n\
+         recipients = [\"{key}\", \"age1short\", \"AGE-SECRET-KEY-1HUSH\"]\nmax_rate = \"fast\"\njobs = 0\n\
          binary = \"/nowhere/clusterd-backup\"\nidentity = \"/nowhere/key\"\nstream_interval = \"1ms\"\n\
          piece_size = \"1kB\"\n"
     );
@@ -578,6 +578,7 @@ fn all_repository_errors_are_reported_at_once() {
     assert_has(&problems, "backup.recipients", "age1short");
     assert_has(&problems, "backup.recipients", "private key");
     assert_has(&problems, "backup.max_rate", "fast");
+    assert_has(&problems, "backup.jobs", "out of range");
     assert_has(&problems, "backup.binary", "/nowhere");
     assert!(!problems.join("").to_lowercase().contains("hush"));
 

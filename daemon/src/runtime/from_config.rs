@@ -138,11 +138,7 @@ fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::Ba
             postgres.port,
             postgres.superuser
         ),
-        limits: config
-            .backup
-            .iter()
-            .flat_map(|backup| backup.options.limit_arguments())
-            .collect(),
+        limits: config.backup_sources.own.options.limit_arguments(),
         scratch: config.state_dir.join("postgres/verify"),
     })
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_backup::storage::pgbackrest;
+use cluster_backup::storage::repository::MAX_JOBS;
 use cluster_backup::{Options, Recipient};
 
 use super::super::archiving::Archives;
@@ -12,7 +13,7 @@ use super::super::inherited::{BackupSources, Inherited, STREAM_INTERVALS};
 use super::super::{BackupConfig, MirrorTarget, ReadRepository};
 use super::Validator;
 
-/// Each synchronization lists both repositories.
+/// Each synchronization starts a process and makes several requests.
 const MIN_MIRROR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each chunk costs one object and one manifest line.
@@ -23,7 +24,7 @@ impl Validator<'_> {
         let upstream = file.standby_cluster.iter().map(|table| &table.repository);
         let origin = file.bootstrap.restore.iter().map(|table| &table.repository);
         let mut sources = BackupSources {
-            own: self.backup(&file.backup.clone().unwrap_or_default()),
+            own: self.backup(&file.backup.clone().unwrap_or_default(), &file.state_dir),
             foreign: upstream.chain(origin).cloned().collect(),
             directory: file.state_dir.clone(),
             inherited: Inherited::default(),
@@ -56,7 +57,7 @@ impl Validator<'_> {
         }
     }
 
-    fn backup(&mut self, table: &BackupTable) -> BackupConfig {
+    fn backup(&mut self, table: &BackupTable, state_dir: &Path) -> BackupConfig {
         let location = &table.repository;
         if !location.is_empty() {
             self.repository("backup", location, table.credentials.as_deref());
@@ -72,6 +73,12 @@ impl Validator<'_> {
         let mut recipients = Vec::new();
         for text in &table.recipients {
             recipients.extend(self.valid("backup.recipients", text.parse::<Recipient>()));
+        }
+        if let Some(jobs) = table.jobs.filter(|jobs| !(1..=MAX_JOBS).contains(jobs)) {
+            self.problem(
+                "backup.jobs",
+                format!("{jobs} is out of range (1 to {MAX_JOBS})"),
+            );
         }
         let max_rate = table.max_rate.as_deref();
         let max_rate = max_rate.map(|text| self.bytes("backup.max_rate", text));
@@ -124,6 +131,8 @@ impl Validator<'_> {
                 recipients,
                 identity: None,
                 max_rate: max_rate.filter(|rate| *rate > 0),
+                rate_file: Some(state_dir.join("postgres/backup-rate")),
+                jobs: table.jobs.map(usize::from),
                 chunk_bytes: piece,
                 ..Options::default()
             },

@@ -123,6 +123,16 @@ impl Validator<'_> {
                 table.database.map(|identifier| identifier.to_string()),
             ),
             ("--backup", table.backup.clone()),
+            (
+                "--jobs",
+                backup
+                    .and_then(|backup| backup.jobs)
+                    .map(|jobs| jobs.to_string()),
+            ),
+            (
+                "--max-rate",
+                backup.and_then(|backup| backup.max_rate.clone()),
+            ),
         ];
         let mut command = vec![
             backup_binary(backup).display().to_string(),

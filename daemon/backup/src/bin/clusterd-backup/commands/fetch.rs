@@ -11,6 +11,7 @@ use cluster_backup::format::names::WalName;
 use cluster_backup::local::pinned::Pinned;
 use cluster_backup::storage::identity;
 use cluster_backup::wal::{partial, standby};
+use cluster_backup::{Options, Repository};
 use cluster_core::model::TimelineId;
 use cluster_host::wal::SegmentName;
 use cluster_host::{executable, shell};
@@ -20,6 +21,8 @@ use crate::{IdentityArgs, RepositoryArgs};
 
 /// A standby falls back to streaming if the archive does not respond within this time.
 const STANDBY_LIMIT: Duration = Duration::from_secs(30);
+/// A lower --max-rate would make every segment miss that limit, and would delay a promotion.
+const STANDBY_MIN_RATE: u64 = 4 << 20;
 
 /// Arguments of `fetch`.
 #[derive(Args)]
@@ -59,6 +62,20 @@ pub struct ArchiveArgs {
     /// Select the database by its system identifier.
     #[arg(long)]
     pub database: u64,
+}
+
+impl ArchiveArgs {
+    /// Opens the repository for a caller that has a fallback, and so does not wait out an outage.
+    pub fn open_promptly(&self, min_rate: u64) -> Result<Repository> {
+        let rate = self.repository.max_rate.filter(|rate| *rate > 0);
+        let options = Options {
+            identity: self.unlock.identity.clone(),
+            max_rate: rate.map(|rate| rate.max(min_rate)),
+            retry_for: Duration::ZERO,
+            ..self.repository.options()
+        };
+        Ok(Repository::open_with(&self.repository.repository, options)?)
+    }
 }
 
 /// Returns false if the archive does not have the file.
@@ -126,7 +143,7 @@ async fn fetch_for_standby(
 ) -> bool {
     let fetched = async {
         let archive = &flags.archive;
-        let repository = archive.repository.open_unchecked(&archive.unlock)?;
+        let repository = archive.open_promptly(STANDBY_MIN_RATE)?;
         let timeline = if flags.newest {
             standby::newest(&repository, archive.database, timeline).await?
         } else {
