@@ -31,6 +31,7 @@ pub(crate) struct FrameWriter<W> {
     to: W,
     compressor: Compressor<'static>,
     frame: Vec<u8>,
+    frame_bytes: usize,
     compressed: Vec<u8>,
     /// Whether the level adapts to the content.
     is_adaptive: bool,
@@ -43,6 +44,7 @@ impl<W: Write> FrameWriter<W> {
             to,
             compressor: Compressor::new(LEVEL)?,
             frame: Vec::new(),
+            frame_bytes: FRAME,
             compressed: Vec::new(),
             is_adaptive: false,
             frames: 0,
@@ -59,6 +61,15 @@ impl<W: Write> FrameWriter<W> {
         })
     }
 
+    /// Uses frames of another size. Call this before writing.
+    pub fn with_frame(self, frame_bytes: usize) -> FrameWriter<W> {
+        FrameWriter {
+            frame: Vec::with_capacity(frame_bytes),
+            frame_bytes,
+            ..self
+        }
+    }
+
     /// Writes the last frame. The output is incomplete without this call.
     pub fn finish(mut self) -> io::Result<W> {
         // Empty input becomes one empty frame.
@@ -71,7 +82,7 @@ impl<W: Write> FrameWriter<W> {
     fn end_frame(&mut self) -> io::Result<()> {
         let is_sample = self.is_adaptive && self.frames.is_multiple_of(SAMPLE_INTERVAL);
         self.frames += 1;
-        if is_sample && self.frame.len() == FRAME {
+        if is_sample && self.frame.len() == self.frame_bytes {
             self.choose_level()?
         } else {
             self.compress()?
@@ -107,9 +118,9 @@ impl<W: Write> FrameWriter<W> {
 
 impl<W: Write> Write for FrameWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(FRAME - self.frame.len());
+        let taken = bytes.len().min(self.frame_bytes - self.frame.len());
         self.frame.extend_from_slice(&bytes[..taken]);
-        if self.frame.len() == FRAME {
+        if self.frame.len() == self.frame_bytes {
             self.end_frame()?;
         }
         Ok(taken)

@@ -46,7 +46,15 @@ pub(crate) fn create(
 
 /// Deletes the object `name` below `root`, if it exists.
 pub(crate) fn delete(root: &Path, name: &str) -> io::Result<()> {
-    let removed = in_repository(root, name, |root| fs::remove_file(root.join(name)));
+    let removed = in_repository(root, name, |root| {
+        let file = root.join(name);
+        fs::remove_file(&file)?;
+        // Each segment, backup and key has a directory, which goes with its last object.
+        if let Some(folder) = file.parent().filter(|_| name.split('/').count() > 3) {
+            let _ = fs::remove_dir(folder);
+        }
+        Ok(())
+    });
     if_exists(removed).map(drop)
 }
 
@@ -56,26 +64,13 @@ fn store(
     write: impl FnOnce(&mut File) -> io::Result<bool>,
 ) -> io::Result<Option<Put>> {
     let repository = fs::metadata(root)?;
-    let mut parent = root.to_owned();
-    for part in Path::new(name).parent().into_iter().flatten() {
-        let directory = parent.join(part);
-        match DirBuilder::new().mode(0o700).create(&directory) {
-            Ok(()) => {
-                let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                set_access(
-                    &rustix::fs::open(&directory, flags, Mode::empty())?.into(),
-                    &repository,
-                    0o7777,
-                )?;
-                File::open(&parent)?.sync_all()?;
-            }
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error),
+    let (mut file, parent) = match temporary_file(root, name, &repository) {
+        // A deletion has removed the empty directory meanwhile.
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            temporary_file(root, name, &repository)?
         }
-        parent = directory;
-    }
-    // The library's listings skip names that end in `#` and a number.
-    let mut file = tempfile::Builder::new().suffix("#0").tempfile_in(&parent)?;
+        created => created?,
+    };
     set_access(file.as_file(), &repository, 0o666)?;
     if !write(file.as_file_mut())? {
         return Ok(None);
@@ -88,6 +83,35 @@ fn store(
     };
     File::open(parent)?.sync_all()?;
     Ok(Some(put))
+}
+
+/// Creates the directory of an object and a temporary file in it.
+fn temporary_file(
+    root: &Path,
+    name: &str,
+    repository: &Metadata,
+) -> io::Result<(tempfile::NamedTempFile, PathBuf)> {
+    let mut parent = root.to_owned();
+    for part in Path::new(name).parent().into_iter().flatten() {
+        let directory = parent.join(part);
+        match DirBuilder::new().mode(0o700).create(&directory) {
+            Ok(()) => {
+                let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                set_access(
+                    &rustix::fs::open(&directory, flags, Mode::empty())?.into(),
+                    repository,
+                    0o7777,
+                )?;
+                File::open(&parent)?.sync_all()?;
+            }
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
+        }
+        parent = directory;
+    }
+    // The library's listings skip names that end in `#` and a number.
+    let file = tempfile::Builder::new().suffix("#0").tempfile_in(&parent)?;
+    Ok((file, parent))
 }
 
 /// Only the owner has access, and the group if the repository's directory is setgid.

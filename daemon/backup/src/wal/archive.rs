@@ -8,6 +8,7 @@ use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::{parse_history, parse_switches};
 use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
+use futures_util::future::join_all;
 
 use crate::format::lineage;
 use crate::format::lineage::{Histories, SegmentSize};
@@ -18,7 +19,7 @@ use crate::storage::pipeline;
 use crate::{Error, Repository};
 
 /// The archiver uploads up to this many segments at once, so they may appear in any order.
-pub(crate) const IN_FLIGHT: u64 = 9;
+pub const IN_FLIGHT: u64 = 9;
 /// How long after a later segment was stored an earlier one is still expected, in milliseconds.
 const UPLOAD_GRACE_MS: i64 = 10_000;
 
@@ -82,27 +83,38 @@ impl Archive {
         let histories: Vec<_> = histories
             .filter_map(|(name, objects)| Some((name.history()?, objects.clone())))
             .collect();
-        for (timeline, objects) in histories {
-            archive.read_history(repository, timeline, &objects).await;
+        for batch in histories.chunks(repository.requests()) {
+            let mut reads = Vec::new();
+            for (_, objects) in batch {
+                reads.push(join_all(
+                    objects.iter().map(|object| read_text(repository, object)),
+                ));
+            }
+            let found = join_all(reads).await;
+            for ((timeline, objects), found) in batch.iter().zip(found) {
+                archive.add_history(*timeline, objects, found)?;
+            }
         }
         Ok(archive)
     }
 
-    async fn read_history(
+    fn add_history(
         &mut self,
-        repository: &Repository,
         timeline: TimelineId,
         objects: &[String],
-    ) {
+        found: Vec<Result<String, Error>>,
+    ) -> Result<(), Error> {
         let (mut texts, mut read, mut locked) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-        for object in objects {
+        for (object, text) in objects.iter().zip(found) {
             let hash = names::hash_of(object);
-            match read_text(repository, object).await {
+            match text {
                 Ok(text) => {
                     texts.insert(text);
                     read.insert(hash);
                 }
                 Err(error @ Error::Locked { .. }) => locked.push((hash, error_chain(&error))),
+                // Without this file, an older timeline would pass for the newest.
+                Err(error) if error.is_outage() => return Err(error),
                 Err(error) => self.problems.push(error_chain(&error)),
             }
         }
@@ -133,6 +145,7 @@ impl Archive {
                 objects: objects.to_vec(),
             })),
         }
+        Ok(())
     }
 
     /// Waits briefly for missing segments that may still be uploading, and adds those that arrive.
@@ -235,6 +248,7 @@ impl Archive {
                             "{object} has an invalid WAL segment header"
                         )));
                     }
+                    Err(error) if error.is_outage() => return Err(error),
                     Err(error) => last = Err(error),
                 }
             }
@@ -257,10 +271,12 @@ pub(crate) async fn pruned_since(
     let began = jiff::Timestamp::from_millisecond(backup.began_unix_ms).unwrap_or_default();
     let first = format!("{directory}/{}", began.strftime("%Y%m%d"));
     let mut pruned = BTreeSet::new();
-    for name in repository.list(&directory).await? {
-        if name >= first
-            && let Some(text) = repository.get(&name).await?
-        {
+    let mut records = repository.list(&directory).await?;
+    records.retain(|name| *name >= first);
+    for batch in records.chunks(repository.requests()) {
+        let texts = join_all(batch.iter().map(|name| repository.get(name))).await;
+        for text in texts {
+            let text = text?.unwrap_or_default();
             let record: Record = serde_json::from_slice(&text).unwrap_or_default();
             pruned.extend(record.wal.iter().flat_map(|name| WalName::parse(name)));
         }

@@ -11,6 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Epoch, Lsn, TimelineId};
+use futures_util::future::join_all;
 
 use crate::format::digest;
 use crate::format::lineage::SegmentSize;
@@ -151,8 +152,17 @@ pub async fn assemble(
         ))
     })?;
     let end = fork_offset(repository, system_id, name, size, target_timeline).await?;
-    for chunk in &chunks[1..] {
-        write_chunk(repository, chunk, end, &temporary).await?;
+    for batch in chunks[1..].chunks(repository.requests()) {
+        // All writes end before an error is returned, because a retry uses the same file.
+        let written = join_all(
+            batch
+                .iter()
+                .map(|chunk| write_chunk(repository, chunk, end, &temporary)),
+        )
+        .await;
+        written
+            .into_iter()
+            .try_for_each(|outcome| outcome.map(drop))?;
     }
     write(&temporary, |file| {
         // Discard WAL that the timeline has after the fork.

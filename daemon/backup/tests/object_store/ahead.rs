@@ -28,6 +28,7 @@ impl Fixture {
     fn ask(&self, name: &WalName, ahead: bool) -> (bool, String) {
         let to = self.path("wal/RECOVERYXLOG").display().to_string();
         let mut arguments = vec!["fetch", "--database", "7", name.as_str(), &to];
+        arguments.push("--retry-for=1s");
         arguments.extend(ahead.then_some("--ahead"));
         self.program(&arguments, Some(&self.identity))
     }

@@ -54,7 +54,13 @@ impl Archiver {
             };
             let outcome = self.push(&request, &mut backlog).await;
             let outcome = outcome.map_err(|error| error_chain(&error));
-            request.reply(&outcome).await;
+            let archived = request.name().ok().filter(|_| outcome.is_ok());
+            // Under a low bandwidth limit, every attempt may outlast `archive_command`.
+            if !request.reply(&outcome).await
+                && let Some(name) = archived
+            {
+                backlog.record_sent(name);
+            }
             match outcome {
                 Ok(()) => failure.clear(),
                 Err(error) => {
@@ -71,9 +77,14 @@ impl Archiver {
     async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), BackupError> {
         let name = request.name()?;
         let sender = self.uploader().await?;
-        backlog.upload_ahead_of(&name, &sender);
-        if !backlog.has_sent(&name).await {
-            sender.send(&name).await?;
+        if backlog.has_sent(&name).await {
+            backlog.upload_ahead_of(&name, &sender);
+        } else {
+            // The requested file is the first to queue for a job.
+            let ahead = async { backlog.upload_ahead_of(&name, &sender) };
+            futures_util::future::join(sender.send(&name), ahead)
+                .await
+                .0?;
         }
         backlog.finish_history_of(&name, &sender).await;
         self.progress.archived(&name);

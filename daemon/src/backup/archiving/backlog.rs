@@ -4,17 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::format::names::WalName;
+use cluster_backup::wal::archive::IN_FLIGHT;
 use cluster_backup::{Error, Put, Repository, wal};
 use cluster_core::model::Epoch;
-use cluster_host::{error_chain, files};
-use tokio::sync::Semaphore;
-use tokio::task::JoinHandle;
+use cluster_host::error_chain;
 
-/// Maximum number of files queued ahead of the requested one.
-const MAX_AHEAD: usize = 8;
-/// Concurrent uploads: compression occupies a CPU, and a remote store adds latency.
-const CONCURRENCY: usize = 4;
+use tokio::task::JoinHandle;
 
 /// Uploads WAL files for one database and epoch.
 #[derive(Clone)]
@@ -53,7 +50,6 @@ impl Uploader {
 pub(crate) struct Backlog {
     in_progress: BTreeMap<WalName, JoinHandle<()>>,
     sent: Arc<Mutex<BTreeSet<WalName>>>,
-    permits: Arc<Semaphore>,
 }
 
 impl Backlog {
@@ -61,7 +57,6 @@ impl Backlog {
         Backlog {
             in_progress: BTreeMap::new(),
             sent: Arc::default(),
-            permits: Arc::new(Semaphore::new(CONCURRENCY)),
         }
     }
 
@@ -73,20 +68,14 @@ impl Backlog {
     /// it.
     pub fn upload_ahead_of(&mut self, name: &WalName, uploader: &Uploader) {
         self.in_progress.retain(|_, task| !task.is_finished());
-        let mut next = Vec::new();
-        // Scan `archive_status` only when there is capacity for several more files.
-        if self.in_progress.len() <= MAX_AHEAD / 2 {
-            next.extend(history_of(name, &uploader.directory));
-            next.extend(waiting(name, &uploader.directory));
-        }
+        let mut next = Vec::from_iter(history_of(name, &uploader.directory));
+        next.extend(waiting(name, &uploader.directory).unwrap_or_default());
         next.retain(|file| !self.in_progress.contains_key(file) && !self.sent().contains(file));
-        next.truncate(MAX_AHEAD - self.in_progress.len());
+
         for name in next {
-            let (uploader, sent, permits) =
-                (uploader.clone(), self.sent.clone(), self.permits.clone());
+            let (uploader, sent) = (uploader.clone(), self.sent.clone());
             let file_name = name.clone();
             let task = tokio::spawn(async move {
-                let _permit = permits.acquire().await;
                 match uploader.send(&file_name).await {
                     Ok(_) => drop(
                         sent.lock()
@@ -114,6 +103,11 @@ impl Backlog {
         }
     }
 
+    /// Remembers an uploaded file that PostgreSQL will request again.
+    pub fn record_sent(&self, name: WalName) {
+        self.sent().insert(name);
+    }
+
     /// Whether the file is already uploaded; waits if it is in progress.
     pub async fn has_sent(&mut self, name: &WalName) -> bool {
         if let Some(task) = self.in_progress.remove(name) {
@@ -131,14 +125,17 @@ fn history_of(name: &WalName, directory: &Path) -> Option<WalName> {
     (name.is_segment() && exists).then_some(history)
 }
 
-/// The segments ready for archiving after `name`, oldest first.
-fn waiting(name: &WalName, directory: &Path) -> Vec<WalName> {
-    files::names(&directory.join("archive_status"))
-        .unwrap_or_default()
-        .iter()
-        .filter_map(|file| WalName::parse(file.strip_suffix(".ready")?).ok())
-        .filter(|other| other > name && other.is_segment())
-        // Keep extra names, because some are already in progress.
-        .take(2 * MAX_AHEAD)
-        .collect()
+/// The segments ready for archiving after `name`, oldest first. Their names are computed, because
+/// `archive_status` may have a hundred thousand entries.
+fn waiting(name: &WalName, directory: &Path) -> Option<Vec<WalName>> {
+    let size = SegmentSize::new(directory.join(name.as_str()).metadata().ok()?.len())?;
+    let Segment { timeline, number } = size.segment(name)?;
+    let ready = (number + 1..number + IN_FLIGHT)
+        .map(|number| size.name(Segment { timeline, number }))
+        .filter(|next| {
+            directory
+                .join(format!("archive_status/{next}.ready"))
+                .exists()
+        });
+    Some(ready.flat_map(|next| WalName::parse(&next)).collect())
 }

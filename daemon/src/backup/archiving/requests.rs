@@ -57,12 +57,13 @@ impl Request {
         WalName::parse(name)
     }
 
-    pub async fn reply(mut self, outcome: &Result<(), String>) {
+    /// Returns whether the client was still waiting.
+    pub async fn reply(mut self, outcome: &Result<(), String>) -> bool {
         let text = match outcome {
             Ok(()) => "ok\n".to_owned(),
             Err(error) => format!("error {}\n", error.replace('\n', " ")),
         };
         // If the client has disconnected, PostgreSQL retries.
-        let _ = self.stream.write_all(text.as_bytes()).await;
+        self.stream.write_all(text.as_bytes()).await.is_ok()
     }
 }

@@ -1,7 +1,6 @@
 //! The encryption keys of an open repository.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use super::data_keys;
 use crate::codec::keys::{Identities, Recipient};
@@ -14,7 +13,7 @@ pub(super) struct Keyring {
     identities: Identities,
     /// The system identifier and data key for the WAL that this process archives.
     wal_key: tokio::sync::Mutex<Option<(u64, Recipient)>>,
-    opened: std::sync::Mutex<BTreeMap<String, age::x25519::Identity>>,
+    opened: tokio::sync::Mutex<BTreeMap<String, age::x25519::Identity>>,
 }
 
 impl Keyring {
@@ -23,7 +22,7 @@ impl Keyring {
             recipients,
             identities,
             wal_key: tokio::sync::Mutex::default(),
-            opened: std::sync::Mutex::default(),
+            opened: tokio::sync::Mutex::default(),
         }
     }
 }
@@ -73,17 +72,13 @@ impl Repository {
         database: u64,
         data: &str,
     ) -> Result<age::x25519::Identity, Error> {
-        let opened = || {
-            self.keyring
-                .opened
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
-        if let Some(key) = opened().get(data).cloned() {
+        // Held meanwhile, so that parallel downloads fetch their key once.
+        let mut opened = self.keyring.opened.lock().await;
+        if let Some(key) = opened.get(data).cloned() {
             return Ok(key);
         }
         let key = data_keys::open(self, database, data).await?;
-        opened().insert(data.to_owned(), key.clone());
+        opened.insert(data.to_owned(), key.clone());
         Ok(key)
     }
 }

@@ -1,7 +1,7 @@
 //! `clusterd-backup ahead`: prefetches WAL segments while recovery replays earlier ones.
 //!
 //! Recovery runs `restore_command` for one segment at a time and waits for it. Each invocation can
-//! start a background process that fetches the next segments concurrently and exits when enough are
+//! start a background process that fetches the next segments concurrently and pauses when enough are
 //! ready, so the directory never holds more than [`MAX_PREFETCH_BYTES`]. The process is in
 //! recovery's process group, so PostgreSQL stops both together.
 
@@ -23,6 +23,7 @@ use cluster_host::executable;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rustix::fs::{FlockOperation, flock};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::commands::fetch::ArchiveArgs;
 
@@ -30,11 +31,12 @@ use crate::commands::fetch::ArchiveArgs;
 const MAX_PREFETCH_BYTES: u64 = 128 << 20;
 /// Small segments are fetched faster than recovery requests them, so their number is capped too.
 const MAX_PREFETCH_SEGMENTS: u64 = 32;
-const CONCURRENCY: usize = 4;
+/// How long the process waits for recovery to advance. Another one would have to connect again.
+const LINGER: Duration = Duration::from_secs(2);
 /// Prefetching is skipped unless the volume has this multiple of the prefetch size free.
 const FREE_SPACE_FACTOR: u64 = 4;
 /// How often to check for a segment that is being downloaded.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The lock file that the prefetch process holds.
 const LOCK: &str = "lock";
@@ -137,14 +139,16 @@ impl PrefetchDir {
         size.segment(&WalName::parse(&name).ok()?)
     }
 
-    /// Fetches until enough segments are ready, the archive ends or a fetch fails. After a failure,
+    /// Keeps ahead of recovery until that ends or stalls. After a missing segment or a failure,
     /// recovery fetches that segment itself and reports the error.
     async fn fill(&self, repository: &Repository, database: u64, size: SegmentSize) {
         let mut in_flight = FuturesUnordered::new();
-        let mut is_done = false;
+        let mut failed: Option<Segment> = None;
+        let mut active = Instant::now();
         let mut newest: Option<Segment> = None;
         while let Some(requested) = self.last_requested(size) {
-            while !is_done && in_flight.len() < CONCURRENCY {
+            failed.take_if(|at| at.timeline != requested.timeline || at.number <= requested.number);
+            while failed.is_none() && in_flight.len() < repository.requests() {
                 let Some(next) = next(requested, newest, depth(size)) else {
                     break;
                 };
@@ -166,12 +170,17 @@ impl PrefetchDir {
                     if !is_fetched {
                         let _ = fs::remove_file(wal::temporary_path(&file));
                     }
-                    is_fetched
+                    (!is_fetched).then_some(next)
                 });
             }
-            match in_flight.next().await {
-                Some(is_fetched) => is_done |= !is_fetched,
-                None => return,
+            match timeout(5 * POLL_INTERVAL, in_flight.next()).await {
+                Ok(Some(failure)) => {
+                    failed = failed.or(failure);
+                    active = Instant::now();
+                }
+                Ok(None) if active.elapsed() >= LINGER => return,
+                Ok(None) => sleep(5 * POLL_INTERVAL).await,
+                Err(_still_fetching) => {}
             }
         }
     }
@@ -183,6 +192,7 @@ pub fn discard(data: &Path) -> std::io::Result<()> {
     if !dir.try_exists()? {
         return Ok(());
     }
+    cluster_host::files::if_exists(fs::remove_file(dir.join(ASKED)))?;
     let lock = File::create(dir.join(LOCK))?;
     flock(&lock, FlockOperation::LockExclusive)?;
     // A prefetcher that is only starting would create its lock file again.
@@ -217,7 +227,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
         return Ok(());
     }
     let archive = &flags.archive;
-    let repository = archive.repository.open_unchecked(&archive.unlock)?;
+    let repository = archive.open_promptly(0)?;
     ahead.fill(&repository, archive.database, size).await;
     Ok(())
 }
