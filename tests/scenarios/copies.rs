@@ -63,9 +63,7 @@ fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
     let near = cluster.repository();
     let kept = |all: BTreeSet<String>| -> BTreeSet<String> {
         // The marker identifies one repository, so a copy does not share it.
-        let is_kept = |name: &String| {
-            name != "repository.json" && !name.contains("/lease/") && !name.contains("/pruned/")
-        };
+        let is_kept = |name: &String| name != "repository.json" && !name.contains("/lease/");
         all.into_iter().filter(is_kept).collect()
     };
     let wanted = kept(objects(&near));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::mirror::Copied;
+use cluster_backup::progress::Progress;
 use cluster_backup::retention::reply::{PrunePlan, PruneReply};
 use cluster_backup::storage::damage;
 use cluster_backup::verify::Report;
@@ -17,7 +18,8 @@ use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::{AuditFindings, CataloguedBackup, ClusterState};
 use cluster_host::clock::now_unix_ms;
 use serde::de::DeserializeOwned;
-use tokio::process::Command;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{ChildStderr, Command};
 
 use super::error::BackupError;
 use crate::config::MirrorTarget;
@@ -205,6 +207,9 @@ impl BackupCli {
         command.args(&self.limits);
         command.args(["--database", &database.to_string(), "--json"]);
         command.args(["--to", &to.repository]).kill_on_drop(true);
+        command
+            .arg("--state-dir")
+            .arg(self.scratch.with_file_name(""));
         for (flag, file) in [
             ("--credentials", &self.read_credentials),
             ("--to-credentials", &to.credentials),
@@ -289,17 +294,41 @@ pub(super) async fn run<T: DeserializeOwned>(
         cause,
     })?;
     let stdin = child.stdin.take();
-    let result = tokio::time::timeout(limit, child.wait_with_output()).await;
+    let subcommand = command
+        .as_std()
+        .get_args()
+        .next()
+        .unwrap_or_default()
+        .display()
+        .to_string();
+    let errors = log_notices(&subcommand, child.stderr.take());
+    let ended = futures_util::future::join(child.wait_with_output(), errors);
+    let result = tokio::time::timeout(limit, ended).await;
     drop(stdin);
-    let output = result
-        .map_err(|_| CliError::TimedOut { limit })?
-        .map_err(CliError::Wait)?;
-    serde_json::from_slice(&output.stdout).map_err(|_| {
-        match String::from_utf8_lossy(&output.stderr).trim() {
-            "" => CliError::Exited(output.status),
-            message => CliError::Failed(message.to_owned()),
-        }
+    let (output, errors) = result.map_err(|_| CliError::TimedOut { limit })?;
+    let output = output.map_err(CliError::Wait)?;
+    serde_json::from_slice(&output.stdout).map_err(|_| match errors.trim() {
+        "" => CliError::Exited(output.status),
+        message => CliError::Failed(message.to_owned()),
     })
+}
+
+/// Logs a child's progress and warnings as they arrive, and returns the rest of its standard error.
+async fn log_notices(subcommand: &str, stderr: Option<ChildStderr>) -> String {
+    let mut rest = String::new();
+    let Some(stderr) = stderr else { return rest };
+    let mut lines = BufReader::new(stderr).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
+        let line = String::from_utf8_lossy(&line);
+        if let Ok(progress) = serde_json::from_str::<Progress>(&line) {
+            tracing::info!(subcommand, %progress, "clusterd-backup is running");
+        } else if let Some(warning) = line.strip_prefix("warning: ") {
+            tracing::warn!(subcommand, warning, "clusterd-backup reported a problem");
+        } else {
+            rest.extend([&*line, "\n"]);
+        }
+    }
+    rest
 }
 
 fn findings(report: AuditReport) -> AuditFindings {

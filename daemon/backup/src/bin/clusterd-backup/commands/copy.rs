@@ -1,10 +1,13 @@
 //! `clusterd-backup copy`: mirrors a repository into another one.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use cluster_backup::progress::Meter;
 use cluster_backup::{Options, Repository, mirror};
+use cluster_host::atomic_file;
 
 use crate::RepositoryArgs;
 
@@ -24,6 +27,10 @@ pub struct Flags {
     database: Option<u64>,
     #[command(flatten)]
     owner: crate::ownership::OwnerArgs,
+    /// Remember in this directory how far the copy has come, so that frequent runs compare only what
+    /// is new, and everything every six hours.
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -31,13 +38,18 @@ pub struct Flags {
 
 /// Copies the missing objects and prints the totals.
 pub async fn run(flags: &Flags) -> Result<()> {
-    let options = |credentials: &Option<PathBuf>| Options {
-        credentials: credentials.clone(),
-        ..Options::default()
-    };
     let source = &flags.repository;
-    let from = Repository::open_with(&source.repository, options(&source.credentials))?;
-    let to = Repository::open_with(&flags.to, options(&flags.to_credentials))?;
+    // Each byte counts once against the bandwidth limit, when it is written.
+    let reading = Options {
+        max_rate: None,
+        ..source.options()
+    };
+    let writing = Options {
+        credentials: flags.to_credentials.clone(),
+        ..source.options()
+    };
+    let from = Repository::open_with(&source.repository, reading)?;
+    let to = Repository::open_with(&flags.to, writing)?;
     anyhow::ensure!(
         from.stanza().is_none() && to.stanza().is_none(),
         "cannot copy a pgBackRest repository; configure a second repository in pgBackRest \
@@ -46,7 +58,28 @@ pub async fn run(flags: &Flags) -> Result<()> {
     cluster_backup::storage::identity::require_present(&from).await?;
     let database = crate::database_of(&from, flags.database).await?;
     flags.owner.prepare(&flags.to)?;
-    let copied = mirror::copy(&from, &to, database).await?;
+    let key = from.cache_key(&format!("{database} {}", flags.to));
+    let file = flags
+        .state_dir
+        .as_ref()
+        .map(|dir| dir.join(format!("copy-{key}.json")));
+    let stored = file.as_ref().and_then(|file| std::fs::read(file).ok());
+    let before: mirror::Position =
+        serde_json::from_slice(&stored.unwrap_or_default()).unwrap_or_default();
+    let meter = Meter::default();
+    let copying = mirror::copy(&from, &to, database, before.clone(), &meter);
+    let (copied, position) = if flags.json {
+        let show = |progress| eprintln!("{}", serde_json::json!(progress));
+        meter.report(Duration::from_secs(30), show, copying).await?
+    } else {
+        crate::with_progress("Copying", &meter, copying).await?
+    };
+    if let Some(file) = file.filter(|_| position != before) {
+        let text = serde_json::to_vec(&position)?;
+        if let Err(error) = atomic_file::replace(&file, &text, atomic_file::Options::unsynced()) {
+            eprintln!("warning: could not write {}: {error}", file.display());
+        }
+    }
     if flags.json {
         println!("{}", serde_json::to_string(&copied)?)
     } else {
