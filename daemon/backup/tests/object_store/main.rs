@@ -4,6 +4,7 @@ mod ahead;
 mod careless;
 mod conditional;
 mod locked;
+mod outage;
 mod server;
 
 use std::path::{Path, PathBuf};
