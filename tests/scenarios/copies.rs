@@ -46,7 +46,7 @@ fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
     let far = tempfile::tempdir()?;
     chown_to_postgres(far.path())?;
     let config = format!(
-        "[[backup.copies]]\nrepository = \"{}\"\ninterval = \"1s\"\n",
+        "jobs = 1\nmax_rate = \"20MB\"\n[[backup.copies]]\nrepository = \"{}\"\ninterval = \"1s\"\n",
         far.path().display()
     );
     let cluster = ClusterBuilder::new("copies")
@@ -77,6 +77,20 @@ fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
             None => Ok(()),
             Some(missing) => Err(format!("{missing} is missing")),
         }
+    })?;
+
+    let rate = cluster.members[primary]
+        .state_dir()
+        .join("postgres/backup-rate");
+    ensure!(rate.metadata()?.len() > 0, "WAL bypassed the shared limit");
+    eventually("the copier remembers its position", || {
+        let folders = cluster
+            .members
+            .iter()
+            .flat_map(|it| it.state_dir().join("postgres").read_dir());
+        let mut files = folders.flatten().flatten();
+        ensure!(files.any(|it| it.file_name().to_string_lossy().starts_with("copy-")));
+        Ok(())
     })?;
 
     let moved = cluster.folder.join("lost");

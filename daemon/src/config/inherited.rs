@@ -95,7 +95,7 @@ pub fn validate(setup: &BackupSetup) -> Result<Vec<Recipient>, InvalidSetup> {
 #[derive(Clone, Debug)]
 pub struct BackupSources {
     /// `[backup]`. Its repository is empty if the file names none.
-    pub(super) own: BackupConfig,
+    pub(crate) own: BackupConfig,
     /// The repositories of other clusters that the file names.
     pub(super) foreign: Vec<String>,
     /// Where the inherited configuration and the credentials are kept.

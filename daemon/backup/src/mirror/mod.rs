@@ -77,6 +77,9 @@ pub async fn copy(
         records.extend(run.announce(compare.folder(folder).await?));
     }
     let backups = run.missing_backups(&mut position.backups).await?;
+    let mut damage = compare.folder("damage").await?;
+    damage.retain(|(record, _)| applies_to_mirror(record, &backups));
+    run.transfer(run.announce(damage)).await?;
     Box::pin(run.archive(&mut position.wal)).await?;
     let following = Box::pin(async {
         loop {
@@ -104,6 +107,15 @@ pub async fn copy(
         outcome = copying => outcome?,
     };
     Ok((run.copied.get(), position))
+}
+
+/// A corrupt database is corrupt in every copy of its backup. Damage to stored bytes reaches only a
+/// copy that is made afterwards, and an earlier one may be the last that is intact.
+fn applies_to_mirror(record: &str, backups: &[(String, Objects)]) -> bool {
+    let is_copied = |(id, missing): &(String, Objects)| {
+        !missing.is_empty() && record.contains(&format!("/{id}."))
+    };
+    record.split('.').any(|part| part == "marked") || backups.iter().any(is_copied)
 }
 
 struct Run<'a> {
@@ -244,6 +256,7 @@ mod tests {
         let wanted = [
             ("7/backup/x/base.tar.zst", large),
             ("7/backup/x/manifest.json", 40),
+            ("7/damage/x.1.files.damaged", 5),
             ("7/keys/age1qqq/age1www.age", 30),
             ("7/pin/x.json", 20),
             ("7/pruned/x.json", 20),
@@ -284,6 +297,9 @@ mod tests {
             run(&from, &to, &mut Position::default()).await,
             Copied::default()
         );
+        put(&from, "7/damage/x.2.files.damaged", 5).await;
+        put(&from, "7/damage/x.2.start.marked", 7).await;
+        assert_eq!(run(&from, &to, &mut Position::default()).await.bytes, 7);
         // Deletions are not mirrored.
         from.delete("7/pin/x.json").await.expect("deleted");
         run(&from, &to, &mut Position::default()).await;
