@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub(super) struct Bandwidth {
     reserved_ns: Mutex<u64>,
     shared: Option<File>,
     turn: tokio::sync::Mutex<()>,
+    pub is_lifted: AtomicBool,
 }
 
 impl Bandwidth {
@@ -41,6 +43,7 @@ impl Bandwidth {
             reserved_ns: Mutex::new(0),
             shared: shared.and_then(|path| options.open(path).ok()),
             turn: tokio::sync::Mutex::default(),
+            is_lifted: AtomicBool::new(false),
         }
     }
 
@@ -53,7 +56,7 @@ impl Bandwidth {
         } else {
             None
         };
-        while bytes > 0 {
+        while bytes > 0 && !self.is_lifted.load(Ordering::Relaxed) {
             let now = clock_gettime(ClockId::Monotonic);
             let now_ns = now.tv_sec.unsigned_abs() * SECOND_NS + now.tv_nsec.unsigned_abs();
             let wait = self.reserve(bytes.min(slice), now_ns);

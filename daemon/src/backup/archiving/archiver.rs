@@ -6,9 +6,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_core::model::Epoch;
 use cluster_host::error_chain;
+use cluster_host::pid_file::{PidFile, ServerStatus};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::watch;
 
@@ -21,6 +23,8 @@ use super::progress::ArchiveProgress;
 use super::requests::{self, Request};
 use crate::backup::identity::RepositoryVerifier;
 use crate::backup::require_own_repository;
+
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The task that archives WAL files.
 pub struct Archiver {
@@ -77,18 +81,37 @@ impl Archiver {
     async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), BackupError> {
         let name = request.name()?;
         let sender = self.uploader().await?;
-        if backlog.has_sent(&name).await {
-            backlog.upload_ahead_of(&name, &sender);
-        } else {
-            // The requested file is the first to queue for a job.
-            let ahead = async { backlog.upload_ahead_of(&name, &sender) };
-            futures_util::future::join(sender.send(&name), ahead)
-                .await
-                .0?;
+        let mut sending = Box::pin(async {
+            if backlog.has_sent(&name).await {
+                backlog.upload_ahead_of(&name, &sender);
+            } else {
+                // The requested file is the first to queue for a job.
+                let ahead = async { backlog.upload_ahead_of(&name, &sender) };
+                futures_util::future::join(sender.send(&name), ahead)
+                    .await
+                    .0?;
+            }
+            Ok::<(), BackupError>(())
+        });
+        loop {
+            // A shutdown, and so a switchover, waits for the archiver.
+            sender.repository.lift_limit_if(|| self.is_stopping());
+            if let Ok(sent) = tokio::time::timeout(STOP_CHECK_INTERVAL, &mut sending).await {
+                sent?;
+                break;
+            }
         }
+        drop(sending);
         backlog.finish_history_of(&name, &sender).await;
         self.progress.archived(&name);
         Ok(())
+    }
+
+    fn is_stopping(&self) -> bool {
+        let file = PidFile::read(&self.verifier.postgres.options().data_dir)
+            .ok()
+            .flatten();
+        file.is_some_and(|file| file.status == Some(ServerStatus::Stopping))
     }
 
     async fn uploader(&self) -> Result<Uploader, BackupError> {
