@@ -345,7 +345,7 @@ fn findings(report: AuditReport) -> AuditFindings {
         warnings: report
             .marked
             .into_iter()
-            .chain(report.replaced)
+            .chain(report.damaged)
             .take(PROBLEMS_KEPT)
             .collect(),
         problems: report.problems.into_iter().take(PROBLEMS_KEPT).collect(),

@@ -38,7 +38,7 @@ pub enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     file: String,
-    /// The backup ID.
+    /// The backup ID, or the name of a WAL segment at the level `archive`.
     pub backup: String,
     /// The level of verification that detects it.
     pub level: VerifyLevel,
@@ -153,7 +153,8 @@ impl<'a> DamageLog<'a> {
     ) -> Result<(), Error> {
         let manifest = names::of_backup(self.database, backup, names::MANIFEST);
         if self.repository.stanza().is_some()
-            || matches!(self.repository.size(&manifest).await, Ok(None))
+            || level != VerifyLevel::Archive
+                && matches!(self.repository.size(&manifest).await, Ok(None))
         {
             return Ok(());
         }
@@ -206,12 +207,15 @@ impl<'a> DamageLog<'a> {
         Ok(())
     }
 
-    /// The objects that describe these backups.
-    pub(crate) async fn objects_of(self, backups: &[String]) -> Result<Vec<String>, Error> {
+    /// The objects that describe the backups and segments that match.
+    pub(crate) async fn objects_of(
+        self,
+        matches: impl Fn(&String) -> bool,
+    ) -> Result<Vec<String>, Error> {
         let mut files = self.files().await?;
         files.retain(|file| {
             Record::parse(file.trim_end_matches(CLEARED))
-                .is_some_and(|record| backups.contains(&record.backup))
+                .is_some_and(|record| matches(&record.backup))
         });
         Ok(files.iter().map(|file| self.object(file)).collect())
     }

@@ -98,12 +98,22 @@ async fn follow(
     let contents: Vec<_> = contents.collect();
     let objects = contents.len();
     let mut read = futures_util::stream::iter(contents)
-        .map(|(name, object)| read(repository, backup.database, size, name, object))
+        .map(|(name, object)| async move {
+            (
+                name,
+                read(repository, backup.database, size, name, object).await,
+            )
+        })
         .buffered(CONCURRENCY);
     let mut bytes = 0;
-    while let Some(read) = read.next().await {
+    findings.segments.clone_from(&found.segments);
+    while let Some((name, read)) = read.next().await {
         match read {
             Ok(read) => bytes += read,
+            // The audit finds a missing segment itself.
+            Err(error) if error.damaged_object().is_some() && !error.is_missing() => {
+                findings.blame(name.as_str(), error_chain(&error))
+            }
             Err(error) => findings.problems.push(error_chain(&error)),
         }
     }

@@ -8,6 +8,7 @@ use cluster_host::clock::millis;
 use cluster_host::error_chain;
 use serde::{Deserialize, Serialize};
 
+use crate::format::names::WalName;
 use crate::format::time::format_time;
 use crate::storage::damage::{self, DamageLog, Kind, Record};
 use crate::{Error, Manifest};
@@ -46,10 +47,13 @@ pub struct Findings {
     pub skipped: Vec<String>,
     /// The problems found.
     pub problems: Vec<String>,
-    /// The backups that are at fault, rather than this host, the store or the archive, each with
+    /// The backups and segments that are at fault, rather than this host or the store, each with
     /// its first problem.
     #[serde(skip)]
     pub blamed: BTreeMap<(String, Kind), String>,
+    /// The WAL segments that were read.
+    #[serde(skip)]
+    pub segments: Vec<WalName>,
 }
 
 impl Findings {
@@ -61,7 +65,7 @@ impl Findings {
         }
     }
 
-    /// Adds a problem that makes a backup unusable.
+    /// Adds a problem that makes a backup or a segment unusable.
     pub fn blame(&mut self, backup: &str, problem: String) {
         self.blamed
             .entry((backup.to_owned(), Kind::Damaged))
@@ -85,6 +89,7 @@ impl Findings {
             skipped: Vec::new(),
             problems: Vec::new(),
             blamed: BTreeMap::new(),
+            segments: Vec::new(),
         }
     }
 
@@ -196,6 +201,10 @@ impl Report {
             for record in before {
                 // Only the first level reads all of the ancestors.
                 let was_read = record.backup == backup.id
+                    || findings
+                        .segments
+                        .iter()
+                        .any(|name| name.as_str() == record.backup)
                     || record.level == Level::Files && backup.builds_on().contains(&record.backup);
                 if was_read && record.level == findings.level && findings.outcome == Outcome::Passed
                 {

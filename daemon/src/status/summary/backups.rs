@@ -26,7 +26,7 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
         findings.warnings.push(problem(
             "backup-not-clean",
             "",
-            "A backup is damaged or marked",
+            "A backup or its WAL is damaged, or a backup is marked",
             audit.warnings.join("; "),
             "see `clusterctl backup list`; pruning removes it once it is replaced and has expired",
         ));

@@ -15,6 +15,7 @@ use crate::format::lineage::SegmentSize;
 use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::format::names::WalName;
+use crate::storage::damage::DamageLog;
 use crate::storage::usability::{Conditions, Evidence, survey};
 use crate::storage::{chain, holds};
 use crate::wal::archive;
@@ -51,9 +52,10 @@ pub struct AuditReport {
     /// The first files that do not belong in the repository. They are ignored.
     #[serde(default)]
     pub stray: Vec<String>,
-    /// The unusable backups that a later usable one has replaced. Others are `problems`.
+    /// Damaged segments, and unusable backups that a later one has replaced. Other unusable backups
+    /// are `problems`.
     #[serde(default)]
-    pub replaced: Vec<String>,
+    pub damaged: Vec<String>,
     /// Set if the newest usable backup is marked.
     #[serde(default)]
     pub marked: Option<String>,
@@ -76,7 +78,7 @@ pub struct EarliestTarget {
 impl AuditReport {
     /// Whether the audit found no gap and no other problem.
     pub fn is_good(&self) -> bool {
-        self.missing == 0 && self.problems.is_empty() && self.replaced.is_empty()
+        self.missing == 0 && self.problems.is_empty() && self.damaged.is_empty()
     }
 
     fn add_conditions(&mut self, backups: &[Manifest], conditions: &Conditions) {
@@ -94,7 +96,7 @@ impl AuditReport {
                 (false, false) => self
                     .problems
                     .push(format!("{} (take a new backup)", condition.describe(id))),
-                (false, true) => self.replaced.push(condition.describe(id)),
+                (false, true) => self.damaged.push(condition.describe(id)),
                 (true, false) if !condition.is_clean() => {
                     self.marked = Some(condition.describe(id))
                 }
@@ -166,9 +168,22 @@ pub async fn audit_archive(
         let (mut found, missing) = evaluate(&contents, archived);
         let any_found =
             recheck_missing(repository, database, &missing, &mut contents.archive).await?;
-        if any_found {
+        let records = DamageLog::of(repository, database).standing().await?;
+        let mut damaged: Vec<_> = records
+            .iter()
+            .flat_map(|record| WalName::parse(&record.backup))
+            .collect();
+        damaged.retain(|name| contents.archive.objects.remove(name).is_some());
+        if any_found || !damaged.is_empty() {
             (found, _) = evaluate(&contents, archived);
         }
+        let describe = |name: &WalName| {
+            format!(
+                "segment {} is damaged, and counts as missing",
+                name.as_str()
+            )
+        };
+        found.damaged.extend(damaged.iter().map(describe));
         let is_settled = found.is_good()
             || ids(&survey(repository, Some(database)).await?.backups) == ids(&contents.backups);
         if is_settled {

@@ -75,7 +75,7 @@ fn render(report: &AuditReport) -> String {
     if let Some(marked) = &report.marked {
         text.push_str(&format!("WARNING: {marked}\n"));
     }
-    for problem in report.problems.iter().chain(&report.replaced) {
+    for problem in report.problems.iter().chain(&report.damaged) {
         text.push_str(&format!("PROBLEM: {problem}\n"));
     }
     for name in &report.stray {
