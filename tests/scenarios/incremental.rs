@@ -13,7 +13,12 @@ const FILLER: &str =
 const DIGEST: &str = "SELECT count(*) || ' ' || sum(hashtext(filler::text)) FROM filler";
 
 /// Takes a backup of `member`, checks its ancestors and returns its ID.
-fn create(cluster: &Cluster, member: usize, flags: &[&str], ancestors: &[&str]) -> Result<String> {
+pub fn create(
+    cluster: &Cluster,
+    member: usize,
+    flags: &[&str],
+    ancestors: &[&str],
+) -> Result<String> {
     let name = &cluster.members[member].name;
     let command = [&["backup", "create", "-o", "json", "--member", name], flags].concat();
     let backup: Value = serde_json::from_str(&cluster.ctl(&command)?)?;
@@ -33,7 +38,7 @@ fn change(cluster: &Cluster, statements: &[&str]) -> Result<()> {
     cluster.wait_replayed(primary, WAIT_TIMEOUT).map(drop)
 }
 
-fn tool(cluster: &Cluster, verb: &str, arguments: &[&str]) -> Result<String> {
+pub fn tool(cluster: &Cluster, verb: &str, arguments: &[&str]) -> Result<String> {
     let mut command = cluster
         .clients
         .command_as_postgres(&cluster.backup_program());
@@ -76,7 +81,7 @@ fn require_restores(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
     copy.remove()
 }
 
-fn object(cluster: &Cluster, id: &str, name: &str) -> Result<std::path::PathBuf> {
+pub fn object(cluster: &Cluster, id: &str, name: &str) -> Result<std::path::PathBuf> {
     let database = cluster
         .sql(0, "SELECT system_identifier::text FROM pg_control_system()")?
         .concat();

@@ -7,6 +7,7 @@ mod backup;
 mod backup_enable;
 mod backup_interrupted;
 mod backup_schedule;
+mod backup_trust;
 mod bad_input;
 mod blocked_calls;
 mod bootstrap;

@@ -316,6 +316,14 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
         ensure!(history.contains(word), "{word}: {history}");
     }
 
+    // A repaired backup counts again once it has been verified.
+    wait_audit(&cluster, "no usable backup", |audit| {
+        audit["first_backup"].is_null()
+    })?;
+    let mut content = std::fs::read(&base)?;
+    content[middle] ^= 1;
+    std::fs::write(&base, content)?;
+    cluster.ctl(&["backup", "verify", "--level", "files"])?;
     check_wal_gap_is_reported(&cluster, &id)?;
 
     // No scratch copy is left.

@@ -400,3 +400,155 @@ fn incomplete_backup_is_pruned_after_a_day_of_inactivity() {
     assert_eq!(plan.aborted, ["old"]);
     assert!(plan.backups.is_empty());
 }
+
+/// Damages and marks random backups. Returns the IDs of the restorable ones and of the clean ones.
+fn spoil(inventory: &mut Inventory, rng: &mut Rng) -> [Vec<String>; 2] {
+    let (mut usable, mut clean) = (Vec::new(), Vec::new());
+    for backup in &mut inventory.backups {
+        let has_parent = backup
+            .builds_on()
+            .last()
+            .is_none_or(|id| usable.contains(id));
+        match rng.below(8) {
+            0 => inventory
+                .evidence
+                .add(&backup.id, Condition::Damaged(String::new())),
+            1 => inventory
+                .evidence
+                .add(&backup.id, Condition::Unknown(String::new())),
+            _ if !has_parent => {}
+            2 | 3 => {
+                backup.findings.push("a corrupt index".to_owned());
+                usable.push(backup.id.clone());
+            }
+            _ => {
+                usable.push(backup.id.clone());
+                clean.push(backup.id.clone());
+            }
+        }
+    }
+    [usable, clean]
+}
+
+#[test]
+fn a_worse_backup_never_displaces_a_better_one() {
+    let (mut checked, mut damaged_gone) = (0, 0);
+    for seed in 1..=300 {
+        let SimulatedCluster {
+            mut inventory,
+            commits,
+            now,
+        } = simulate(seed);
+        let mut rng = Rng(seed);
+        let classes = spoil(&mut inventory, &mut rng);
+        let policy = Policy {
+            window_ms: i64::try_from(rng.below(8)).expect("small") * HOUR,
+            at_least: 1 + usize::try_from(rng.below(3)).expect("small"),
+        };
+        let Ok(plan) = plan(&inventory, policy, now) else {
+            continue;
+        };
+        let remaining = pruned(&inventory, &plan);
+        let main = Timelines::of(&inventory, now).main;
+        damaged_gone += plan
+            .backups
+            .iter()
+            .filter(|id| !classes[0].contains(id))
+            .count();
+        let last_clean = classes[1].iter().any(|id| plan.keep.contains_key(id));
+        assert!(
+            classes[1].is_empty() || last_clean,
+            "seed {seed}: {plan:#?}"
+        );
+        let histories = &inventory.archive.histories;
+        let on_main = commits
+            .iter()
+            .filter(|commit| lineage::reaches(histories, commit.timeline, commit.lsn, main));
+        for commit in on_main.filter(|commit| commit.at >= now - policy.window_ms) {
+            for class in &classes {
+                let restores = |inventory: &Inventory| {
+                    inventory.backups.iter().any(|backup| {
+                        class.contains(&backup.id)
+                            && chain::resolve(&inventory.backups, backup).is_ok()
+                            && backup.ended_unix_ms <= commit.at
+                            && reaches(inventory, backup, main)
+                            && has_all_wal(inventory, backup, commit.lsn, main)
+                    })
+                };
+                checked += usize::from(restores(&inventory));
+                assert_eq!(
+                    restores(&inventory),
+                    restores(&remaining),
+                    "seed {seed}: {commit:?} {plan:#?}"
+                );
+            }
+        }
+        let counted = |inventory: &Inventory| {
+            let clean = inventory
+                .backups
+                .iter()
+                .filter(|backup| classes[1].contains(&backup.id));
+            clean
+                .filter(|backup| reaches(inventory, backup, main))
+                .count()
+                .min(policy.at_least)
+        };
+        assert_eq!(counted(&remaining), counted(&inventory), "seed {seed}");
+    }
+    assert!(
+        checked > 100 && damaged_gone > 100,
+        "{checked} {damaged_gone}"
+    );
+}
+
+#[test]
+fn an_orphaned_segment_does_not_prevent_pruning_but_a_lost_history_does() {
+    for (from, to, is_orphan) in [(33, 33, true), (33, 34, false), (40, 40, false)] {
+        let SimulatedCluster {
+            mut inventory, now, ..
+        } = three();
+        archive(
+            &mut inventory,
+            TimelineId(9),
+            Lsn(from * MIB),
+            Lsn(to * MIB),
+        );
+        inventory
+            .archive
+            .ignore_orphans(&inventory.backups, inventory.size);
+        assert_eq!(
+            plan(&inventory, days(0, 1), now).is_ok(),
+            is_orphan,
+            "{from} {to}"
+        );
+    }
+}
+
+#[test]
+fn a_full_repository_loses_an_unfinished_backup_unless_it_is_leased() {
+    let SimulatedCluster {
+        mut inventory, now, ..
+    } = three();
+    inventory.is_full = true;
+    for id in ["abandoned", "live"] {
+        inventory.incomplete.push(IncompleteBackup {
+            id: id.to_owned(),
+            objects: Vec::new(),
+            newest_unix_ms: now,
+        });
+    }
+    inventory.leases.push(Lease {
+        id: "x".to_owned(),
+        backup: "live".to_owned(),
+        what: "backup".to_owned(),
+        by: "me".to_owned(),
+        expires_unix_ms: now + 1,
+    });
+    assert_eq!(
+        plan(&inventory, days(0, 1), now).expect("a plan").aborted,
+        ["abandoned"]
+    );
+    // A prune was killed after it had deleted the manifest that this reader uses.
+    inventory.leases[0].what = "restore".to_owned();
+    assert!(plan(&inventory, days(0, 1), now).is_err());
+}

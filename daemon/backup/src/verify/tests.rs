@@ -377,3 +377,27 @@ async fn polling_for_a_segment_does_not_download_the_archive() {
         .await;
     assert!(is_archived(Lsn(7 * MIB + 8)).await.expect("listed"));
 }
+
+#[tokio::test]
+async fn undecodable_objects_are_blamed_on_their_backup_or_segment() {
+    let fixture = Fixture::new().await;
+    let (repository, backup) = (&fixture.repository, &fixture.backup);
+    let segment = "000000010000000000000004";
+    fixture.overwrite(segment, b"not compressed");
+    fixture.overwrite("base.tar", b"not compressed");
+    let files = files::verify_files(repository, backup).await.findings;
+    let archive =
+        archive::verify_archive(repository, backup, None, &mut Measurements::default()).await;
+    let blamed = files.blamed.keys().chain(archive.blamed.keys());
+    let blamed: Vec<&str> = blamed.map(|(name, _)| name.as_str()).collect();
+    assert_eq!(blamed, [backup.id.as_str(), segment]);
+
+    let log = crate::storage::damage::DamageLog::of(repository, DATABASE);
+    for ((name, kind), reason) in &archive.blamed {
+        log.add(name, archive.level, *kind, reason)
+            .await
+            .expect("recorded");
+    }
+    let audit = wal::gaps::audit_archive(repository, DATABASE, None).await;
+    assert_eq!(audit.expect("audited").names, [segment]);
+}

@@ -259,3 +259,76 @@ async fn next_prune_deletes_only_keys_orphaned_by_interruption() {
     assert_eq!(wrapped(&repository, &key).await, 0);
     assert_eq!(wrapped(&repository, "age1begun").await, 1);
 }
+
+#[tokio::test]
+async fn the_intact_backup_outlives_any_damage_to_the_newest() {
+    for (file, content) in [
+        ("base.tar.zst", None),
+        ("base.tar.zst", Some("")),
+        ("manifest.json", Some("{")),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        let name = names::of_backup(DATABASE, "b6", file);
+        repository.delete(&name).await.expect("deleted");
+        if let Some(content) = content {
+            repository
+                .put_new(&name, content.into())
+                .await
+                .expect("put");
+        }
+        assert_eq!(
+            prune(&repository, now()).await,
+            1,
+            "only the segment before b2"
+        );
+        let audit = wal::gaps::audit_archive(&repository, DATABASE, None)
+            .await
+            .expect("audited");
+        assert!(
+            audit.problems[0].contains("backup b6 is damaged"),
+            "{audit:?}"
+        );
+        assert_eq!(audit.catalogue.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn spooled_damage_counts_until_it_is_cleared_and_an_outage_does_not() {
+    use crate::storage::damage;
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let elsewhere = filled(dir.path()).await;
+    let member = elsewhere
+        .clone()
+        .with_damage_spool(Some(dir.path().join("spool")));
+    let usable = async |repository: &Repository| {
+        survey(repository, None)
+            .await
+            .expect("listed")
+            .usable()
+            .count()
+    };
+    let name = names::of_backup(DATABASE, "b6", "base.tar.zst");
+    damage::note(
+        &member,
+        &Error::stream("read", &name)(std::io::ErrorKind::TimedOut.into()),
+    )
+    .await;
+    assert_eq!(usable(&member).await, 2);
+
+    let reason = "a bad frame".to_owned();
+    damage::note(&member, &Error::Corrupt { name, reason }).await;
+    // As if the reader had not been allowed to write.
+    std::fs::remove_dir_all(dir.path().join("repository/7/damage")).expect("recorded");
+    assert_eq!((usable(&member).await, usable(&elsewhere).await), (1, 2));
+    let log = DamageLog::of(&member, DATABASE);
+    log.forward().await.expect("forwarded");
+    assert_eq!(usable(&elsewhere).await, 1);
+    assert!(!dir.path().join("spool").exists());
+
+    log.clear(&log.standing().await.expect("listed")[0])
+        .await
+        .expect("cleared");
+    assert_eq!(usable(&elsewhere).await, 2);
+}
