@@ -53,10 +53,7 @@ impl<'a> Commands<'a> {
             fixture,
             pgbackrest: format!("{program} --config={} --stanza=bench", config.display()),
             options,
-            system_identifier: fixture.sql(
-                "postgres",
-                "SELECT system_identifier FROM pg_control_system()",
-            )?,
+            system_identifier: fixture.sql("SELECT system_identifier FROM pg_control_system()")?,
         };
         if arguments.tool.contains(&Tool::PgBackRest) {
             Host::run(commands.shell(&format!("{} stanza-create", commands.pgbackrest)))?;
@@ -99,7 +96,7 @@ impl<'a> Commands<'a> {
 
     pub fn archive_command(&self, tool: Tool) -> Result<String> {
         match tool {
-            Tool::Matriarch => self.fixture.sql("postgres", "SHOW archive_command"),
+            Tool::Matriarch => self.fixture.sql("SHOW archive_command"),
             Tool::PgBackRest => Ok(format!("{} archive-push %p", self.pgbackrest)),
         }
     }

@@ -1,5 +1,7 @@
--- One tenant's database, with about 700 bytes for each of :orders. Run by psql.
+-- One tenant's tables, with about 570 bytes for each of :orders. Run by psql.
 
+CREATE SCHEMA tenant0;
+SET search_path = tenant0;
 SELECT setseed(0.5);
 
 CREATE TABLE orders WITH (fillfactor = 90) AS
@@ -32,3 +34,7 @@ ALTER TABLE orders ADD PRIMARY KEY (id), ADD UNIQUE (reference);
 CREATE INDEX ON orders (customer);
 CREATE INDEX ON events (order_id);
 VACUUM (FREEZE);
+
+-- pgBackRest restores each catalog file with a request of its own, which would dominate at these sizes.
+ALTER DATABASE template1 IS_TEMPLATE false;
+DROP DATABASE template1;

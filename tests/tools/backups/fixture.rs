@@ -16,9 +16,9 @@ use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT};
 use super::seaweedfs::{ACCESS_KEY, REGION, SECRET_KEY, SeaweedFs};
 use super::{Arguments, Store, Tool};
 
-/// The largest database, in megabytes. Larger sizes are copies of it, which write no WAL.
+/// The largest schema, in megabytes. Larger sizes are copies of it, which write no WAL.
 const TENANT_SIZE: u64 = 256;
-const ORDERS_PER_MEGABYTE: u64 = 1450;
+const ORDERS_PER_MEGABYTE: u64 = 1830;
 
 /// Only the benchmark may change relation files or recycle WAL.
 const PARAMETERS: &str = "[postgres.parameters]
@@ -81,7 +81,7 @@ impl Fixture {
         fixture.fill()?;
         fixture.add_files(arguments.files)?;
         println!(
-            "{} MB in {tenants} databases and {} added files, generated in {:.0?}",
+            "{} MB in {tenants} schemas and {} added files, generated in {:.0?}",
             tree_bytes(&fixture.member().data_dir().join("base")) >> 20,
             arguments.files,
             began.elapsed()
@@ -120,30 +120,39 @@ impl Fixture {
     }
 
     fn fill(&self) -> Result<()> {
-        let first = &self.tenants[0];
-        self.sql("postgres", &format!("CREATE DATABASE {first}"))?;
         let script = self.cluster.folder.join("data.sql");
         fs::write(&script, include_str!("data.sql"))?;
-        let mut psql = self.psql(&self.socket(), first);
+        let mut psql = self.psql(&self.socket());
         psql.arg(format!("--set=orders={}", self.orders))
             .arg("--file")
             .arg(script);
         Host::run(psql)?;
-        for tenant in &self.tenants[1..] {
-            self.sql(
-                "postgres",
-                &format!("CREATE DATABASE {tenant} TEMPLATE {first} STRATEGY file_copy"),
-            )?;
+        self.tenants[1..]
+            .iter()
+            .try_for_each(|tenant| self.copy_first_tenant(tenant))
+    }
+
+    /// Replaces the files of empty relations, of which the server has cached no page yet.
+    fn copy_first_tenant(&self, tenant: &str) -> Result<()> {
+        let pairs = self.sql(&format!(
+            "CREATE SCHEMA {tenant}; \
+             CREATE TABLE {tenant}.orders (LIKE tenant0.orders INCLUDING ALL) WITH (fillfactor = 90); \
+             CREATE TABLE {tenant}.events (LIKE tenant0.events INCLUDING ALL); CHECKPOINT; \
+             SELECT pg_relation_filepath(oid), pg_relation_filepath('{tenant}.' || relname) \
+             FROM pg_class WHERE relnamespace = 'tenant0'::regnamespace"
+        ))?;
+        for pair in pairs.lines() {
+            let mut copy = self.command(Path::new("cp"));
+            copy.current_dir(self.member().data_dir())
+                .args(pair.split('|'));
+            Host::run(copy)?;
         }
         Ok(())
     }
 
     /// Neither tool reads the catalog, so the files need no relations. Every fourth has one page.
     fn add_files(&self, count: u32) -> Result<()> {
-        let table = self.sql(
-            &self.tenants[0],
-            "CHECKPOINT; SELECT pg_relation_filepath('orders')",
-        )?;
+        let table = self.sql("CHECKPOINT; SELECT pg_relation_filepath('tenant0.orders')")?;
         let table = self.member().data_dir().join(table);
         let (owner, mut page) = (table.metadata()?, [0; 8192]);
         fs::File::open(&table)?.read_exact(&mut page)?;
@@ -186,7 +195,7 @@ impl Fixture {
                 .try_for_each(|bucket| server.remove_bucket(bucket))?;
         }
         self.cluster.wait_healthy(WAIT_TIMEOUT)?;
-        self.sql("postgres", "SELECT txid_current()")?;
+        self.sql("SELECT txid_current()")?;
         self.cluster.wait_archived()
     }
 
@@ -260,19 +269,19 @@ impl Fixture {
     }
 
     /// Runs SQL on the member, without a timeout.
-    pub fn sql(&self, database: &str, sql: &str) -> Result<String> {
-        self.sql_at(&self.socket(), database, sql)
+    pub fn sql(&self, sql: &str) -> Result<String> {
+        self.sql_at(&self.socket(), sql)
     }
 
-    pub fn sql_at(&self, socket: &Path, database: &str, sql: &str) -> Result<String> {
-        let mut psql = self.psql(socket, database);
+    pub fn sql_at(&self, socket: &Path, sql: &str) -> Result<String> {
+        let mut psql = self.psql(socket);
         psql.args(["-c", sql]);
         Ok(Host::run(psql)?.trim().to_owned())
     }
 
-    fn psql(&self, socket: &Path, database: &str) -> Command {
+    fn psql(&self, socket: &Path) -> Command {
         let mut psql = self.command(&self.member().bin.join("psql"));
-        psql.args(["-XqAt", "--set=ON_ERROR_STOP=on", "-d", database, "-h"])
+        psql.args(["-XqAt", "--set=ON_ERROR_STOP=on", "-d", "postgres", "-h"])
             .arg(socket);
         psql
     }

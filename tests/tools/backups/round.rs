@@ -18,7 +18,7 @@ use super::{Arguments, Tool, meter};
 
 /// PostgreSQL's `FirstNormalObjectId`. Catalogs can change whenever a session reads them.
 const FIRST_USER_FILE: u32 = 16384;
-const SUMMARY: &str = "SELECT count(*), sum(version) FROM orders";
+const SUMMARY: &str = "SELECT count(*), sum(version) FROM tenant0.orders";
 
 struct Round<'a> {
     fixture: &'a Fixture,
@@ -80,8 +80,8 @@ impl Round<'_> {
     /// Returns the result of [`SUMMARY`] in the backup.
     fn back_up(&mut self, operation: Operation, tool: Tool) -> Result<String> {
         let fixture = self.fixture;
-        let summary = fixture.sql(&fixture.tenants[0], SUMMARY)?;
-        fixture.sql("postgres", "CHECKPOINT")?;
+        let summary = fixture.sql(SUMMARY)?;
+        fixture.sql("CHECKPOINT")?;
         fixture.cluster.wait_archived()?;
         self.measure(
             operation,
@@ -96,12 +96,16 @@ impl Round<'_> {
     fn change(&self) -> Result<()> {
         let (all, recent) = (self.fixture.orders, self.fixture.orders / 100);
         let statements = format!(
-            "UPDATE orders SET version = version + 1 WHERE id > {all} - {recent}; \
+            "UPDATE orders SET version = version + 1 WHERE id BETWEEN {all} - {recent} AND {all}; \
              UPDATE orders SET version = version + 1 WHERE id = ANY (ARRAY(SELECT generate_series(1, {all}, 2000))); \
              INSERT INTO events SELECT id, {all} + id, now(), payload FROM events LIMIT {recent}"
         );
         let mut tenants = self.fixture.tenants.iter();
-        tenants.try_for_each(|tenant| self.fixture.sql(tenant, &statements).map(drop))
+        tenants.try_for_each(|tenant| {
+            self.fixture
+                .sql(&format!("SET search_path = {tenant}; {statements}"))
+                .map(drop)
+        })
     }
 
     /// Restores, and compares every file of the tables and indexes with the idle server's.
@@ -136,7 +140,7 @@ impl Round<'_> {
             "{pg_ctl} start -t 600 -l {copy}.log -o '-k {copy} -c listen_addresses= -c archive_mode=off -c fsync=off' \
              || {{ cat {copy}.log; exit 1; }}"
         )))?;
-        let found = fixture.sql_at(&self.copy, &fixture.tenants[0], SUMMARY)?;
+        let found = fixture.sql_at(&self.copy, SUMMARY)?;
         ensure!(
             found == expected,
             "the copy has {found} instead of {expected}"
@@ -169,20 +173,17 @@ impl Round<'_> {
         }
         signal(archiver, Signal::SIGCONT)?;
         // Matriarch's archive may lack the backlog, but the next round has a new one.
-        fixture
-            .sql(&fixture.tenants[0], "DROP TABLE backlog")
-            .map(drop)
+        fixture.sql("DROP TABLE backlog").map(drop)
     }
 
     /// Returns the first segments that wait for the archiver, the same number in every round.
     fn write_backlog(&self) -> Result<Vec<String>> {
         let fixture = self.fixture;
         let count = (fixture.size / 2).min(512).div_ceil(self.arguments.segment);
-        let sql = |sql: &str| fixture.sql(&fixture.tenants[0], sql);
-        sql("CREATE TABLE backlog (LIKE events)")?;
+        fixture.sql("CREATE TABLE backlog (LIKE tenant0.events)")?;
         loop {
-            let ready = sql(&format!(
-                "TRUNCATE backlog; INSERT INTO backlog SELECT * FROM events LIMIT 50000; \
+            let ready = fixture.sql(&format!(
+                "TRUNCATE backlog; INSERT INTO backlog SELECT * FROM tenant0.events LIMIT 50000; \
                  SELECT left(name, 24) FROM pg_ls_archive_statusdir() WHERE name ~ '^.{{24}}.ready' ORDER BY 1 LIMIT {count}"
             ))?;
             if ready.lines().count() as u64 == count {
