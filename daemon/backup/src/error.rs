@@ -135,6 +135,9 @@ pub enum Error {
         /// Counted from the start of the file.
         block: u32,
     },
+    /// The backup's files do not match its `tablespace_map`.
+    #[error("a tablespace was created or dropped during the backup")]
+    TablespacesChanged,
     /// A manifest is damaged or has an unknown format.
     #[error("could not parse manifest `{name}`: {reason}")]
     BadManifest {

@@ -308,6 +308,11 @@ impl Manifest {
         }
     }
 
+    pub(crate) fn file(&self, name: &str) -> Result<&StoredFile, Error> {
+        let found = self.files.iter().find(|file| file.name == name);
+        found.ok_or_else(|| Error::Refused(format!("backup {} has no {name}", self.id)))
+    }
+
     /// The layers of format 3, oldest first.
     pub fn layers(&self) -> &[Layer] {
         self.packed.as_ref().map_or(&[], |packed| &packed.layers)

@@ -2,9 +2,11 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::path::Path;
 
 use cluster_host::system;
+use rustix::fs::Advice;
 use walkdir::WalkDir;
 
 /// Syncs the file system that contains `dir`, and reports failed writes below `dir`.
@@ -15,6 +17,12 @@ pub(crate) fn sync(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     sync_each_file(dir)
+}
+
+/// Starts writing a range to disk, so that little is left for [`sync`]. Best effort.
+pub(crate) fn start_writeback(file: &File, offset: u64, bytes: u64) {
+    // Linux starts the writeback of dirty pages on this advice, and keeps them cached.
+    let _ = rustix::fs::fadvise(file, offset, NonZeroU64::new(bytes), Advice::DontNeed);
 }
 
 fn sync_each_file(dir: &Path) -> io::Result<()> {

@@ -1,27 +1,30 @@
 //! Hashes, compresses and encrypts objects for upload, and reverses that on download. The work runs
 //! on blocking threads.
 
-use std::fs::File;
-use std::io::{self, Cursor, Read, Seek as _, SeekFrom, Write};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::io::{self, Cursor, Read};
+use std::sync::mpsc::{SyncSender, sync_channel};
 
-use ring::digest::{Context, SHA256};
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
 use tokio_util::io::SyncIoBridge;
 
 use crate::codec::compress;
 use crate::codec::compress::FrameWriter;
 use crate::codec::encrypt;
 use crate::codec::encrypt::EncryptingWriter;
-use crate::format::digest::{HashingReader, StreamDigest};
+use crate::format::digest::HashingReader;
 use crate::format::manifest::{Manifest, StoredFile};
-use crate::storage::upload;
-use crate::{Error, Put, Recipient, Repository};
+use crate::storage::tasks::{Queue, blocking};
+use crate::{Error, Recipient, Repository};
 
-/// The number and size of the buffers between the decompressing thread and its consumer.
-const CHUNKS: usize = 8;
-const CHUNK: u64 = 512 << 10;
+/// The number and size of the buffers by which each piece of a file is decoded ahead of its consumer.
+const CHUNKS: usize = 32;
+const CHUNK: usize = 512 << 10;
+/// One consumer cannot keep up with more pieces at once.
+const MAX_PIECES: usize = 4;
+const CONSUMER: &str = "the use of a download";
 
 /// Compresses `content` and, with a key, encrypts it.
 pub fn pack(mut content: impl Read, key: Option<&Recipient>) -> io::Result<Vec<u8>> {
@@ -30,179 +33,121 @@ pub fn pack(mut content: impl Read, key: Option<&Recipient>) -> io::Result<Vec<u
     frames.finish()?.finish()
 }
 
-/// A byte range of a file.
-pub struct FileRange {
-    pub path: PathBuf,
-    /// The offset in bytes.
-    pub from: u64,
-    pub bytes: u64,
+/// Reads a small object into memory, and verifies its hash.
+pub async fn read_whole(repository: &Repository, name: &str, hash: &str) -> Result<Vec<u8>, Error> {
+    let failed = Error::stream("read", name);
+    let read = read_object(repository, name, Some(hash), move |content| {
+        let mut bytes = Vec::new();
+        content.read_to_end(&mut bytes).map_err(failed)?;
+        Ok(bytes)
+    });
+    Box::pin(read).await
 }
 
-/// Compresses, optionally encrypts and uploads a range of a file as one object. Returns the digest
-/// of the original bytes.
-pub async fn store_part(
+/// Reads a JSON file of a backup, which is a single object.
+pub async fn read_document<T: DeserializeOwned>(
     repository: &Repository,
+    backup: &Manifest,
     name: &str,
-    part: FileRange,
-    key: Option<Recipient>,
-) -> Result<(Put, StreamDigest), Error> {
-    let object = name.to_owned();
-    upload::upload(repository, name, part.bytes, move |parts| {
-        let read = |source| Error::File {
-            verb: "read",
-            path: part.path.clone(),
-            source,
-        };
-        let write_error = Error::stream("store", &object);
-        let mut file = File::open(&part.path).map_err(read)?;
-        file.seek(SeekFrom::Start(part.from)).map_err(read)?;
-        let mut content = HashingReader::new(file.take(part.bytes));
-        let encryptor = EncryptingWriter::begin(parts, key.as_ref()).map_err(&write_error)?;
-        let mut encoder = FrameWriter::adaptive(encryptor).map_err(&write_error)?;
-        let mut buffer = vec![0; 256 * 1024];
-        loop {
-            let read = content.read(&mut buffer).map_err(read)?;
-            if read == 0 {
-                break;
-            }
-            encoder.write_all(&buffer[..read]).map_err(&write_error)?;
-        }
-        let encryptor = encoder.finish().map_err(&write_error)?;
-        let parts = encryptor.finish().map_err(&write_error)?;
-        // The object becomes visible only now.
-        parts.finish().map_err(&write_error)?;
-        Ok(content.end())
-    })
-    .await
+) -> Result<T, Error> {
+    let object = backup.piece_object(name, None);
+    let text = read_whole(repository, &object, &backup.file(name)?.sha256).await?;
+    serde_json::from_slice(&text).map_err(|error| corrupt(&object, error))
 }
 
-/// Passes the content of a backup file to `take`, which runs in parallel with the decoding and
-/// hashing threads. Fails on a hash mismatch.
+/// The error for an object that was fetched, but is not what was stored.
+pub fn corrupt(name: &str, reason: impl ToString) -> Error {
+    Error::Corrupt {
+        name: name.to_owned(),
+        reason: reason.to_string(),
+    }
+}
+
+/// Passes the content of a backup file to `take`, while several pieces are fetched and decoded.
+/// Fails on a hash mismatch.
 pub async fn read_file<T: Send + 'static>(
     repository: &Repository,
     backup: &Manifest,
     file: &StoredFile,
     take: impl FnOnce(&mut dyn Read) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let (to, chunks) = sync_channel(CHUNKS);
+    let (to_consumer, pieces) = mpsc::channel(1);
     let reading = async move {
-        for (object, expected_hash) in backup.objects(file) {
-            read_hashed(repository, &object, &expected_hash, to.clone()).await?;
+        let mut downloads = Queue::new(repository.jobs().min(MAX_PIECES));
+        let (mut objects, mut waiting) = (backup.objects(file).into_iter(), VecDeque::new());
+        loop {
+            while downloads.has_room()
+                && let Some((object, hash)) = objects.next()
+            {
+                let (repository, (to, chunks)) = (repository.clone(), sync_channel(CHUNKS));
+                waiting.push_back(chunks);
+                downloads.spawn(async move {
+                    let name = object.clone();
+                    let send = move |content: &mut dyn Read| send_chunks(content, &name, &to);
+                    read_object(&repository, &object, Some(&hash), send).await
+                });
+            }
+            // The consumer gets a piece only when the one before it has been verified.
+            let Some(chunks) = waiting.pop_front() else {
+                return Ok(());
+            };
+            to_consumer
+                .send(chunks)
+                .await
+                .map_err(|_| Error::Aborted(CONSUMER))?;
+            downloads.pop().await?;
         }
-        drop(to);
-        Ok(())
     };
-    let consumer = tokio::task::spawn_blocking(move || {
+    let consumer = blocking(move || {
+        let mut pieces = pieces;
         let mut content = ChunkReader {
-            from: chunks,
+            from: std::iter::from_fn(|| pieces.blocking_recv()).flatten(),
             current: Cursor::default(),
         };
         let result = take(&mut content)?;
         // Drain what `take` did not read, so that the whole file is verified.
-        while content.advance() {}
+        content.from.for_each(drop);
         Ok(result)
     });
-    let (read, result) = tokio::join!(reading, consumer);
-    let result = result.map_err(|_| Error::Aborted("a download"))?;
-    match read {
+    match tokio::join!(reading, consumer) {
+        (Ok(()), result) => result,
         // If the consumer failed, its error is the cause.
-        Ok(()) | Err(Error::Aborted(_)) => result,
-        Err(error) => Err(error),
+        (Err(Error::Aborted(CONSUMER)), Err(error)) | (Err(error), _) => Err(error),
     }
 }
 
-/// Sends one object to `to` in chunks, and verifies its hash.
-async fn read_hashed(
-    repository: &Repository,
-    object: &str,
-    expected_hash: &str,
-    to: SyncSender<Chunk>,
-) -> Result<(), Error> {
-    let (to_hasher, chunks) = sync_channel::<Chunk>(CHUNKS);
-    let name = object.to_owned();
-    let reading = read_raw(repository, object, move |content| {
-        send_chunks(content, &name, &[to, to_hasher])
-    });
-    let hashing = tokio::task::spawn_blocking(move || {
-        let mut context = Context::new(&SHA256);
-        for chunk in chunks {
-            context.update(&chunk);
-        }
-        hex::encode(context.finish())
-    });
-    let (read, found) = tokio::join!(reading, hashing);
-    read?;
-    let found = found.map_err(|_| Error::Aborted("a download"))?;
-    if crate::format::names::hash_matches(&found, expected_hash) {
-        Ok(())
-    } else {
-        Err(Error::Damaged {
-            name: object.to_owned(),
-            wanted: expected_hash.to_owned(),
-            found,
-        })
-    }
-}
-
-type Chunk = Arc<Vec<u8>>;
-
+/// Succeeds if the consumer has failed, so that the hash is still checked: damage may be the cause.
 fn send_chunks(
     content: &mut dyn Read,
     object: &str,
-    to: &[SyncSender<Chunk>],
+    to: &SyncSender<Vec<u8>>,
 ) -> Result<(), Error> {
     loop {
-        let mut chunk = Vec::with_capacity(usize::try_from(CHUNK).unwrap_or_default());
-        let read = content.take(CHUNK).read_to_end(&mut chunk);
-        if read.map_err(Error::stream("read", object))? == 0 {
+        let mut chunk = Vec::with_capacity(CHUNK);
+        let read = content.take(CHUNK as u64).read_to_end(&mut chunk);
+        if read.map_err(Error::stream("read", object))? == 0 || to.send(chunk).is_err() {
             return Ok(());
         }
-        let chunk = Arc::new(chunk);
-        for to in to {
-            let sent = to.send(Arc::clone(&chunk));
-            sent.map_err(|_gone| Error::Aborted("a download"))?;
-        }
     }
 }
 
-/// Reads the chunks from another thread as one stream.
-struct ChunkReader {
-    from: Receiver<Chunk>,
-    current: Cursor<Shared>,
+/// Reads the chunks from other threads as one stream.
+struct ChunkReader<I> {
+    from: I,
+    current: Cursor<Vec<u8>>,
 }
 
-/// Gives `Cursor` the `AsRef<[u8]>` that it needs.
-#[derive(Default)]
-struct Shared(Chunk);
-
-impl AsRef<[u8]> for Shared {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl ChunkReader {
-    /// Waits for the next chunk. Returns false at the end.
-    fn advance(&mut self) -> bool {
-        let next = self.from.recv().map(|chunk| Cursor::new(Shared(chunk)));
-        next.is_ok_and(|next| {
-            self.current = next;
-            true
-        })
-    }
-}
-
-impl Read for ChunkReader {
+impl<I: Iterator<Item = Vec<u8>>> Read for ChunkReader<I> {
     /// Fills the whole buffer, so that a consumer that copies it writes whole pages.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut filled = 0;
-        loop {
-            match self.current.read(&mut buffer[filled..])? {
-                0 if filled < buffer.len() && self.advance() => {}
-                0 => return Ok(filled),
-                read => filled += read,
-            }
+        let mut filled = self.current.read(buffer)?;
+        while filled < buffer.len()
+            && let Some(next) = self.from.next()
+        {
+            self.current = Cursor::new(next);
+            filled += self.current.read(&mut buffer[filled..])?;
         }
+        Ok(filled)
     }
 }
 
@@ -243,11 +188,32 @@ pub async fn read_raw<T: Send + 'static>(
 ) -> Result<T, Error> {
     let key = repository.key_of(name).await?;
     let reader = SyncIoBridge::new(repository.reader(name).await?);
-    let failed = Error::stream("read", name);
-    let result = tokio::task::spawn_blocking(move || {
-        let opened = encrypt::decrypt(reader, key.as_ref()).map_err(&failed)?;
-        let mut decoder = compress::decompress(opened).map_err(&failed)?;
-        take(&mut decoder)
-    });
-    result.await.map_err(|_| Error::Aborted("a download"))?
+    let name = name.to_owned();
+    blocking(move || {
+        let (fetching, decoding) = (Cell::new(None), Cell::new(None));
+        let opened = encrypt::decrypt(Watched(reader, &fetching), key.as_ref());
+        let result = match opened.and_then(compress::decompress) {
+            Ok(decoder) => take(&mut Watched(decoder, &decoding)),
+            Err(error) => Err(corrupt(&name, error)),
+        };
+        result.map_err(|error| match (fetching.take(), decoding.take()) {
+            (Some(cause), _) => Error::stream("read", &name)(cause),
+            (None, Some(cause)) => corrupt(&name, cause),
+            (None, None) => error,
+        })
+    })
+    .await
+}
+
+/// Keeps a reader's error, to tell a failed download from damaged content.
+struct Watched<'a, R>(R, &'a Cell<Option<io::Error>>);
+
+impl<R: Read> Read for Watched<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| {
+            let copy = io::Error::new(error.kind(), error.to_string());
+            self.1.set(Some(error));
+            copy
+        })
+    }
 }

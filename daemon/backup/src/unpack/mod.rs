@@ -8,7 +8,8 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::format::manifest::{OWN_WAL, tablespace};
 use crate::format::tablespaces::TablespaceDirs;
-use crate::local::flush::{self, Flush};
+use crate::local::volume::start_writeback;
+use crate::progress::Meter;
 use crate::storage::{manifest, pipeline};
 use crate::{Error, Manifest, Repository, StoredFile};
 
@@ -22,6 +23,7 @@ pub(crate) async fn unpack(
     into: &Path,
     tablespaces: &TablespaceDirs,
     file: &StoredFile,
+    meter: &Meter,
 ) -> Result<(), Error> {
     let into = match file.name.as_str() {
         "base.tar" => into.to_owned(),
@@ -42,14 +44,14 @@ pub(crate) async fn unpack(
             }
         },
     };
+    let meter = meter.clone();
     let unpacking = pipeline::read_file(repository, backup, file, move |content| {
-        unpack_archive(content, &into).map_err(Error::file("unpack into", &into))
+        unpack_archive(content, &into, &meter).map_err(Error::file("unpack into", &into))
     });
     unpacking.await
 }
 
-fn unpack_archive(content: &mut dyn Read, into: &Path) -> std::io::Result<()> {
-    let flush = Flush::begin();
+fn unpack_archive(content: &mut dyn Read, into: &Path, meter: &Meter) -> std::io::Result<()> {
     let mut archive = tar::Archive::new(content);
     archive.set_preserve_permissions(true);
     archive.set_preserve_mtime(false);
@@ -57,13 +59,14 @@ fn unpack_archive(content: &mut dyn Read, into: &Path) -> std::io::Result<()> {
     for entry in archive.entries()? {
         let mut entry = entry?;
         let is_plain = entry.header().entry_type().is_file();
-        if is_plain && entry.size() >= flush::LARGE {
+        if is_plain && entry.size() >= LARGE_WRITE as u64 {
             let path = within(into, &entry.path()?)?;
-            flush.add_file(path.clone());
+
             let mode = entry.header().mode()?;
-            write_large(&mut entry, &path, mode)?;
+            write_large(&mut entry, &path, mode, meter)?;
             continue;
         }
+        meter.add(entry.size());
         if !entry.unpack_in(into)? {
             let reason = format!(
                 "archive entry {} points outside the destination",
@@ -95,15 +98,21 @@ pub(crate) fn within(into: &Path, name: &Path) -> std::io::Result<PathBuf> {
 }
 
 /// The tar library writes 8 KiB at a time, which takes twice as long.
-fn write_large(from: &mut impl Read, path: &Path, mode: u32) -> std::io::Result<()> {
+fn write_large(from: &mut impl Read, path: &Path, mode: u32, meter: &Meter) -> std::io::Result<()> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let mut options = std::fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(mode);
     let mut file = options.open(path)?;
     let mut buffer = vec![0; LARGE_WRITE];
+    let mut offset = 0;
     loop {
-        match from.read(&mut buffer)? {
-            0 => return Ok(()),
-            read => file.write_all(&buffer[..read])?,
+        let read = from.read(&mut buffer)?;
+        if read == 0 {
+            return Ok(());
         }
+        file.write_all(&buffer[..read])?;
+        start_writeback(&file, offset, read as u64);
+        meter.add(read as u64);
+        offset += read as u64;
     }
 }

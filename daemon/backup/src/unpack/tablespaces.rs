@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use cluster_core::model::backup::tablespace::{WORK_DIR_PREFIX, is_ignorable, work_dir};
 use rustix::fs::{Access, access};
 
+use crate::format::packed::{SUMMARY, Summary};
 use crate::format::tablespaces::{TABLESPACES, TablespaceDirs};
 use crate::local::dirs::{make_private, removed};
 use crate::local::layout::{self, Obstacle, nested_path};
@@ -91,6 +92,10 @@ async fn original_locations(
     repository: &Repository,
     backup: &Manifest,
 ) -> Result<TablespaceDirs, Error> {
+    if backup.packed.is_some() {
+        let summary: Summary = pipeline::read_document(repository, backup, SUMMARY).await?;
+        return Ok(parse(&summary.tablespace_map));
+    }
     let mut files = backup.files.iter();
     let base = files.find(|file| file.name == "base.tar");
     let object = base.and_then(|base| backup.objects(base).into_iter().next());

@@ -2,15 +2,16 @@
 //! hash. Writes nothing.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{self, Read};
 
 use cluster_host::error_chain;
 use tokio::time::Instant;
 
 use super::postgres_manifest::{self, PostgresManifest};
 use super::report::{Findings, Level};
-use crate::format::digest::HashingReader;
-use crate::format::manifest::{Manifest, StoredFile};
+use crate::blocks::{BASE, BLOCKS, LISTING};
+use crate::format::manifest::{Manifest, OWN_WAL, StoredFile, tablespace};
+use crate::format::packed::{FILE_LIST, SUMMARY};
 use crate::storage::chain::missing_ancestor;
 use crate::storage::manifest;
 use crate::storage::pipeline;
@@ -25,43 +26,47 @@ pub struct FilesResult {
     pub bytes: u64,
 }
 
-/// The contents of one tar archive.
-struct Unpacked {
+/// What one file of a backup holds.
+#[derive(Default)]
+struct Contents {
+    /// The sizes of the files in an archive.
     files: BTreeMap<String, u64>,
-    problem: Option<String>,
-    bytes: u64,
+    listed: Option<PostgresManifest>,
 }
 
 /// Reads every file of the backup and of its ancestors.
 pub async fn verify_files(repository: &Repository, backup: &Manifest) -> FilesResult {
     let began = Instant::now();
-    let mut result = verify_one(repository, backup).await;
+    let mut findings = Findings::new(Level::Files);
+    let mut bytes = Box::pin(verify_one(repository, backup, &mut findings)).await;
+    let mut ancestors = Vec::new();
     for id in backup.builds_on() {
-        let problem = match manifest::read(repository, backup.database, id).await {
+        match manifest::read(repository, backup.database, id).await {
             Ok(Some(ancestor)) => {
-                let ancestor_result = verify_one(repository, &ancestor).await;
-                result.bytes += ancestor_result.bytes;
-                result
-                    .findings
-                    .checked
-                    .extend(ancestor_result.findings.checked);
-                result
-                    .findings
-                    .problems
-                    .extend(ancestor_result.findings.problems);
-                continue;
+                bytes += Box::pin(verify_one(repository, &ancestor, &mut findings)).await;
+                ancestors.push(ancestor);
             }
-            Ok(None) => missing_ancestor(&backup.id, id),
-            Err(error) => error_chain(&error),
-        };
-        result.findings.problems.push(problem);
+            Ok(None) => findings.problems.push(missing_ancestor(&backup.id, id)),
+            Err(error) => findings.fail(&error),
+        }
     }
-    result.findings = result.findings.end(began.elapsed());
-    result
+    // The older formats have no index. Their chains are checked when they are restored.
+    if findings.problems.is_empty() && ancestors.first().unwrap_or(backup).packed.is_some() {
+        match Box::pin(blocks::check_chain(repository, &ancestors, backup)).await {
+            Ok(files) => findings
+                .checked
+                .push(format!("the index has every block of {files} files")),
+            Err(error) => findings.fail(&error),
+        }
+    }
+    FilesResult {
+        findings: findings.end(began.elapsed()),
+        bytes,
+    }
 }
 
-async fn verify_one(repository: &Repository, backup: &Manifest) -> FilesResult {
-    let mut findings = Findings::new(Level::Files);
+/// Returns the uncompressed bytes that were verified.
+async fn verify_one(repository: &Repository, backup: &Manifest, findings: &mut Findings) -> u64 {
     if let Some(stanza) = repository.stanza() {
         match stanza.verify().await {
             Ok(problems) => findings.problems.extend(problems),
@@ -69,129 +74,118 @@ async fn verify_one(repository: &Repository, backup: &Manifest) -> FilesResult {
         }
         let description = "pgbackrest verify: the checksum of every file in the repository";
         findings.checked.push(description.to_owned());
-        let bytes = backup.bytes();
-        return FilesResult { findings, bytes };
+        return backup.bytes();
     }
-    let mut bytes = 0;
-    let mut found = BTreeMap::new();
-    let mut listed = None;
+    let (mut bytes, mut found, problems_before) = (0, Contents::default(), findings.problems.len());
     for file in &backup.files {
-        let object = match file.pieces.len() {
-            0 => backup.object(&file.name),
-            pieces => format!("{} ({pieces} chunks)", backup.object(&file.name)),
-        };
-        let read = if file.name.ends_with(".tar") {
-            read_tar(repository, &object, backup, file).await
-        } else {
-            read_manifest(repository, &object, backup, file)
-                .await
-                .map(|(read, own)| {
-                    listed = own;
-                    read
-                })
-        };
-        match read {
-            Ok(read) => {
-                bytes += read.bytes;
-                if read.bytes != file.bytes {
-                    findings.problems.push(format!(
-                        "{object} has {} bytes, expected {}",
-                        read.bytes, file.bytes
-                    ));
-                }
-                let problem = read.problem.map(|reason| format!("{object}: {reason}"));
-                findings.problems.extend(problem);
-                found.extend(read.files);
+        match read(repository, backup, file).await {
+            Ok(contents) => {
+                bytes += file.bytes;
+                found.files.extend(contents.files);
+                found.listed = found.listed.or(contents.listed);
             }
-            Err(error) => findings.problems.push(error_chain(&error)),
+            Err(error) => findings.fail(&error),
         }
     }
-    let objects = backup.files.iter().map(|file| file.pieces.len().max(1));
+    if let Some(packed) = &backup.packed {
+        match blocks::check_packs(repository, backup).await {
+            Ok(()) => bytes += packed.bytes,
+            Err(error) => findings.fail(&error),
+        }
+    }
+    let objects = backup.stored_objects().len();
     findings.checked.push(format!(
-        "{} objects, {bytes} bytes, against their sizes and SHA-256",
-        objects.sum::<usize>()
+        "{objects} objects, {bytes} bytes, against their sizes and SHA-256"
     ));
-    let required: &[&str] = if backup.has_blocks() {
-        &blocks::FILES
-    } else {
-        &["base.tar", "backup_manifest"]
+    let required: &[&str] = match backup.packed {
+        Some(_) => &[SUMMARY, FILE_LIST, OWN_WAL],
+        None if backup.has_blocks() => &[LISTING, BASE, BLOCKS, OWN_WAL],
+        None => &[BASE, LISTING],
     };
-    for &name in required {
-        if !backup.files.iter().any(|file| file.name == name) {
-            findings
-                .problems
-                .push(format!("the manifest of {} lists no {name}", backup.id));
+    for name in required.iter().filter(|name| backup.file(name).is_err()) {
+        findings.blame(
+            &backup.id,
+            format!("the manifest of {} lists no {name}", backup.id),
+        );
+    }
+    if let Some(listed) = found.listed {
+        for problem in listed.problems {
+            findings.blame(&backup.id, problem);
+        }
+        if !backup.has_blocks() && findings.problems.len() == problems_before {
+            compare(findings, &backup.id, &listed.files, &found.files);
         }
     }
-    match listed {
-        // Its files exist only once the chain is restored, which checks each of them.
-        Some(listed) if backup.has_blocks() => findings.problems.extend(listed.problems),
-        Some(listed) => compare(&mut findings, &listed, &found),
-        None => {}
-    }
-    FilesResult { findings, bytes }
+    bytes
 }
 
-/// Compares `backup_manifest` with the archives' contents, provided that all of them could be read.
-fn compare(findings: &mut Findings, listed: &PostgresManifest, found: &BTreeMap<String, u64>) {
-    findings.problems.extend(listed.problems.iter().cloned());
-    if !findings.problems.is_empty() {
-        return;
-    }
-    for (path, size) in &listed.files {
-        match found.get(path) {
-            Some(found) if found == size => {}
-            Some(found) => findings.problems.push(format!(
-                "{path} has {found} bytes, but backup_manifest lists {size}"
-            )),
-            None => findings.problems.push(format!(
-                "{path} is listed in backup_manifest but missing from the backup"
-            )),
-        }
+/// Compares `backup_manifest` with the archives' contents.
+fn compare(
+    findings: &mut Findings,
+    id: &str,
+    listed: &BTreeMap<String, u64>,
+    found: &BTreeMap<String, u64>,
+) {
+    for (path, size) in listed {
+        let problem = match found.get(path) {
+            Some(found) if found == size => continue,
+            Some(found) => format!("{path} has {found} bytes, but backup_manifest lists {size}"),
+            None => format!("{path} is listed in backup_manifest but missing from the backup"),
+        };
+        findings.blame(id, problem);
     }
     findings.checked.push(format!(
         "PostgreSQL's backup_manifest: its checksum, {} files by name and size",
-        listed.files.len()
+        listed.len()
     ));
 }
 
-async fn read_tar(
+async fn read(
     repository: &Repository,
-    object: &str,
     backup: &Manifest,
     file: &StoredFile,
-) -> Result<Unpacked, Error> {
-    let folder = match file.name.strip_suffix(".tar") {
-        Some("base") | None => String::new(),
-        Some("pg_wal") => "pg_wal/".to_owned(),
-        Some(tablespace) => format!("pg_tblspc/{tablespace}/"),
-    };
-    let (name, has_files) = (object.to_owned(), file.name != blocks::BLOCKS);
+) -> Result<Contents, Error> {
+    let (name, expected, of) = (file.name.clone(), file.bytes, backup.clone());
     let read = pipeline::read_file(repository, backup, file, move |content| {
-        let mut counted = HashingReader::new(content);
-        let mut files = BTreeMap::new();
-        let unpacked = if has_files {
-            entries(&mut counted, &folder, &mut files)
-        } else {
-            Ok(())
-        };
-        // Drain the rest, so that the hash covers the whole file.
-        let rest = std::io::copy(&mut counted, &mut std::io::sink());
-        rest.map_err(Error::stream("read", &name))?;
-        Ok(Unpacked {
-            files,
-            problem: unpacked.err().map(|error| error.to_string()),
-            bytes: counted.end().bytes,
-        })
+        let parsed = parse(content, &name, expected, &of);
+        parsed.map_err(|error| pipeline::corrupt(&of.piece_object(&name, None), error))
     });
     read.await
+}
+
+fn parse(
+    content: &mut dyn Read,
+    name: &str,
+    expected: u64,
+    backup: &Manifest,
+) -> io::Result<Contents> {
+    let (mut content, mut contents) = (content.take(u64::MAX), Contents::default());
+    let folder = match name {
+        BASE => Some(String::new()),
+        OWN_WAL => Some("pg_wal/".to_owned()),
+        _ => tablespace(name).map(|oid| format!("pg_tblspc/{oid}/")),
+    };
+    if let Some(folder) = folder {
+        entries(&mut content, &folder, &mut contents.files)?;
+    } else if name == LISTING {
+        let mut text = Vec::new();
+        content.read_to_end(&mut text)?;
+        contents.listed = Some(postgres_manifest::read(&text, backup));
+    }
+    io::copy(&mut content, &mut io::sink())?;
+    match u64::MAX - content.limit() {
+        bytes if bytes == expected => Ok(contents),
+        bytes => Err(io::Error::other(format!(
+            "it has {bytes} bytes, expected {expected}"
+        ))),
+    }
 }
 
 fn entries(
     content: &mut dyn Read,
     folder: &str,
     files: &mut BTreeMap<String, u64>,
-) -> std::io::Result<()> {
+) -> io::Result<()> {
     for entry in tar::Archive::new(content).entries()? {
         let entry = entry?;
         if entry.header().entry_type().is_file() {
@@ -201,28 +195,4 @@ fn entries(
         }
     }
     Ok(())
-}
-
-async fn read_manifest(
-    repository: &Repository,
-    object: &str,
-    backup: &Manifest,
-    file: &StoredFile,
-) -> Result<(Unpacked, Option<PostgresManifest>), Error> {
-    let is_postgres_manifest = file.name == "backup_manifest";
-    let (name, of) = (object.to_owned(), backup.clone());
-    let read = pipeline::read_file(repository, backup, file, move |content| {
-        let mut text = Vec::new();
-        content
-            .read_to_end(&mut text)
-            .map_err(Error::stream("read", &name))?;
-        let listed = is_postgres_manifest.then(|| postgres_manifest::read(&text, &of));
-        let read = Unpacked {
-            files: BTreeMap::new(),
-            problem: None,
-            bytes: text.len() as u64,
-        };
-        Ok((read, listed))
-    });
-    read.await
 }

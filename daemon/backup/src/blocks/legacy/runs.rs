@@ -3,11 +3,11 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use super::listing::{self, Listing};
-use super::{BASE, BLOCKS, CHUNK, LISTING, NEVER_INHERITED};
+use crate::blocks::listing::{self, Listing};
+use crate::blocks::{BASE, BLOCKS, CHUNK, LISTING, NEVER_INHERITED};
 use crate::format::manifest;
 use crate::storage::pipeline;
-use crate::{Error, Manifest, Repository, StoredFile};
+use crate::{Error, Manifest, Repository};
 
 /// Consecutive bytes of one file.
 pub(super) struct Run<'a> {
@@ -101,10 +101,5 @@ pub(super) async fn listing(
 ) -> Result<Arc<Listing>, Error> {
     let failed = Error::stream("read", &backup.object(LISTING));
     let read = |content: &mut dyn Read| listing::read(content).map(Arc::new).map_err(failed);
-    pipeline::read_file(repository, backup, stored(backup, LISTING)?, read).await
-}
-
-pub(super) fn stored<'a>(backup: &'a Manifest, name: &str) -> Result<&'a StoredFile, Error> {
-    let found = backup.files.iter().find(|file| file.name == name);
-    found.ok_or_else(|| Error::Refused(format!("backup {} has no {name}", backup.id)))
+    pipeline::read_file(repository, backup, backup.file(LISTING)?, read).await
 }

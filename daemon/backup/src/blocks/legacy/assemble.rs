@@ -4,15 +4,16 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::Arc;
 
-use super::listing::{Content, Listing};
 use super::runs::{self, Run};
-use super::{BASE, CHUNK, LISTING, failed, for_each_chunk};
+use crate::blocks::listing::{Content, Listing};
+use crate::blocks::{BASE, CHUNK, LISTING, failed, for_each_chunk};
 use crate::format::manifest;
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::dirs::make_private;
-use crate::local::flush;
-use crate::local::flush::Flush;
+use crate::local::volume::start_writeback;
+use crate::progress::Meter;
 use crate::storage::pipeline;
 use crate::unpack::tablespaces;
 use crate::unpack::{unpack, within};
@@ -25,17 +26,22 @@ pub(crate) async fn assemble(
     backup: &Manifest,
     into: &Path,
     tablespace_dirs: &TablespaceDirs,
+    meter: &Meter,
 ) -> Result<(), Error> {
+    let base = backup.file(BASE)?;
+    if !backup.has_blocks() {
+        for file in &backup.files {
+            unpack(repository, backup, into, tablespace_dirs, file, meter).await?;
+        }
+        return Ok(());
+    }
     // With the links in place, one kind of path reaches every file.
     make_private(&into.join("pg_tblspc"))?;
     tablespaces::link(tablespace_dirs, into)?;
     let root = into.to_owned();
-    pipeline::read_file(
-        repository,
-        backup,
-        runs::stored(backup, BASE)?,
-        move |content| unpack_base(content, &root).map_err(failed("unpack into", &root)),
-    )
+    pipeline::read_file(repository, backup, base, move |content| {
+        unpack_base(content, &root).map_err(failed("unpack into", &root))
+    })
     .await?;
     for name in [LISTING, manifest::OWN_WAL] {
         unpack(
@@ -43,22 +49,34 @@ pub(crate) async fn assemble(
             backup,
             into,
             tablespace_dirs,
-            runs::stored(backup, name)?,
+            backup.file(name)?,
+            meter,
         )
         .await?;
     }
 
     let files = runs::listing(repository, backup).await?;
     let chain: Vec<&Manifest> = ancestors.iter().chain([backup]).collect();
-    let (root, flush) = (into.to_owned(), Flush::begin());
-    runs::replay(repository, &chain, &files, move |run| {
-        write(run, &root, &flush)
-    })
-    .await?;
+    write_chain(repository, &chain, &files, into, meter).await?;
 
     let (root, id) = (into.to_owned(), backup.id.clone());
     let checked = tokio::task::spawn_blocking(move || check(&id, &files, &root)).await;
     checked.map_err(|_| Error::Aborted("a restore"))?
+}
+
+/// Writes what `chain` has of `files` into existing directories.
+pub(in crate::blocks) async fn write_chain(
+    repository: &Repository,
+    chain: &[&Manifest],
+    files: &Arc<Listing>,
+    into: &Path,
+    meter: &Meter,
+) -> Result<(), Error> {
+    let (root, meter) = (into.to_owned(), meter.clone());
+    runs::replay(repository, chain, files, move |run| {
+        write(run, &root, &meter)
+    })
+    .await
 }
 
 /// The tar library would refuse to follow the tablespace links.
@@ -81,14 +99,17 @@ fn open(path: &Path, mode: u32) -> io::Result<File> {
     options.mode(mode & 0o777 | 0o600).open(path)
 }
 
-fn write(run: Run<'_>, root: &Path, flush: &Flush) -> io::Result<()> {
+fn write(run: Run<'_>, root: &Path, meter: &Meter) -> io::Result<()> {
     let path = within(root, Path::new(run.path))?;
     let file = open(&path, run.mode)?;
-    if run.content.limit() >= flush::LARGE {
-        flush.add_file(path);
-    }
+
     for_each_chunk(run.content, run.buffer, |offset, chunk| {
-        file.write_all_at(chunk, run.offset + offset)
+        file.write_all_at(chunk, run.offset + offset)?;
+        if chunk.len() == CHUNK {
+            start_writeback(&file, run.offset + offset, CHUNK as u64);
+        }
+        meter.add(chunk.len() as u64);
+        Ok(())
     })
     .map(drop)
 }

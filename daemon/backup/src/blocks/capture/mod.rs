@@ -1,0 +1,415 @@
+//! Streams a data directory in backup mode to the repository.
+
+mod archives;
+mod packs;
+mod pages;
+mod parent;
+mod scan;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use cluster_host::atomic_file::Options;
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use super::cache::{self, Destination};
+use super::source::{Tree, database_of};
+use super::{CONTROL, failed};
+use crate::format::manifest::{FileChunk, Layer, OWN_WAL, PACKED_FORMAT};
+use crate::format::names;
+use crate::format::packed::{Database, FILE_LIST, SUMMARY, Summary, WalRange};
+use crate::local::dirs::removed;
+use crate::progress::Meter;
+use crate::storage::chunks::{self, FileWriter, Uploaded};
+use crate::storage::tasks::{ABORTED, Queue, blocking};
+use crate::unpack::tablespaces;
+use crate::{Error, Manifest, Repository, StoredFile};
+use archives::{Archiver, Archives};
+use packs::{Documents, Packer};
+use pages::Pages;
+pub use pages::Scan;
+use parent::Parent;
+use scan::Scanner;
+
+/// One attempt at a backup.
+pub struct Capture {
+    documents: Documents,
+    backup: Manifest,
+    /// `None` for format 1.
+    parent: Option<Parent>,
+}
+
+/// A backup that lacks only what the end of backup mode provides.
+pub struct Scanned {
+    capture: Box<Capture>,
+    tree: Tree,
+    control: Vec<u8>,
+    rest: Rest,
+}
+
+enum Rest {
+    /// The task that is storing the last packs.
+    Packs(Queue<Manifest>),
+    Archives(Box<Archives>),
+}
+
+/// The server's state at the end of backup mode.
+#[derive(Debug)]
+pub struct Ended {
+    /// The content of `backup_label`.
+    pub label: String,
+    /// The content of `tablespace_map`.
+    pub tablespace_map: String,
+    /// From the start of the backup to where it becomes consistent, oldest first.
+    pub wal_ranges: Vec<WalRange>,
+    /// The archive of that WAL.
+    pub wal: Uploaded,
+    /// Names by OID.
+    pub databases: BTreeMap<u32, String>,
+    /// See [`Manifest::ended_unix_ms`].
+    pub ended_unix_ms: i64,
+}
+
+impl Capture {
+    /// Starts a backup on the chain that `template` names. `known` has manifests that need not be read.
+    ///
+    /// # Errors
+    /// Fails on a store error, or if the chain's index is neither readable nor kept locally.
+    pub async fn begin(
+        to: &Destination,
+        template: Manifest,
+        known: &[Manifest],
+    ) -> Result<Capture, Error> {
+        let backup = Box::pin(chunks::begin(&to.writer, template)).await?;
+        Box::pin(Capture::add_layer(to, backup, known)).await
+    }
+
+    /// Continues the backup that [`Destination::interrupted`] returned.
+    ///
+    /// # Errors
+    /// As for [`Self::begin`], or an object of an earlier attempt is gone.
+    pub async fn resume(
+        to: &Destination,
+        interrupted: Manifest,
+        known: &[Manifest],
+    ) -> Result<Capture, Error> {
+        require_objects(&to.reader, &interrupted).await?;
+        Box::pin(Capture::add_layer(to, interrupted, known)).await
+    }
+
+    /// Starts a full backup that every release reads. It can be neither marked nor resumed.
+    pub async fn begin_tar(to: &Destination, mut template: Manifest) -> Result<Capture, Error> {
+        template.findings.clear();
+        Capture::new(
+            to,
+            Box::pin(chunks::begin(&to.writer, template)).await?,
+            None,
+        )
+    }
+
+    fn new(to: &Destination, backup: Manifest, parent: Option<Parent>) -> Result<Capture, Error> {
+        let documents = Documents {
+            to: to.clone(),
+            key: chunks::data_key(&backup)?,
+            copies: None,
+        };
+        Ok(Capture {
+            documents,
+            backup,
+            parent,
+        })
+    }
+
+    async fn add_layer(
+        to: &Destination,
+        mut backup: Manifest,
+        known: &[Manifest],
+    ) -> Result<Capture, Error> {
+        let (parent, can_read) = tokio::join!(
+            Box::pin(Parent::open(to, &backup, known)),
+            can_read(&to.reader, &backup)
+        );
+        backup.format = PACKED_FORMAT;
+        backup
+            .packed
+            .get_or_insert_default()
+            .layers
+            .push(Layer::default());
+        let mut capture = Capture::new(to, backup, Some(parent?))?;
+        capture.documents.copies = (!can_read).then(|| to.dir(&capture.backup.id));
+        // Durable, so that no later attempt uses this one's object names.
+        cache::save_manifest(to.journal(), &capture.backup, Options::private()).await?;
+        Ok(capture)
+    }
+
+    /// The backup as far as it is known.
+    pub fn manifest(&self) -> &Manifest {
+        &self.backup
+    }
+
+    /// Starts a file of this attempt, which may be written during the scan.
+    pub fn file(&self, name: &str) -> Result<FileWriter, Error> {
+        self.documents.to.writer.require_writable()?;
+        Ok(FileWriter::new(
+            &self.documents.to.writer,
+            &self.backup,
+            name,
+        ))
+    }
+
+    /// Reads the data directory.
+    ///
+    /// # Errors
+    /// [`Error::InvalidPage`] for a damaged page; the files; the store; a damaged index.
+    pub async fn scan(self, scan: Scan, meter: &Meter) -> Result<Scanned, Error> {
+        let mut capture = Box::new(self);
+        let (source, control) = (scan.source.clone(), scan.source.data.join(CONTROL));
+        let tree = blocking(move || source.tree()).await?;
+        meter.set_total(tree.list.files.iter().map(|file| file.size).sum());
+        let pages = Pages {
+            scan,
+            finding: OnceLock::new(),
+        };
+        let (tree, rest) = match capture.parent.take() {
+            Some(parent) => Box::pin(capture.write_layer(parent, tree, pages, meter)).await?,
+            None => capture.write_archives(tree, pages, meter).await?,
+        };
+        // Last: its minimum recovery point is where a standby's backup becomes consistent.
+        let control =
+            blocking(move || pages::read_control(&control).map_err(failed("read", &control)))
+                .await?;
+        Ok(Scanned {
+            capture,
+            tree,
+            control,
+            rest,
+        })
+    }
+
+    async fn write_layer(
+        &self,
+        parent: Parent,
+        mut tree: Tree,
+        pages: Pages,
+        meter: &Meter,
+    ) -> Result<(Tree, Rest), Error> {
+        let mut files = std::mem::take(&mut tree.list.files);
+        files.retain(|file| {
+            let before = parent.list.file(&file.path);
+            let same = before.filter(|before| file.stamp.is_some() && before.stamp == file.stamp);
+            tree.list.files.extend(same.cloned());
+            same.is_none()
+        });
+        drop(parent.list);
+        meter.skip(tree.list.files.iter().map(|file| file.size).sum());
+        let bytes = files.iter().map(|file| file.size).sum();
+        let (mut packer, (to_packer, batches)) = (Queue::new(1), mpsc::channel(1));
+        packer.spawn(
+            Packer::new(
+                self.documents.clone(),
+                self.backup.clone(),
+                bytes,
+                meter.clone(),
+            )
+            .run(batches),
+        );
+        let scanner = Scanner {
+            pages,
+            files,
+            legacy: parent.legacy,
+            key: self.documents.key.clone(),
+            meter: meter.clone(),
+        };
+        let read = scanner
+            .run(&self.documents.to.writer, parent.layers, to_packer)
+            .await;
+        if let Err(Error::Aborted(_)) = read {
+            // The packer has the cause.
+            packer.pop().await?;
+        }
+        tree.list.files.extend(read?);
+        tree.list
+            .files
+            .sort_by(|one, other| one.path.cmp(&other.path));
+        Ok((tree, Rest::Packs(packer)))
+    }
+
+    async fn write_archives(
+        &self,
+        tree: Tree,
+        pages: Pages,
+        meter: &Meter,
+    ) -> Result<(Tree, Rest), Error> {
+        let waiting = Arc::new(());
+        let archiver = Archiver {
+            pages,
+            meter: meter.clone(),
+            caller: Arc::downgrade(&waiting),
+        };
+        let (repository, backup) = (self.documents.to.writer.clone(), self.backup.clone());
+        blocking(move || {
+            let archives = archiver.run(&repository, &backup, &tree)?;
+            Ok((tree, Rest::Archives(Box::new(archives))))
+        })
+        .await
+    }
+
+    async fn store_document(
+        &self,
+        name: &str,
+        content: &impl Serialize,
+    ) -> Result<Uploaded, Error> {
+        let object = self.backup.piece_object(name, None);
+        let text = serde_json::to_vec(content)
+            .map_err(io::Error::from)
+            .map_err(Error::stream("store", &object))?;
+        let bytes = text.len() as u64;
+        let piece = Box::pin(self.documents.clone().store(object, text)).await?;
+        Ok(Uploaded {
+            file: StoredFile::of(
+                name,
+                vec![FileChunk {
+                    bytes,
+                    sha256: piece.sha256,
+                }],
+            ),
+            stored: vec![piece.stored],
+        })
+    }
+
+    async fn complete(&self, backup: &Manifest) -> Result<(), Error> {
+        let Documents { to, copies, .. } = &self.documents;
+        if backup.layers().len() > 1 {
+            // A prune may have been under way when this attempt began.
+            require_objects(&to.reader, backup).await?;
+        }
+        if let Some(dir) = copies {
+            cache::save_manifest(dir.join(names::MANIFEST), backup, Options::private()).await?;
+        }
+        // First, because a backup that has a manifest must never be resumed.
+        removed(&to.journal(), std::fs::remove_file(to.journal()))?;
+        chunks::complete(&to.writer, backup).await
+    }
+}
+
+impl Scanned {
+    /// Stores the remaining files, and then the manifest.
+    ///
+    /// # Errors
+    /// [`Error::TablespacesChanged`]; the store.
+    pub async fn finish(self, ended: Ended) -> Result<Manifest, Error> {
+        let Scanned {
+            capture,
+            tree,
+            control,
+            rest,
+        } = self;
+        if !tablespaces::parse(&ended.tablespace_map)
+            .keys()
+            .eq(&tree.tablespaces)
+        {
+            return Err(Error::TablespacesChanged);
+        }
+        let (Some(&first), Some(&last)) = (ended.wal_ranges.first(), ended.wal_ranges.last())
+        else {
+            return Err(Error::Refused("the backup covers no WAL".to_owned()));
+        };
+        let summary = Summary {
+            label: ended.label,
+            tablespace_map: ended.tablespace_map,
+            control: hex::encode(&control),
+            wal_ranges: ended.wal_ranges,
+            databases: databases(&tree, ended.databases),
+        };
+        let (mut backup, files) = match rest {
+            Rest::Packs(mut packer) => {
+                let (backup, summary, list) = tokio::try_join!(
+                    packer.pop(),
+                    capture.store_document(SUMMARY, &summary),
+                    capture.store_document(FILE_LIST, &tree.list),
+                )?;
+                let mut backup = backup.ok_or(ABORTED)?;
+                backup.packed.get_or_insert_default().sizes =
+                    restored_sizes(&tree, ended.wal.file.bytes);
+                (backup, vec![summary, list])
+            }
+            Rest::Archives(archives) => (
+                capture.backup.clone(),
+                blocking(move || archives.finish(&summary, &control)).await?,
+            ),
+        };
+        for Uploaded { file, stored } in files.into_iter().chain([ended.wal]) {
+            if let Some(packed) = &mut backup.packed {
+                packed.stored.insert(file.name.clone(), stored);
+            }
+            backup.files.push(file);
+        }
+        (backup.timeline, backup.start, backup.end) = (last.timeline, first.start, last.end);
+        backup.ended_unix_ms = ended.ended_unix_ms;
+        Box::pin(capture.complete(&backup)).await?;
+        Ok(backup)
+    }
+}
+
+fn databases(tree: &Tree, names: BTreeMap<u32, String>) -> Vec<Database> {
+    let mut sizes = BTreeMap::new();
+    for file in &tree.list.files {
+        *sizes.entry(database_of(&file.path)).or_insert(0) += file.size;
+    }
+    let database = |(oid, name)| Database {
+        oid,
+        name,
+        bytes: sizes.get(&Some(oid)).copied().unwrap_or(0),
+    };
+    names.into_iter().map(database).collect()
+}
+
+fn restored_sizes(tree: &Tree, wal_bytes: u64) -> BTreeMap<String, u64> {
+    let mut sizes = BTreeMap::from([(OWN_WAL.to_owned(), wal_bytes)]);
+    sizes.extend(tree.tablespaces.iter().map(|oid| (format!("{oid}.tar"), 0)));
+    for file in &tree.list.files {
+        *sizes.entry(tree.archive_of(&file.path).0).or_default() += file.size;
+    }
+    sizes
+}
+
+/// False with put-only credentials, without a private key, and in doubt.
+async fn can_read(reader: &Repository, backup: &Manifest) -> bool {
+    match &backup.key {
+        Some(key) => reader.open_key(backup.database, key).await.is_ok(),
+        None => reader.size(&backup.object(FILE_LIST)).await.is_ok(),
+    }
+}
+
+/// Checks that the objects and the data key of an unfinished backup exist, if the credentials allow it.
+async fn require_objects(reader: &Repository, backup: &Manifest) -> Result<(), Error> {
+    let refuse = |reason: String| {
+        Err(Error::Refused(format!(
+            "unfinished backup {} {reason}",
+            backup.id
+        )))
+    };
+    let present: BTreeMap<String, u64> = match reader
+        .list_sizes(&names::of_backup(backup.database, &backup.id, ""))
+        .await
+    {
+        Err(error) if error.is_denied() => return Ok(()),
+        listed => listed?.into_iter().collect(),
+    };
+    for (name, bytes) in backup.stored_objects() {
+        if present.get(&name) != bytes.as_ref() {
+            return refuse(format!("has lost {name}"));
+        }
+    }
+    if let Some(key) = &backup.key
+        && reader
+            .list(&names::wrapped_keys(backup.database, key))
+            .await?
+            .is_empty()
+    {
+        return refuse("has lost its data key".to_owned());
+    }
+    Ok(())
+}
