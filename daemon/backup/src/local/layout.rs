@@ -198,9 +198,7 @@ impl Layout {
                 continue;
             }
             let below = entries(&path)?.into_iter();
-            let below = below.filter(|(path, kind)| {
-                (kind.is_dir() || kind.is_symlink()) && !has_prefix(path, "pgsql_tmp")
-            });
+            let below = below.filter(|(path, _)| !has_prefix(path, "pgsql_tmp"));
             pending.extend(below.map(|(path, _)| path));
             found.extend(is_mount_point(&path).then_some(Obstacle::Mount(path)));
         }
@@ -251,11 +249,9 @@ pub fn is_essential(path: &Path) -> bool {
 
 /// A restore by another tool may leave only `archive_status`, and a manual move only the segments.
 fn has_wal(directory: &Path) -> io::Result<bool> {
-    let is_segment = |(path, _): &(PathBuf, fs::FileType)| has_prefix(path, "0");
-    Ok(
-        directory.join("archive_status").try_exists()?
-            || entries(directory)?.iter().any(is_segment),
-    )
+    let is_segment = |entry: fs::DirEntry| has_prefix(&entry.path(), "0");
+    Ok(directory.join("archive_status").try_exists()?
+        || if_resolves(fs::read_dir(directory))?.is_some_and(|all| all.flatten().any(is_segment)))
 }
 
 /// Where `entry` leads, if it is a link or a mount point.
@@ -274,12 +270,15 @@ fn links_by_oid(directory: &Path) -> io::Result<TablespaceDirs> {
     Ok(links)
 }
 
+/// The subdirectories and links. Files are left out, because there may be hundreds of thousands.
 /// A running server may remove the directory or its entries at any time.
 fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, fs::FileType)>> {
     let mut found = Vec::new();
     for entry in if_resolves(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        found.extend(if_resolves(entry.file_type())?.map(|kind| (entry.path(), kind)));
+        let kind =
+            if_resolves(entry.file_type())?.filter(|kind| kind.is_dir() || kind.is_symlink());
+        found.extend(kind.map(|kind| (entry.path(), kind)));
     }
     Ok(found)
 }

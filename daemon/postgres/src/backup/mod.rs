@@ -84,7 +84,8 @@ impl Postgres {
             .await?;
         // The server silently omits a tablespace that has vanished meanwhile.
         self.volumes().require_all().await?;
-        read_manifest(path)
+        let path = path.to_owned();
+        durable_file::blocking(move || read_manifest(&path)).await?
     }
 }
 
@@ -222,18 +223,22 @@ fn is_whole(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> bool 
     bounds.is_some_and(|(start, end)| start.0.saturating_add(segment) <= end.0)
 }
 
+/// The file list is skipped while parsing, because it grows with the database.
+#[derive(serde::Deserialize)]
+struct WalRanges {
+    #[serde(rename = "WAL-Ranges", default)]
+    ranges: Vec<serde_json::Value>,
+}
+
 fn read_manifest(path: &Path) -> Result<BaseBackup, Error> {
     let invalid = |why: &str| Error::InvalidCopy {
         why: format!("{MANIFEST}: {why}"),
     };
-    let text = durable_file::read(&path.join(MANIFEST))?.ok_or_else(|| invalid("is missing"))?;
-    let document: serde_json::Value =
-        serde_json::from_str(&text).map_err(|error| invalid(&error.to_string()))?;
+    let file =
+        std::fs::File::open(path.join(MANIFEST)).map_err(|error| invalid(&error.to_string()))?;
+    let WalRanges { mut ranges } = serde_json::from_reader(std::io::BufReader::new(file))
+        .map_err(|error| invalid(&error.to_string()))?;
     // PostgreSQL lists the newest timeline first.
-    let mut ranges = document["WAL-Ranges"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
     ranges.sort_by_key(|range| range["Timeline"].as_u64());
     let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
         return Err(invalid("lists no WAL ranges"));
