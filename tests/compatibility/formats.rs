@@ -108,7 +108,6 @@ formats! {
     postgres_imported: postgres::Imported, Extensible;
 
     backup_manifest: backup::Manifest, Extensible;
-    backup_unfinished: backup::storage::chunks::BackupUpload, Extensible;
     backup_pin: backup::storage::holds::Pin, Extensible;
     backup_lease: backup::storage::holds::Lease, Extensible;
     backup_prune_record: backup::retention::prune::Record, Extensible;

@@ -73,8 +73,12 @@ pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
             };
             return schedule::unschedule(context, slot, &change).await;
         }
-        Kind::Backup
-        | Kind::Verify
+        Kind::Backup => {
+            backup::cancel(context, &status, open, reason).await?;
+            let text = format!("the {} is cancelled", open.description);
+            return context.write(&cancelled(&open.description, &text));
+        }
+        Kind::Verify
         | Kind::Prune
         | Kind::Scrub
         | Kind::Promotion

@@ -154,6 +154,9 @@ pub enum Error {
         /// The cause.
         reason: String,
     },
+    /// The server no longer has the WAL that a running backup needs.
+    #[error("could not copy the backup's WAL: {0}")]
+    WalLost(String),
     /// A snapshot file is damaged or incomplete.
     #[error("{} is damaged: {reason}", path.display())]
     BadSnapshot {

@@ -7,7 +7,7 @@
 //!
 //! The modules are layers, and each imports only from those before it: `error`, `progress`, `format`, `local`,
 //! `codec`, `storage`, `wal`, `unpack`, `blocks`, `restore`, and then `mirror`, `retention`,
-//! `snapshot` and `verify`.
+//! `snapshot`, `take` and `verify`.
 
 pub mod blocks;
 pub mod codec;
@@ -20,6 +20,7 @@ pub mod restore;
 pub mod retention;
 pub mod snapshot;
 pub mod storage;
+pub mod take;
 pub mod unpack;
 pub mod verify;
 pub mod wal;

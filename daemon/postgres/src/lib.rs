@@ -46,7 +46,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use cluster_host::user::Owner;
 
 pub use analyze::{AnalyzePass, InheritedCounts, analyze_tables, stop_analyze};
-pub use backup::BaseBackup;
+pub use backup::{BaseBackup, mode::BackupMode};
 pub use cluster_host::Secret;
 pub use conf::ConfigFiles;
 pub use conf::builtin_tls::BuiltInCertificates;

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_backup::Manifest;
 use cluster_backup::format::restore_messages::{Planned, RunningSandbox};
+use cluster_backup::take::messages::Stored;
+pub use cluster_backup::take::policy::RequestedBackupType;
 use cluster_core::model::backup::restore::RestoreTarget;
 use cluster_core::model::operations::open::ManualJob;
+use cluster_core::model::progress::Progress;
 use cluster_core::model::text::shortened;
 use cluster_core::model::{CataloguedBackup, MemberName, RunKind};
 use cluster_host::clock::now_unix_ms;
@@ -23,9 +25,11 @@ pub trait BackupControl: Send + Sync {
         &self,
         by: &str,
         backup_type: RequestedBackupType,
-    ) -> Result<Manifest, BackupError>;
+    ) -> Result<Stored, BackupError>;
+    /// Stops the running backup. Returns false if there is none that can be cancelled.
+    async fn cancel(&self, by: &str) -> bool;
     /// Returns the progress of the running backup.
-    fn progress(&self) -> Option<BackupProgress>;
+    fn progress(&self) -> Option<Progress>;
     /// Returns the member that must take the backup, if only one currently can.
     fn required_member(&self) -> Option<MemberName>;
     /// Lists the backups in the repository.
@@ -77,15 +81,6 @@ impl Drop for RunningJob {
     }
 }
 
-/// Progress of a base backup, in uncompressed bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BackupProgress {
-    /// Bytes stored so far.
-    pub stored_bytes: u64,
-    /// The estimated total; 0 if unknown.
-    pub total_bytes: u64,
-}
-
 /// The result of listing backups.
 #[derive(Clone, Debug)]
 pub struct ListedBackups {
@@ -97,19 +92,6 @@ pub struct ListedBackups {
     pub conditions: cluster_backup::storage::usability::Conditions,
     /// Set if the repository could not be read; `backups` then comes from the replicated catalog.
     pub read_error: Option<String>,
-}
-
-/// The requested type of backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestedBackupType {
-    /// Full or incremental, according to the settings.
-    Auto,
-    /// A full backup, regardless of the settings.
-    Full,
-    /// The changes since the latest full backup.
-    Differential,
-    /// The changes since the latest backup of any type.
-    Incremental,
 }
 
 /// Point-in-time recovery operations on this member.

@@ -16,7 +16,11 @@ pub enum BackupError {
     Postgres(#[from] cluster_postgres::Error),
     /// Copying the data directory failed.
     #[error(transparent)]
-    Capture(anyhow::Error),
+    Capture(#[from] cluster_backup::take::messages::Failure),
+    #[error("the standby was promoted during the backup")]
+    Promoted,
+    #[error("the backup was cancelled by {0}")]
+    Cancelled(String),
     #[error("could not read WAL segment {segment}")]
     ReadSegment {
         segment: String,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cluster_backup::Manifest;
+use cluster_backup::take::messages::Stored;
 use cluster_core::model::BackupOutcome;
 use cluster_core::model::cluster::history::stored_text::NOT_VERIFIED;
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
@@ -77,7 +77,8 @@ impl Protector {
         &self,
         settings: &RecoverySettings,
     ) -> Result<(String, Option<u64>), ProtectionError> {
-        let Manifest { id, database, .. } = self.full_backup().await?;
+        let stored = self.full_backup().await?;
+        let (id, database) = (stored.entry.id, stored.database);
         let settings = RecoverySettings {
             verify_level: VerifyLevel::Start,
             ..settings.clone()
@@ -97,7 +98,7 @@ impl Protector {
     }
 
     /// Waits for its turn, because the migration may just have started a scheduled backup.
-    async fn full_backup(&self) -> Result<Manifest, BackupError> {
+    async fn full_backup(&self) -> Result<Stored, BackupError> {
         let deadline = Instant::now() + BUSY_TIMEOUT;
         loop {
             match self.backups.create(ACTOR, RequestedBackupType::Full).await {

@@ -14,7 +14,7 @@ use super::error::BackupError;
 #[derive(Debug)]
 pub struct LazyRepository {
     location: String,
-    options: Options,
+    pub(super) options: Options,
     opened: Mutex<Option<Opened>>,
 }
 

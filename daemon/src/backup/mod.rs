@@ -89,6 +89,8 @@ pub struct BackupContext {
     pub options: cluster_backup::Options,
     /// Options for reading from it.
     pub read_options: cluster_backup::Options,
+    /// Path of `clusterd-backup`.
+    pub binary: PathBuf,
     /// Interval for uploading the current partial segment; zero archives only complete segments.
     pub stream_interval: Duration,
     /// The daemon's state directory.
@@ -168,10 +170,18 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         runtime: runtime.handle().clone(),
         backup_lock: context.backup_lock,
         catalog_updates: Arc::default(),
-        meter: Arc::default(),
+        binary: context.binary,
+        progress: watch::Sender::default(),
+        cancelled_by: watch::Sender::default(),
+        failure: watch::Sender::default(),
         jobs: watch::Sender::default(),
     };
-    backups.runtime.spawn(backups.clone().clear_left_over());
+    let postgres = backups.postgres.clone();
+    runtime.spawn_blocking(move || {
+        if let Err(error) = postgres.state_dir().remove_backup_spool() {
+            tracing::warn!(%error, "could not remove the backup spool of an earlier release");
+        }
+    });
     std::thread::Builder::new()
         .name("clusterd-backup".to_owned())
         .spawn(move || {

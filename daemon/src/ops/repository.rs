@@ -166,6 +166,14 @@ impl RepositoryOperations {
         })
     }
 
+    pub async fn cancel(&self, by: &str) -> Result<(), OpError> {
+        if self.backups()?.cancel(by).await {
+            Ok(())
+        } else {
+            Err(self.refusal("no backup that can be cancelled is running"))
+        }
+    }
+
     fn backups(&self) -> Result<&dyn BackupControl, OpError> {
         let backups = self.backups.as_deref();
         backups.ok_or_else(|| no_repository(&self.cluster))

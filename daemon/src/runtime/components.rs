@@ -80,6 +80,7 @@ impl<'a> Components<'a> {
                     repository: backup.repository.clone(),
                     options: backup.options.clone(),
                     read_options: read_options(backup),
+                    binary: config.backup_binary.clone(),
                     stream_interval: backup.stream_interval,
                     state_dir: config.state_dir.clone(),
                     postgres: postgres.clone(),

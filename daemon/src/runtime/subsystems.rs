@@ -174,6 +174,10 @@ impl Subsystems<'_> {
     /// Starts verification, auditing, mirroring, restores, the catalog and scheduled backups.
     pub(super) fn start_backups(&self, backups: backup::Backups) {
         self.findings.watch_jobs(backups.jobs.subscribe());
+        self.findings
+            .watch_backup_progress(backups.progress.subscribe());
+        self.findings
+            .watch_backup_failure(backups.failure.subscribe());
         let (Some(programs), Some(config)) = (backup_programs(self.config), &self.config.backup)
         else {
             return;

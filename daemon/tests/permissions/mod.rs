@@ -59,7 +59,8 @@ const EXPECTED: &[(&str, &str)] = &[
     (
         "backup-operator dr-operator",
         "Admin/CreateBackup Snapshots/Create Snapshots/Cancel Snapshots/Download Restores/Plan \
-         Restores/StartSandbox Repository/VerifyBackup POST:/snapshot GET:/snapshot/{uuid}.tar",
+         Restores/StartSandbox Repository/VerifyBackup Repository/CancelBackup \
+         POST:/snapshot GET:/snapshot/{uuid}.tar",
     ),
     (
         "dr-operator",

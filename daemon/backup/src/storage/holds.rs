@@ -168,6 +168,15 @@ pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> 
     }
 }
 
+/// Stores a lease without reading anything.
+pub(crate) async fn add(
+    repository: &Repository,
+    database: u64,
+    lease: &Lease,
+) -> Result<Put, Error> {
+    put(repository, &lease_name(database, &lease.id), lease).await
+}
+
 /// Releases a lease. One that cannot be deleted is left to expire.
 pub async fn release(repository: &Repository, database: u64, id: &str) {
     LOCKS

@@ -1,9 +1,9 @@
-//! Takes tar-format base backups of the running server, and keeps the WAL archive free of gaps
+//! Copies the running server for snapshots and backups, and keeps the WAL archive free of gaps
 //! across a promotion.
 
-mod mode;
+pub(crate) mod mode;
+mod old_spool;
 mod repository_identity;
-mod throttle;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use cluster_backup::take::messages::{Started, Stopped, WalPosition};
 use cluster_core::model::{Lsn, TimelineId};
 use tokio_postgres::Row;
 
-use crate::session::Session;
+use crate::session::{Session, Text};
 use crate::{Error, Sessions};
 
 /// Starting includes a checkpoint.
@@ -13,13 +14,23 @@ const LIMIT: Duration = Duration::from_secs(3600);
 
 /// The temporary slot retains the backup's WAL until the session ends.
 const PREPARE: &str = "\
-SELECT data_page_checksum_version <> 0 AS checksums, database_block_size::int8 AS block_size, \
+SELECT pg_is_in_recovery() AS is_standby, \
+  data_page_checksum_version <> 0 AS checksums, database_block_size::int8 AS block_size, \
   blocks_per_segment::oid AS segment_blocks, bytes_per_wal_segment::int8 AS wal_segment \
-FROM pg_control_init(), pg_create_physical_replication_slot('incremental_backup_' || pg_backend_pid(), true, true)";
+FROM pg_control_init(), pg_create_physical_replication_slot('base_backup_' || pg_backend_pid(), true, true)";
 
-const WAL_END: &str = "\
-SELECT (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END \
+/// Never called with an older position: an error would drop the slot.
+const ADVANCE: &str = "\
+SELECT pg_replication_slot_advance(('base_backup_' || pg_backend_pid())::name, '0/0'::pg_lsn + $1::int8::numeric)";
+
+/// SQL does not show the timeline that is being replayed. That of the WAL receiver, read afterwards,
+/// is the same or a later one. Without a receiver, the control file has an older, matching pair.
+const POSITION: &str = "\
+SELECT pg_is_in_recovery() AS is_standby, \
+  (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END \
     - '0/0')::int8 AS lsn, \
+  (SELECT received_tli::oid FROM pg_stat_wal_receiver WHERE status = 'streaming') AS received, \
+  (min_recovery_end_lsn - '0/0')::int8 AS recorded, \
   greatest(timeline_id, min_recovery_end_timeline)::oid AS timeline \
 FROM pg_control_checkpoint(), pg_control_recovery()";
 
@@ -27,30 +38,9 @@ FROM pg_control_checkpoint(), pg_control_recovery()";
 pub struct BackupMode {
     session: Session,
     stop_call: &'static str,
-    /// Where WAL replay will start.
-    pub start: Lsn,
-    /// `data_checksums`.
-    pub has_checksums: bool,
-    /// `block_size`, in bytes.
-    pub block_size: u64,
-    /// `segment_size`, in blocks.
-    pub segment_blocks: u32,
-    /// `wal_segment_size`, in bytes.
-    pub wal_segment_bytes: u64,
-}
-
-/// The result of leaving backup mode.
-pub struct BackupEnd {
-    /// The content of `backup_label`.
-    pub label: String,
-    /// The content of `tablespace_map`.
-    pub tablespace_map: String,
-    /// Where the backup becomes consistent.
-    pub end: Lsn,
-    /// The timeline of `end`, or a later one.
-    pub timeline: TimelineId,
-    /// How far `pg_wal` is known to be valid.
-    pub wal_end: Lsn,
+    is_standby: bool,
+    /// What the scan needs to know.
+    pub started: Started,
 }
 
 impl Sessions {
@@ -73,44 +63,73 @@ impl Sessions {
         Ok(BackupMode {
             session,
             stop_call,
-            start: Lsn(number(&started, "lsn")),
-            has_checksums: control.get("checksums"),
-            block_size: number(&control, "block_size"),
-            segment_blocks: control.get("segment_blocks"),
-            wal_segment_bytes: number(&control, "wal_segment"),
+            is_standby: control.get("is_standby"),
+            started: Started {
+                start: Lsn(number(&started, "lsn")),
+                has_checksums: control.get("checksums"),
+                block_size: number(&control, "block_size"),
+                segment_blocks: control.get("segment_blocks"),
+                wal_segment_bytes: number(&control, "wal_segment"),
+            },
         })
     }
 }
 
 impl BackupMode {
+    /// How far the WAL is final. `None` after a promotion, which invalidates the backup.
+    pub async fn position(&self) -> Result<Option<WalPosition>, Error> {
+        let row = self.session.query_one(LIMIT, POSITION, &[]).await?;
+        let is_exact = !self.is_standby || row.get::<_, Option<u32>>("received").is_some();
+        let position = position_in(&row, if is_exact { "lsn" } else { "recorded" });
+        Ok((row.get::<_, bool>("is_standby") == self.is_standby).then_some(position))
+    }
+
+    /// Lets the server recycle the WAL before `lsn`.
+    pub async fn release_wal(&self, lsn: Lsn) -> Result<(), Error> {
+        let lsn = lsn.0.cast_signed();
+        self.session.query(LIMIT, ADVANCE, &[&lsn]).await.map(drop)
+    }
+
     /// Leaves backup mode. Fails if the server was restarted or promoted meanwhile.
-    pub async fn stop(&self) -> Result<BackupEnd, Error> {
+    pub async fn stop(&self) -> Result<Stopped, Error> {
         let stop = format!(
             "SELECT (lsn - '0/0')::int8 AS lsn, labelfile, coalesce(spcmapfile, '') AS map FROM {}",
             self.stop_call
         );
-        // Tablespace paths must arrive as the bytes that they are, whatever the database's encoding.
+        // Paths and names must arrive as the bytes that they are, whatever the database's encoding.
         self.session
             .batch(LIMIT, "SET client_encoding = 'SQL_ASCII'")
             .await?;
         let stopped = self.session.query_one(LIMIT, &stop, &[]).await?;
-        let wal = self.session.query_one(LIMIT, WAL_END, &[]).await?;
+        let wal = self.session.query_one(LIMIT, POSITION, &[]).await?;
+        let databases = self
+            .session
+            .query(LIMIT, "SELECT oid, datname FROM pg_database", &[])
+            .await?;
+        let named = |row: &Row| (row.get(0), row.get::<_, Text>(1).0);
         let text = |column: &str| {
             stopped.try_get(column).map_err(|source| Error::Sql {
                 source: Box::new(source),
             })
         };
-        let end = Lsn(number(&stopped, "lsn"));
-        Ok(BackupEnd {
+        Ok(Stopped {
             label: text("labelfile")?,
             tablespace_map: text("map")?,
-            end,
-            timeline: TimelineId(wal.get("timeline")),
-            wal_end: end.max(Lsn(number(&wal, "lsn"))),
+            end: Lsn(number(&stopped, "lsn")),
+            wal: position_in(&wal, "lsn"),
+            databases: databases.iter().map(named).collect(),
         })
     }
 }
 
 fn number(row: &Row, column: &str) -> u64 {
     row.get::<_, i64>(column).cast_unsigned()
+}
+
+fn position_in(row: &Row, column: &str) -> WalPosition {
+    let received: Option<u32> = row.get("received");
+    WalPosition {
+        timeline: TimelineId(received.unwrap_or(0).max(row.get("timeline"))),
+        lsn: Lsn(number(row, column)),
+    }
 }

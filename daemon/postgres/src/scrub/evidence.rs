@@ -7,7 +7,7 @@ use crate::{Error, Scrubber, StateDir, durable_file, limits, lock};
 
 const FILE: &str = "integrity.json";
 
-/// How a backup reports a page or file that it could not read.
+/// How pgBackRest reports a page or file that it could not read.
 const READ_ERRORS: [&str; 5] = [
     "checksum verification fail",
     "checksum error",
@@ -27,8 +27,13 @@ impl Scrubber {
         if let Some(line) =
             lines.find(|line| READ_ERRORS.iter().any(|pattern| line.contains(pattern)))
         {
-            *lock(&self.backup_read_error) = Some(format!("a backup failed: {line}"));
+            self.report_unreadable_data(line);
         }
+    }
+
+    /// Notes that a backup found an invalid page, or could not read one.
+    pub fn report_unreadable_data(&self, cause: &str) {
+        *lock(&self.backup_read_error) = Some(format!("a backup failed: {cause}"));
     }
 
     /// Returns that error once.

@@ -89,7 +89,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         ("Admin", "CancelRequest") => Rule::Change(&[Operator, DrOperator]),
 
         ("Admin", "CreateBackup")
-        | ("Repository", "VerifyBackup")
+        | ("Repository", "VerifyBackup" | "CancelBackup")
         | ("Snapshots", "Create" | "Cancel")
         | ("Restores", "StartSandbox") => BACK_UP,
         ("Snapshots", "Download") | ("Restores", "Plan") => DOWNLOAD,

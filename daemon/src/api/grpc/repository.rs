@@ -10,6 +10,15 @@ use crate::ops::repository::RepositoryOperations;
 
 #[tonic::async_trait]
 impl v1::repository_server::Repository for RepositoryOperations {
+    async fn cancel_backup(
+        &self,
+        request: Request<v1::CancelBackupRequest>,
+    ) -> Result<Response<v1::CancelBackupReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        self.cancel(&params.by).await?;
+        Ok(Response::new(v1::CancelBackupReply {}))
+    }
+
     async fn verify_backup(
         &self,
         request: Request<v1::VerifyBackupRequest>,

@@ -119,8 +119,8 @@ impl ScheduleRunner {
             .await
         {
             Ok(stored) => BackupOutcome::Stored {
-                bytes: stored.bytes(),
-                id: stored.id,
+                bytes: stored.entry.bytes,
+                id: stored.entry.id,
             },
             Err(error) => BackupOutcome::Failed {
                 why: error_chain(&error),

@@ -105,6 +105,9 @@ enum Command {
     #[command(hide = true)]
     #[command(mut_args(prompt))]
     Replayable(commands::replayable::Flags),
+    /// Take a backup of a running member. Started by clusterd.
+    #[command(hide = true)]
+    Take,
     /// Check or restore a cluster snapshot file.
     #[command(subcommand)]
     Snapshot(commands::snapshot::SnapshotCommand),
@@ -332,6 +335,7 @@ fn main() -> ExitCode {
         Command::Replayable(flags) => {
             run(commands::replayable::run(&flags)).map(|()| ExitCode::SUCCESS)
         }
+        Command::Take => commands::take::run(),
         Command::Snapshot(command) => Ok(commands::snapshot::run(&command)),
         Command::Key(command) => commands::key::key(command).map(|()| ExitCode::SUCCESS),
         Command::Prune(flags) => run(commands::prune::prune(&flags)).map(|()| ExitCode::SUCCESS),

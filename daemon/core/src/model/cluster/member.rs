@@ -219,6 +219,9 @@ pub struct Health {
     /// A description of the progress of the copy that the member is making for a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<String>,
+    /// A description of the progress of the backup that the member is taking and can cancel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backing_up: Option<String>,
     /// The outcomes of jobs, whichever member ran them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub job_records: JobRecords,

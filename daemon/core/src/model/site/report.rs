@@ -38,6 +38,9 @@ pub struct SiteReport {
     pub final_end: Option<WalEnd>,
     /// The backup settings of an active site, by key.
     pub backup_settings: BTreeMap<String, String>,
+    /// The lowest feature version that its members report. Absent before version 9.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feature_version: Option<u32>,
 }
 
 /// The result of the latest attempts to get the paired site's report.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::decide::leader::runner::{self, CopyJob};
+use cluster_core::model::progress::Progress;
 use cluster_core::model::{MemberName, RunKind};
 use cluster_host::error_chain;
 use cluster_proto::v1;
@@ -13,7 +14,7 @@ use tonic::Status;
 
 use super::replies::backup;
 use crate::backup::BackupError;
-use crate::backup::control::{BackupControl, BackupProgress, RequestedBackupType, RunningJob};
+use crate::backup::control::{BackupControl, RequestedBackupType, RunningJob};
 use crate::ops::handle::ClusterHandle;
 
 /// Error metadata key naming the member that should take the backup. `clusterctl` reads the same
@@ -97,7 +98,10 @@ pub(super) fn create(
             }
         };
         drop(job);
-        let last = result.map(|manifest| backup(&manifest.entry()));
+        let last = result.map(|stored| v1::Backup {
+            findings: stored.findings,
+            ..backup(&stored.entry)
+        });
         let last = match last {
             Ok(stored) => Ok(stored),
             Err(error) => Err(source.explain(error, backups.as_ref()).await),
@@ -115,11 +119,12 @@ fn refusal(error: String, other: Option<MemberName>) -> Status {
     status
 }
 
-fn progress_message(progress: BackupProgress) -> v1::Backup {
+fn progress_message(progress: Progress) -> v1::Backup {
     v1::Backup {
         progress: Some(v1::BackupProgress {
-            stored_bytes: progress.stored_bytes,
-            total_bytes: progress.total_bytes,
+            stored_bytes: progress.bytes,
+            total_bytes: progress.total.unwrap_or(0),
+            bytes_per_second: progress.bytes_per_second,
         }),
         ..v1::Backup::default()
     }

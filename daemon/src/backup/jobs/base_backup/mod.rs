@@ -1,45 +1,43 @@
 //! Takes and stores base backups of this member's server, and lists the repository.
 
-mod capture;
-mod parent;
-mod policy;
+mod worker;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use cluster_backup::storage::chain::BackupType;
-use cluster_backup::storage::chunks;
-use cluster_backup::storage::chunks::BackupUpload;
 use cluster_backup::storage::manifest;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
-use cluster_backup::{Extent, Manifest, Repository};
+use cluster_backup::take::messages::{Cause, Readers, Request, Stored};
+use cluster_backup::take::policy;
+use cluster_backup::{Manifest, Repository};
+use cluster_core::change::feature::STREAMED_BACKUPS;
+use cluster_core::decide::leader::runner::CopyJob;
+use cluster_core::model::backup::run::FailedBackup;
 use cluster_core::model::operations::open::ManualJob;
-use cluster_core::model::{ClusterState, Lsn, MemberName, TimelineId};
-use cluster_host::clock::now_signed_ms;
+use cluster_core::model::progress::Progress;
+use cluster_core::model::{ClusterState, MemberName, RunKind};
+use cluster_host::clock::{now_signed_ms, now_unix_ms};
 use cluster_host::error_chain;
 use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
-use crate::backup::control::{
-    BackupControl, BackupProgress, ListedBackups as Listed, RequestedBackupType,
-};
+use crate::backup::control::{BackupControl, ListedBackups as Listed, RequestedBackupType};
 use crate::backup::error::BackupError;
 use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::identity::RepositoryVerifier;
-use crate::backup::require_own_repository;
+use crate::backup::{require_own_repository, source};
+use worker::Worker;
 
-/// Directory for a backup until it is uploaded, below the PostgreSQL state directory.
-pub(crate) const SPOOL: &str = "backup-spool";
-
-/// How long a copy that could not be uploaded is kept for the next backup to resume. Longer than a
-/// typical repository outage, but limited because it is as large as the database.
-const RESUME_WINDOW: Duration = Duration::from_secs(3600);
+/// In the state directory: the block indexes, and the record of an unfinished backup.
+const CACHE: &str = "backup-previous";
+/// For failures that another attempt can overcome at once.
+const MAX_RETRIES: u32 = 3;
 
 /// Takes and lists base backups.
 #[derive(Clone)]
@@ -58,61 +56,93 @@ pub struct Backups {
     pub backup_lock: Arc<Mutex<()>>,
     /// Queue for catalog updates.
     pub catalog_updates: Arc<CatalogUpdates>,
-    /// Progress of the running backup.
-    pub meter: Meter,
+    /// Path of `clusterd-backup`.
+    pub binary: PathBuf,
+    /// Progress of the running backup, unless pgBackRest takes it.
+    pub progress: watch::Sender<Option<Progress>>,
+    /// A change cancels the running backup, which holds the only receiver.
+    pub cancelled_by: watch::Sender<String>,
+    /// Set if the latest backup failed.
+    pub failure: watch::Sender<Option<FailedBackup>>,
     /// The manual jobs in this member's report.
     pub jobs: watch::Sender<Vec<ManualJob>>,
 }
 
-/// Bytes uploaded so far, and the estimated total.
-pub type Meter = Arc<std::sync::Mutex<Option<(Arc<AtomicU64>, u64)>>>;
-
 impl Backups {
-    fn set_progress(&self, progress: Option<(Arc<AtomicU64>, u64)>) {
-        *self.meter.lock().unwrap_or_else(PoisonError::into_inner) = progress;
-    }
-
-    async fn take(
-        self,
-        by: String,
-        requested: RequestedBackupType,
-    ) -> Result<Manifest, BackupError> {
+    async fn take(self, by: String, requested: RequestedBackupType) -> Result<Stored, BackupError> {
         let _guard = self
             .backup_lock
             .try_lock()
             .map_err(|_| BackupError::Busy(self.me.clone()))?;
+        let result = Box::pin(self.take_locked(&by, requested)).await;
+        let has_advanced = self
+            .progress
+            .send_replace(None)
+            .is_some_and(|it| it.bytes > 0);
+        self.failure
+            .send_replace(result.as_ref().err().map(|error| FailedBackup {
+                at_unix_ms: now_unix_ms(),
+                is_resumable: has_advanced
+                    && matches!(error, BackupError::Capture(it) if it.cause == Cause::Interrupted),
+            }));
+        result.inspect(|Stored { entry, .. }| {
+self.catalog_updates.stored(entry.clone());
+tracing::info!(id = entry.id, by, end = %entry.end, kind = entry.kind, "base backup stored");
+})
+    }
+
+    async fn take_locked(
+        &self,
+        by: &str,
+        requested: RequestedBackupType,
+    ) -> Result<Stored, BackupError> {
         let state = Arc::clone(&self.status.borrow().state);
         let database = state
             .system_identifier
             .ok_or(BackupError::NotBootstrapped)?;
         // Check before anything is copied.
         require_own_repository(&state, self.verifier.location())?;
-        if self.status.borrow().own.health.is_corrupt() {
-            return Err(BackupError::Corrupt(self.me.clone()));
-        }
         self.postgres.volumes().require_all().await?;
+        let findings =
+            source::findings(&self.postgres, &self.status, CopyJob::Run(RunKind::Backup)).await?;
         let repository = self.verifier.repository().await?;
-        let stored = match repository.stanza() {
-            Some(stanza) => {
-                self.take_with_pgbackrest(stanza, &repository, &state, requested)
-                    .await
-            }
-            None => {
-                let taken = self.take_native(&repository, database, &by, &state, requested);
-                let taken = taken.await;
-                self.set_progress(None);
-                taken
-            }
+        tracing::info!(by, "base backup started");
+        if let Some(stanza) = repository.stanza() {
+            let taken = self
+                .take_with_pgbackrest(stanza, &repository, &state, requested)
+                .await;
+            let taken = taken.inspect_err(|error| {
+                self.postgres
+                    .scrubber()
+                    .report_backup_error(&error_chain(error))
+            })?;
+            return Ok(Stored {
+                findings,
+                ..taken.into()
+            });
+        }
+        let readers = readers(&self.status.borrow());
+        let request = Request {
+            repository: self.verifier.location().to_owned(),
+            repository_id: self.verifier.await_verified().await?,
+            writer: self.verifier.writer.options.clone(),
+            reader: self.verifier.reader.options.clone(),
+            cache: self.postgres.state_dir().join(CACHE),
+            data: self.postgres.options().data_dir.clone(),
+            id: String::new(),
+            database,
+            major: self.postgres.major().0,
+            member: self.me.clone(),
+            epoch: state.epoch(),
+            findings,
+            requested,
+            settings: state.settings.recovery.clone(),
+            catalog: state.catalogue.clone(),
+            readers,
+            may_resume: true,
+            full_because: None,
         };
-        let stored = stored.inspect_err(|error| {
-            self.postgres
-                .scrubber()
-                .report_backup_error(&error_chain(error))
-        })?;
-        self.catalog_updates.stored(stored.entry());
-        let kind = stored.kind();
-        tracing::info!(id = stored.id, by, end = %stored.end, kind, "base backup stored");
-        Ok(stored)
+        self.take_native(request).await
     }
 
     /// Takes the backup with pgBackRest, which reads the server's files itself and works only on a
@@ -158,163 +188,78 @@ impl Backups {
         backups.pop().ok_or(BackupError::NotListed)
     }
 
-    async fn take_native(
+    /// This cluster's backups in a stanza, oldest first.
+    async fn backups_of(
         &self,
         repository: &Repository,
-        database: u64,
-        by: &str,
         state: &ClusterState,
-        requested: RequestedBackupType,
-    ) -> Result<Manifest, BackupError> {
-        let stored = match self.interrupted(repository, database, state, requested) {
-            Some(upload) => {
-                let (id, bytes) = (&upload.manifest.id, upload.stored_bytes());
-                tracing::info!(id, by, bytes, "resuming an interrupted base backup");
-                self.store(repository, upload).await
+    ) -> Result<Vec<Manifest>, BackupError> {
+        let mut backups = manifest::read_all(repository).await?.backups;
+        backups.retain(|backup| Some(backup.database) == state.system_identifier);
+        Ok(backups)
+    }
+
+    /// Each attempt has its own process and backup mode, and continues the one before it.
+    async fn take_native(&self, mut request: Request) -> Result<Stored, BackupError> {
+        let mut cancelled = self.cancelled_by.subscribe();
+        self.progress.send_replace(Some(Progress::default()));
+        let mut retries = 0;
+        loop {
+            request.id = manifest::id_of(now_signed_ms(), &self.me, rand::random());
+            request.epoch = self.status.borrow().state.epoch();
+            let mut worker = Worker::spawn(&self.binary)?;
+            let result = tokio::select! {
+                result = worker.run(&request, &self.postgres, &self.progress) => result,
+                _ = cancelled.changed() => Err(BackupError::Cancelled(self.cancelled_by.borrow().clone())),
+            };
+            worker.stop().await;
+            let Err(BackupError::Capture(failure)) = &result else {
+                return result;
+            };
+            let why = &failure.message;
+            match failure.cause {
+                Cause::UnreadableData => {
+                    self.postgres.scrubber().report_unreadable_data(why);
+                    return result;
+                }
+                Cause::Interrupted | Cause::Other => return result,
+                // A long backup may outlive many short-lived credentials.
+                Cause::CredentialsRenewed => continue,
+                _ if retries == MAX_RETRIES => return result,
+                Cause::ServerChanged => {}
+                Cause::NotResumable => request.may_resume = false,
+                Cause::BadParent => {
+                    (request.may_resume, request.full_because) = (false, Some(why.clone()))
+                }
             }
-            None => {
-                let began_unix_ms = now_signed_ms();
-                let id = manifest::id_of(began_unix_ms, &self.me, rand::random());
-                tracing::info!(id, by, "base backup started");
-                let id_and_start = (id, began_unix_ms);
-                self.copy_and_store(repository, database, id_and_start, state, requested)
-                    .await
-            }
-        };
-        match &stored {
-            Err(error)
-                if chunks::abandoned_for(&self.postgres.state_dir().join(SPOOL)).is_some() =>
-            {
-                tracing::warn!(
-                    why = error_chain(error),
-                    "could not upload the backup; keeping the copy for an hour so that the \
-                     next backup can resume it"
-                );
-                self.runtime.spawn(self.clone().clear_spool_when_expired());
-            }
-            Ok(_) | Err(_) => self.clear_spool().await,
-        }
-        stored
-    }
-
-    async fn copy_and_store(
-        &self,
-        repository: &Repository,
-        database: u64,
-        (id, began_unix_ms): (String, i64),
-        state: &ClusterState,
-        requested: RequestedBackupType,
-    ) -> Result<Manifest, BackupError> {
-        let manifest = Manifest {
-            format: 0,
-            id,
-            database,
-            major: self.postgres.major().0,
-            member: self.me.clone(),
-            epoch: state.epoch(),
-            timeline: TimelineId::FIRST,
-            start: Lsn::ZERO,
-            end: Lsn::ZERO,
-            began_unix_ms,
-            ended_unix_ms: 0,
-            key: None,
-            packed: None,
-            findings: Vec::new(),
-            extent: Extent::Full,
-            files: Vec::new(),
-        };
-        let postgres = self.postgres.clone();
-        let bytes = tokio::task::spawn_blocking(move || postgres.data().bytes()).await;
-        let bytes = bytes.unwrap_or(0);
-        let mut upload = BackupUpload::begin(repository, manifest.clone(), bytes).await?;
-        self.set_progress(Some((upload.counter(), bytes)));
-        let spool = self.postgres.state_dir().join(SPOOL);
-        let captured = Box::pin(self.capture(repository, &mut upload, state, requested)).await;
-        if captured.is_err() {
-            parent::remove_index(self.index_dir(repository, &manifest.id)).await;
-        }
-        let (mut manifest, files) = captured.map_err(BackupError::Capture)?;
-        // Rounded up, so that the completion time is never too early.
-        manifest.ended_unix_ms = now_signed_ms() + 1;
-        upload.describe(manifest, &files, &spool);
-        self.store(repository, upload).await
-    }
-
-    /// An interrupted backup that can be resumed. One from another epoch cannot, because its WAL
-    /// may belong to an abandoned timeline.
-    fn interrupted(
-        &self,
-        repository: &Repository,
-        database: u64,
-        state: &ClusterState,
-        requested: RequestedBackupType,
-    ) -> Option<BackupUpload> {
-        let spool = self.postgres.state_dir().join(SPOOL);
-        if chunks::abandoned_for(&spool)? > RESUME_WINDOW {
-            return None;
-        }
-        let upload = chunks::interrupted_upload(repository, &spool)?;
-        let is_wanted = match BackupType::of_chain(upload.manifest.builds_on()) {
-            BackupType::Full => true,
-            BackupType::Differential => requested != RequestedBackupType::Full,
-            BackupType::Incremental => {
-                matches!(
-                    requested,
-                    RequestedBackupType::Auto | RequestedBackupType::Incremental
-                )
-            }
-        };
-        let is_same =
-            (upload.manifest.database, upload.manifest.epoch) == (database, state.epoch());
-        (is_same && is_wanted).then_some(upload)
-    }
-
-    /// Cleans up what an earlier daemon left in the spool.
-    pub(crate) async fn clear_left_over(self) {
-        let guard = self.backup_lock.clone().lock_owned().await;
-        self.postgres.state_dir().kill_leftover_backup(SPOOL);
-        if chunks::abandoned_for(&self.postgres.state_dir().join(SPOOL)).is_none() {
-            self.clear_spool().await;
-        }
-        drop(guard);
-        self.clear_spool_when_expired().await;
-    }
-
-    /// Removes an interrupted backup once it has expired.
-    async fn clear_spool_when_expired(self) {
-        let spool = self.postgres.state_dir().join(SPOOL);
-        while let Some(age) = chunks::abandoned_for(&spool) {
-            let until_expiry = RESUME_WINDOW.saturating_sub(age);
-            tokio::time::sleep(until_expiry.max(Duration::from_secs(60))).await;
-            let is_expired = chunks::abandoned_for(&spool).is_some_and(|age| age >= RESUME_WINDOW);
-            if is_expired && let Ok(_guard) = self.backup_lock.try_lock() {
-                self.clear_spool().await;
-            }
+            retries += 1;
+            tracing::warn!(why, "retrying the base backup");
         }
     }
+}
 
-    pub(crate) async fn clear_spool(&self) {
-        let spool = self.postgres.state_dir().join(SPOOL);
-        let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(spool)).await;
-        if let Ok(Err(error)) = removed
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
-            tracing::warn!(%error, "could not remove the backup spool directory");
+fn readers(status: &LocalStatus) -> Readers {
+    let site = status
+        .other_site
+        .of(&status.state)
+        .and_then(|site| site.last.as_ref());
+    if site.is_some_and(|site| site.report.feature_version < Some(STREAMED_BACKUPS)) {
+        return Readers::Older("the paired site".to_owned());
+    }
+    let mut readers = Readers::Current;
+    for name in status
+        .state
+        .members
+        .keys()
+        .filter(|name| **name != status.me)
+    {
+        match status.reports.get(name) {
+            Some(seen) if seen.report.health.feature_version >= Some(STREAMED_BACKUPS) => {}
+            Some(_) => return Readers::Older(name.to_string()),
+            None => readers = Readers::Unknown(name.clone()),
         }
     }
-
-    async fn store(
-        &self,
-        repository: &Repository,
-        upload: BackupUpload,
-    ) -> Result<Manifest, BackupError> {
-        let spool = self.postgres.state_dir().join(SPOOL);
-        self.set_progress(Some((upload.counter(), upload.bytes())));
-        let stored = upload.store(repository, &spool).await?;
-        self.require_parent(&stored).await?;
-        self.prune_indexes(repository, &stored).await;
-        Ok(stored)
-    }
+    readers
 }
 
 #[async_trait]
@@ -323,7 +268,7 @@ impl BackupControl for Backups {
         &self,
         by: &str,
         requested: RequestedBackupType,
-    ) -> Result<Manifest, BackupError> {
+    ) -> Result<Stored, BackupError> {
         let take = self.clone().take(by.to_owned(), requested);
         let taken = self.runtime.spawn(take).await;
         taken.unwrap_or_else(|error| Err(error.into()))
@@ -333,12 +278,14 @@ impl BackupControl for Backups {
         &self.jobs
     }
 
-    fn progress(&self) -> Option<BackupProgress> {
-        let meter = self.meter.lock().unwrap_or_else(PoisonError::into_inner);
-        meter.as_ref().map(|(stored, total)| BackupProgress {
-            stored_bytes: stored.load(Ordering::Relaxed),
-            total_bytes: *total,
-        })
+    async fn cancel(&self, by: &str) -> bool {
+        let is_running = self.cancelled_by.send(by.to_owned()).is_ok();
+        self.cancelled_by.closed().await;
+        is_running
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        *self.progress.borrow()
     }
 
     fn required_member(&self) -> Option<MemberName> {

@@ -18,5 +18,6 @@ pub(super) mod replayable;
 pub(super) mod restore;
 pub(super) mod sandbox;
 pub(super) mod snapshot;
+pub(super) mod take;
 pub(super) mod verifications;
 pub(super) mod verify;

@@ -24,6 +24,10 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
     let is_passive = state.settings.standby_cluster.is_some();
     let primary = state.granted().filter(|epoch| epoch.is_activated);
     let probe = remote_probe(view).filter(|_| is_passive);
+    let versions = view
+        .reports
+        .values()
+        .map(|seen| seen.report.health.feature_version);
     Some(SiteReport {
         pairing: site.pairing.as_ref()?.id.clone(),
         term: site.term.clone(),
@@ -38,6 +42,7 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
         refused_offers: site.refused_offers,
         final_end: final_end(state).filter(|_| is_passive && site.owns_term()),
         backup_settings: backup_settings(state, is_passive),
+        feature_version: versions.min().flatten(),
     })
 }
 

@@ -64,7 +64,7 @@ impl From<RunKind> for Kind {
     }
 }
 
-/// A run cannot be cancelled: its member would keep working, and the leader would retry it.
+/// Only its member can cancel a run, and says so in its report.
 pub(super) fn runs(state: &ClusterState) -> impl Iterator<Item = Operation> {
     let open = state.backup_runs.iter().filter(|run| run.is_open());
     open.map(|run| {

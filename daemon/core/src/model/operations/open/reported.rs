@@ -54,6 +54,14 @@ impl ClusterView<'_> {
             for job in health.jobs.iter().filter(|job| job.ended_unix_ms.is_none()) {
                 open.push(running(job.what.into()).started(&job.by, job.began_unix_ms));
             }
+            if let Some(progress) = &health.backing_up {
+                let is_own =
+                    |it: &&mut Operation| it.kind == Kind::Backup && it.members.contains(name);
+                for backup in open.iter_mut().filter(is_own) {
+                    backup.next_step = format!("wait for it to end ({progress})");
+                    backup.can_cancel = true;
+                }
+            }
             if health.integrity.as_ref().is_some_and(|it| it.is_scrubbing) {
                 open.push(running(Kind::Scrub));
             }

@@ -1,10 +1,23 @@
 //! Decides whether the next backup is full, differential or incremental.
 
-use cluster_backup::storage::chain::BackupType;
 use cluster_core::model::Recurrence;
 use cluster_core::model::settings::recovery::{MAX_INCREMENTALS, RecoverySettings};
+use serde::{Deserialize, Serialize};
 
-use crate::backup::control::RequestedBackupType;
+use crate::format::manifest::BackupType;
+
+/// The requested type of backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RequestedBackupType {
+    /// Full or incremental, according to the settings.
+    Auto,
+    /// A full backup, regardless of the settings.
+    Full,
+    /// The changes since the latest full backup.
+    Differential,
+    /// The changes since the latest backup of any type.
+    Incremental,
+}
 
 /// The leader's clock starts a scheduled backup, and this member's clock may be behind it.
 const CLOCK_SKEW_MS: u64 = 10_000;
@@ -15,7 +28,7 @@ pub(crate) fn uses_parents(settings: &RecoverySettings) -> bool {
 }
 
 /// `earlier` has the type and start time of the existing backups, oldest first. Times are Unix milliseconds.
-pub(crate) fn choose(
+pub fn choose(
     settings: &RecoverySettings,
     requested: RequestedBackupType,
     earlier: &[(BackupType, i64)],
