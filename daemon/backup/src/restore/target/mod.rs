@@ -5,6 +5,7 @@
 
 mod by_record;
 mod by_time;
+mod downloads;
 mod events;
 mod last_commit;
 mod replayable;

@@ -1,9 +1,11 @@
 //! Chooses the timeline and the backup for a target.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use cluster_core::model::{Lsn, TimelineId};
 use jiff::Timestamp;
+use tokio::sync::Mutex;
 
 use super::timeline_wal::Source;
 use super::{Target, search};
@@ -28,6 +30,10 @@ pub struct Route {
     pub(crate) alternatives: Vec<String>,
     /// The timeline's start could not be read, so this route only serves to report why.
     pub(super) is_tentative: bool,
+    /// The listing from which the route was chosen.
+    pub(super) archive: Arc<Archive>,
+    /// The archive as [`Route::limit`] last saw it, which the later searches share.
+    pub(super) source: Arc<Mutex<Option<Source>>>,
 }
 
 /// Chooses among `backups`, which are of one database, oldest first, and at least one. `is_named`
@@ -41,7 +47,7 @@ pub(crate) async fn choose(
 ) -> Result<Route, Error> {
     require_in_range(&backups, is_named, &target)?;
     let first = &backups[0];
-    let archive = Archive::read(repository, first.database).await?;
+    let archive = Arc::new(Archive::read(repository, first.database).await?);
     let histories = archive.histories.clone();
     let leads =
         |backup: &Manifest, to| lineage::reaches(&histories, backup.timeline, backup.end, to);
@@ -66,7 +72,7 @@ pub(crate) async fn choose(
         Target::Time(_) | Target::Lsn(_) if timelines.len() == 1 => newest.into(),
         _ => {
             let chooser = Chooser {
-                source: Source::new(repository, archive, first).await?,
+                source: Source::new(repository, Arc::clone(&archive), first).await?,
                 backups: backups.clone(),
                 timelines,
                 newest,
@@ -93,6 +99,8 @@ pub(crate) async fn choose(
         found,
         alternatives,
         is_tentative,
+        archive,
+        source: Arc::default(),
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use cluster_core::model::Lsn;
 use jiff::{SignedDuration, Timestamp};
@@ -12,7 +13,6 @@ use super::{Route, Target, search};
 use crate::format::limits::{Limits, RecordedSettings};
 use crate::format::lineage::SegmentSize;
 use crate::format::time::format_time;
-use crate::storage::identity;
 use crate::wal::archive::Archive;
 use crate::{Error, Repository};
 
@@ -40,7 +40,12 @@ impl Route {
     /// # Errors
     /// [`Error::NotArchived`] if waiting may help, and [`Error::Gap`] unless `stops_at_gap`.
     pub async fn limit(&self, repository: &Repository, stops_at_gap: bool) -> Result<Lsn, Error> {
-        let mut source = self.source(repository).await?;
+        let (mut shared, database) = (self.source.lock().await, self.backup.database);
+        let archive = match shared.take() {
+            Some(_) => Arc::new(Archive::read(repository, database).await?),
+            None => Arc::clone(&self.archive),
+        };
+        let mut source = Source::new(repository, archive, &self.backup).await?;
         let missing = {
             let wal = source.timeline_wal(self.timeline)?;
             let needed = wal.number(self.backup.needs_archive_from())..wal.end();
@@ -49,12 +54,29 @@ impl Route {
                 .map(|number| wal.name(number))
                 .collect::<Result<Vec<_>, _>>()?
         };
-        source
-            .archive
-            .await_uploads(repository, self.backup.database, &missing)
-            .await?;
+        if !missing.is_empty() {
+            let mut archive = Archive::clone(&source.archive);
+            archive
+                .await_uploads(repository, database, &missing)
+                .await?;
+            source = Source::new(repository, Arc::new(archive), &self.backup).await?;
+        }
+        *shared = Some(source.clone());
         let route = self.clone();
         search(move || route.find_limit(&source.timeline_wal(route.timeline)?, stops_at_gap)).await
+    }
+
+    /// Reads the archived WAL up to `limit`, to find damage before existing data is replaced.
+    pub async fn check_wal(&self, repository: &Repository, limit: Lsn) -> Result<(), Error> {
+        let source = self.source(repository).await?;
+        let (timeline, start) = (self.timeline, self.backup.start);
+        search(move || {
+            let wal = source.timeline_wal(timeline)?;
+            wal.prefetch(wal.number(start));
+            let mut numbers = wal.number(start)..=wal.number(Lsn(limit.0.saturating_sub(1)));
+            numbers.try_for_each(|number| wal.visit(number, &mut |_| Ok(())))
+        })
+        .await
     }
 
     /// Extends the limit of [`Target::Latest`] by what was archived while the backup was unpacked.
@@ -93,6 +115,7 @@ impl Route {
         let (timeline, start) = (self.timeline, self.backup.start);
         search(move || {
             let (wal, mut highest) = (source.timeline_wal(timeline)?, Limits::default());
+            wal.prefetch(wal.number(start));
             for number in wal.number(start)..=wal.number(stop.record) {
                 for event in wal.events(number)? {
                     if let Kind::Limits(limits) = event.kind {
@@ -106,9 +129,10 @@ impl Route {
     }
 
     async fn source(&self, repository: &Repository) -> Result<Source, Error> {
-        let archive = Archive::read(repository, self.backup.database).await?;
-        identity::require_present(repository).await?;
-        Source::new(repository, archive, &self.backup).await
+        match self.source.lock().await.as_ref() {
+            Some(source) => Ok(source.clone()),
+            None => Source::new(repository, Arc::clone(&self.archive), &self.backup).await,
+        }
     }
 
     async fn source_with(&self, repository: &Repository, data: &Path) -> Result<Source, Error> {
@@ -160,12 +184,7 @@ impl Route {
             )));
         }
         if has_gap {
-            let next = wal
-                .archived
-                .range(last..)
-                .next()
-                .copied()
-                .unwrap_or(wal.end());
+            let next = wal.archived.since(last).next().unwrap_or(wal.end());
             let first = wal.name(last)?.as_str().to_owned();
             return Err(Error::Gap {
                 first,

@@ -1,18 +1,20 @@
 //! Reads the archived WAL that leads to one timeline. Every method may block.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use cluster_core::model::{Lsn, TimelineId};
 use cluster_host::error_chain;
-use tokio::runtime::Handle;
 
+use super::downloads::Downloads;
 use super::events::{self, Event};
 use crate::format::lineage;
 use crate::format::lineage::{Segment, SegmentSize, TimelineSpan};
 use crate::format::names::WalName;
+use crate::storage::identity;
 use crate::wal::archive;
 use crate::wal::archive::Archive;
 use crate::wal::partial;
@@ -24,13 +26,19 @@ use crate::{Error, Manifest, Repository};
 const CACHED_SEGMENTS: usize = 3;
 
 /// The archive of one database.
+#[derive(Clone, Debug)]
 pub(super) struct Source {
-    pub repository: Repository,
-    pub archive: Archive,
+    pub archive: Arc<Archive>,
     pub size: SegmentSize,
     /// The segments that `prune` deleted.
-    pub pruned: BTreeSet<WalName>,
-    database: u64,
+    pub pruned: Arc<BTreeSet<WalName>>,
+    /// The ascending numbers of each timeline's complete segments.
+    complete: Arc<BTreeMap<TimelineId, Vec<u64>>>,
+    /// The segments that have partial WAL.
+    streamed: BTreeSet<WalName>,
+    /// The path to the newest timeline, the only one that may grow.
+    current: Vec<TimelineSpan>,
+    downloads: Downloads,
     major: u32,
     /// `pg_wal` of the unpacked backup, which recovery reads where the archive has no segment.
     pub unpacked: Option<PathBuf>,
@@ -39,40 +47,66 @@ pub(super) struct Source {
 impl Source {
     pub async fn new(
         repository: &Repository,
-        archive: Archive,
+        archive: Arc<Archive>,
         backup: &Manifest,
     ) -> Result<Source, Error> {
-        let size = match archive.segment_size(repository).await? {
+        let (size, mut pruned, chunks, ()) = tokio::try_join!(
+            Box::pin(archive.segment_size(repository)),
+            Box::pin(archive::pruned_since(repository, backup)),
+            Box::pin(partial::list(repository, backup.database)),
+            // The listing of an unmounted repository is empty.
+            Box::pin(identity::require_present(repository)),
+        )?;
+        let size = match size {
             Some(size) => size,
             None => partial::segment_size(repository, backup.database)
                 .await?
                 .unwrap_or_default(),
         };
-        let mut pruned = archive::pruned_since(repository, backup).await?;
         pruned.retain(|name| name.is_segment() && !archive.objects.contains_key(name));
+        let mut complete: BTreeMap<_, Vec<u64>> = BTreeMap::new();
+        let names = archive.objects.keys().filter(|name| name.is_segment());
+        for Segment { timeline, number } in names.filter_map(|name| size.segment(name)) {
+            complete.entry(timeline).or_default().push(number);
+        }
         Ok(Source {
-            pruned,
-            repository: repository.clone(),
+            pruned: Arc::new(pruned),
+            complete: Arc::new(complete),
+            streamed: chunks
+                .iter()
+                .filter_map(|chunk| partial::segment_of(chunk))
+                .collect(),
+            current: lineage::path(&archive.histories, archive.newest_timeline(&[])),
+            downloads: Downloads::new(repository, backup.database, size),
             archive,
             size,
-            database: backup.database,
             major: backup.major,
             unpacked: None,
         })
+    }
+
+    /// Whether a segment that was not listed as complete is worth a request. Each timeline ends in
+    /// one that was never archived.
+    fn may_have(&self, name: &WalName, number: u64) -> bool {
+        self.streamed.contains(name)
+            || Some(name.timeline()) >= lineage::timeline_of(&self.current, self.size, number)
     }
 
     pub fn timeline_wal(&self, timeline: TimelineId) -> Result<TimelineWal<'_>, Error> {
         let directory = tempfile::tempdir()
             .map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
         let path = lineage::path(&self.archive.histories, timeline);
-        let archived = (self.archive.objects.keys())
-            .filter(|name| name.is_segment())
-            .filter_map(|name| self.size.segment(name))
-            .filter(|segment| {
-                lineage::timeline_of(&path, self.size, segment.number) == Some(segment.timeline)
-            })
-            .map(|segment| segment.number)
-            .collect();
+        let mut archived = Archived(Vec::new());
+        for span in &path {
+            let own = self
+                .complete
+                .get(&span.timeline)
+                .map_or(&[][..], Vec::as_slice);
+            let read_from = |number: &u64| lineage::timeline_of(&path, self.size, *number);
+            let begin = own.partition_point(|number| read_from(number) < Some(span.timeline));
+            let end = own.partition_point(|number| read_from(number) <= Some(span.timeline));
+            archived.0.extend(own.get(begin..end));
+        }
         Ok(TimelineWal {
             source: self,
             timeline,
@@ -84,9 +118,28 @@ impl Source {
                 size: self.size.bytes(),
             },
             cached: RefCell::default(),
+            visited: Cell::new(None),
             failures: RefCell::default(),
             _directory: directory,
         })
+    }
+}
+
+/// Ascending segment numbers, borrowed from each timeline of a path.
+pub(super) struct Archived<'a>(Vec<&'a [u64]>);
+
+impl Archived<'_> {
+    pub fn contains(&self, number: &u64) -> bool {
+        self.0
+            .iter()
+            .any(|own| own.last() >= Some(number) && own.binary_search(number).is_ok())
+    }
+
+    pub fn since(&self, first: u64) -> impl DoubleEndedIterator<Item = u64> {
+        let parts = self.0.iter();
+        parts
+            .flat_map(move |own| &own[own.partition_point(|number| *number < first)..])
+            .copied()
     }
 }
 
@@ -95,7 +148,9 @@ pub(super) struct TimelineWal<'a> {
     pub timeline: TimelineId,
     pub path: Vec<TimelineSpan>,
     /// The numbers of the complete segments.
-    pub archived: BTreeSet<u64>,
+    pub archived: Archived<'a>,
+    /// The last segment that was visited.
+    visited: Cell<Option<u64>>,
     files: Segments,
     cached: RefCell<VecDeque<PathBuf>>,
     /// A fetch is not repeated, or a search could pass a record that was cut off by its failure.
@@ -124,17 +179,18 @@ impl TimelineWal<'_> {
 
     /// The segment after the last complete one, and at least the one in which this timeline starts.
     pub fn end(&self) -> u64 {
-        let after_last = self.archived.last().map_or(0, |last| last + 1);
+        let after_last = self
+            .archived
+            .since(0)
+            .next_back()
+            .map_or(0, |last| last + 1);
         after_last.max(self.number(self.fork()))
     }
 
     /// The complete segments from `from` on, and the incomplete one after them.
     pub fn available(&self, from: Lsn) -> impl DoubleEndedIterator<Item = u64> {
         let first = self.number(from);
-        self.archived
-            .range(first..)
-            .copied()
-            .chain([self.end().max(first)])
+        self.archived.since(first).chain([self.end().max(first)])
     }
 
     pub fn is_pruned(&self, number: u64) -> bool {
@@ -202,12 +258,30 @@ impl TimelineWal<'_> {
         Ok(end)
     }
 
+    /// Starts to fetch the complete segments from `first` on, for a forward scan.
+    pub fn prefetch(&self, first: u64) {
+        let names = self
+            .archived
+            .since(first)
+            .flat_map(|number| self.name(number));
+        self.source
+            .downloads
+            .prefetch(names.map(|name| (name, None)));
+    }
+
     /// Visits the records that start in a segment.
     pub fn visit(
         &self,
         number: u64,
         visit: &mut dyn FnMut(&Record) -> io::Result<()>,
     ) -> Result<(), Error> {
+        if self
+            .visited
+            .replace(Some(number))
+            .is_some_and(|last| last + 1 == number)
+        {
+            self.prefetch(number);
+        }
         // A record that continues in an unreadable segment is left out. Visiting that one fails.
         let fetch = |number| {
             self.fetch(number)
@@ -264,7 +338,7 @@ impl TimelineWal<'_> {
             Some(span.timeline) <= newest && span.until.is_none_or(|until| until > begin)
         });
         for &TimelineSpan { timeline, until } in spans {
-            if !self.fetch_file(&size.name(Segment { timeline, number }), &file)? {
+            if !self.fetch_file(Segment { timeline, number }, &file)? {
                 continue;
             }
             if let Some(until) = until.filter(|until| size.number(*until) == number) {
@@ -284,23 +358,23 @@ impl TimelineWal<'_> {
         Ok(false)
     }
 
-    fn fetch_file(&self, name: &str, to: &Path) -> io::Result<bool> {
+    fn fetch_file(&self, segment: Segment, to: &Path) -> io::Result<bool> {
         let Source {
-            repository,
-            database,
+            downloads,
             unpacked,
             archive,
+            size,
             ..
         } = self.source;
-        let parsed = WalName::parse(name).map_err(io::Error::other)?;
-        let fetching = partial::fetch(repository, *database, &parsed, Some(self.timeline), to);
-        if Handle::current()
-            .block_on(fetching)
-            .map_err(io::Error::other)?
+        let name = size.name(segment);
+        let parsed = WalName::parse(&name).map_err(io::Error::other)?;
+        let is_complete = archive.objects.contains_key(&parsed);
+        if (is_complete || self.source.may_have(&parsed, segment.number))
+            && downloads.copy(&(parsed, (!is_complete).then_some(self.timeline)), to)?
         {
             return Ok(true);
         }
-        if archive.objects.contains_key(&parsed) {
+        if is_complete {
             return Err(io::Error::other("it has disappeared from the repository"));
         }
         match unpacked.as_ref().map(|directory| directory.join(name)) {
