@@ -1,6 +1,6 @@
 //! Creates, inspects and empties local directory trees.
 
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use cluster_host::files::{self, if_exists};
@@ -37,6 +37,15 @@ pub fn clear(dir: &Path) -> std::io::Result<()> {
     let entries = if_exists(std::fs::read_dir(dir))?.into_iter().flatten();
     let mut content = entries.filter(is_content);
     content.try_for_each(|entry| files::remove_tree(&entry?.path()))
+}
+
+/// Estimates the disk space that replacing the files below `dir` frees. Holes and files with other
+/// hard links do not count.
+pub fn allocated_bytes(dir: &Path) -> u64 {
+    let entries = walkdir::WalkDir::new(dir).into_iter().flatten();
+    let files = entries.filter_map(|entry| entry.metadata().ok());
+    let own = files.filter(|file| file.is_file() && file.nlink() == 1);
+    own.map(|file| file.blocks() * 512).sum()
 }
 
 /// Creates a directory and its parents, and gives it mode 0700.

@@ -105,7 +105,9 @@ impl Recovery {
             text += &format!("{name} = '{value}'\n");
         };
         let two_segments_mb = recorded.segment_bytes >> 19;
-        set("shared_buffers", &"128MB");
+        set("shared_buffers", &format!("{}MB", self.shared_buffers_mib));
+        // The host's huge pages are reserved for its own server.
+        set("huge_pages", &"off");
         set("min_wal_size", &two_segments_mb.max(80));
         set("max_wal_size", &two_segments_mb.max(1024));
         set("track_commit_timestamp", &recorded.tracks_commit_timestamps);
