@@ -950,6 +950,9 @@ pub struct Restore {
     /// Leave the cluster untouched and start a temporary read-only copy on a member's host
     #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
     pub sandbox: bool,
+    /// Restore only this database into the sandbox (repeatable)
+    #[arg(long, value_name = "NAME", requires = "sandbox", conflicts_with_all = ["dry_run", "no_wait"])]
+    pub database: Vec<String>,
     /// Remove the sandbox after this time, e.g. 30min, 6h (at most a week)
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2h", requires = "sandbox")]
     pub keep_for: Duration,

@@ -168,6 +168,16 @@ pub enum Error {
     /// An operation cannot proceed, for the reason in the message.
     #[error("{0}")]
     Refused(String),
+    /// A destination lacks disk space.
+    #[error("{message}")]
+    NoSpace {
+        /// Names the volume that is too small.
+        message: String,
+        /// The bytes needed there.
+        needs: u64,
+        /// The bytes available there.
+        available: u64,
+    },
     /// The WAL up to a recovery target has not been archived yet.
     #[error("{0}")]
     NotArchived(String),

@@ -111,6 +111,7 @@ pub trait RestoreControl: Send + Sync {
         &self,
         target: &RestoreTarget,
         backup: Option<&str>,
+        databases: &[String],
         keep_for: Duration,
         by: &str,
     ) -> Result<RunningSandbox, RestoreError>;

@@ -148,6 +148,7 @@ impl RestoreControl for RestorePlanner {
         &self,
         target: &RestoreTarget,
         backup: Option<&str>,
+        databases: &[String],
         keep_for: Duration,
         by: &str,
     ) -> Result<RunningSandbox, RestoreError> {
@@ -160,6 +161,11 @@ impl RestoreControl for RestorePlanner {
             .join(format!("{:08x}", rand::random::<u32>()));
         let mut command = self.command_of("sandbox", database, target, backup, &into);
         command.args(["--patience", ARCHIVE_WAIT]);
+        command.args(
+            databases
+                .iter()
+                .map(|name| format!("--only-database={name}")),
+        );
         command.args(["--keep-for", &format!("{}s", keep_for.as_secs())]);
         let mut child = command.spawn().map_err(RestoreError::Spawn)?;
         tracing::info!(%target, by, "starting a standalone restore");

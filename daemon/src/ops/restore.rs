@@ -85,12 +85,15 @@ pub(crate) async fn start_sandbox(
     planner: Option<&dyn RestoreControl>,
     target: &RestoreTarget,
     backup: Option<&str>,
+    databases: &[String],
     keep_for: Option<Duration>,
     by: &str,
 ) -> Result<(RunningSandbox, Timestamp), OpError> {
     let keep_for = keep_for.unwrap_or(DEFAULT_SANDBOX_TTL).min(MAX_SANDBOX_TTL);
     let planner = planner.ok_or_else(|| no_repository(cluster))?;
-    let sandbox = planner.sandbox(target, backup, keep_for, by).await;
+    let sandbox = planner
+        .sandbox(target, backup, databases, keep_for, by)
+        .await;
     Ok((
         sandbox.map_err(|error| OpError::Refused(error.to_string()))?,
         Timestamp::now() + keep_for,

@@ -80,6 +80,10 @@ pub async fn config_problems(config: &Config) -> anyhow::Result<Vec<String>> {
 /// Inspects the old server, and adds a blocker for each reason why it would not start under
 /// clusterd.
 pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Result<Inspection> {
+    let data = &own_postgres(config)?.data_dir;
+    if let Some(why) = cluster_backup::restore::incompleteness(data) {
+        anyhow::bail!("could not take over {}: {why}", data.display());
+    }
     let inspection = inspect_server(config).await?;
     try_start(config, settings, inspection).await
 }

@@ -25,6 +25,7 @@ pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
     let message = v1::StartSandboxRequest {
         target: Some(target(&args.target)),
         backup: args.backup.clone().unwrap_or_default(),
+        databases: args.database.clone(),
         keep_ms: millis(args.keep_for),
         by: requester(args.change.reason.as_deref()),
     };
@@ -34,10 +35,10 @@ pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
     let member = args.member.as_deref();
     let sandbox =
         call_first_capable_member(context, member, &status, args.timeout, message, call).await?;
-    context.write(&report(&sandbox))
+    context.write(&report(&sandbox, args.database.first()))
 }
 
-fn report(sandbox: &v1::Sandbox) -> Report {
+fn report(sandbox: &v1::Sandbox, database: Option<&String>) -> Report {
     let at = |unix_ms: i64| format_timestamp(u64::try_from(unix_ms).unwrap_or(0));
     let newest = match sandbox.newest_commit_unix_ms {
         Some(commit) => format!("last commit at {}", at(commit)),
@@ -46,7 +47,19 @@ fn report(sandbox: &v1::Sandbox) -> Report {
     let v1::Sandbox { member, folder, .. } = sandbox;
     let until = at(sandbox.until_unix_ms);
     let columns = ["member", "dsn", "at", "backup", "until"];
-    let dsn = format!("host={folder} dbname=postgres");
+    // `postgres` may have been omitted. A name that needs quoting could not be pasted.
+    let database = match database {
+        Some(name)
+            if name
+                .chars()
+                .all(|c| c.is_alphanumeric() || "_-.".contains(c)) =>
+        {
+            name.as_str()
+        }
+        Some(_) => "template1",
+        None => "postgres",
+    };
+    let dsn = format!("host={folder} dbname={database}");
     let cells = [member.as_str(), &dsn, &sandbox.at, &sandbox.backup, &until];
     let human = format!(
         "A read-only copy is running on {member}: {newest}, LSN {}. It will be removed \

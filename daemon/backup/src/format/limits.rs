@@ -47,6 +47,8 @@ impl Limits {
 /// starts no server needs no PostgreSQL installation.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordedSettings {
+    /// The system identifier.
+    pub system: u64,
     /// As of the last replayed parameter change.
     pub limits: Limits,
     /// `track_commit_timestamp`.
@@ -75,6 +77,7 @@ impl RecordedSettings {
             return None;
         }
         Some(RecordedSettings {
+            system: u64::from_ne_bytes(*bytes.first_chunk()?),
             limits: Limits::parse(&bytes[LIMITS..])?,
             tracks_commit_timestamps: bytes[TRACK_COMMIT_TIMESTAMP] != 0,
             segment_bytes: u32::from_ne_bytes(*bytes.get(WAL_SEGMENT_SIZE..)?.first_chunk()?),

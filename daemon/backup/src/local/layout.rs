@@ -26,6 +26,10 @@ const ESSENTIAL: [&str; 7] = [
     "pg_xact",
 ];
 
+/// A member's settings for a start without clusterd. The `postgresql.conf` that we create in PGDATA
+/// includes it.
+pub const MANUAL_START_CONF: &str = "clusterd-foreign-start.conf";
+
 /// What a location holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {

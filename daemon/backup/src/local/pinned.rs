@@ -123,11 +123,11 @@ impl Pinned {
         Ok(is_own && PathOwner::below(self.directory.try_clone()?, below)?.is_none())
     }
 
-    /// Closes an empty directory to other users until this value is dropped, so that they cannot
+    /// Closes a directory to other users until this value is dropped, so that they cannot
     /// put a link into it.
     ///
     /// # Errors
-    /// The directory is not empty, or its mode cannot be changed.
+    /// The directory has entries of another user, or its mode cannot be changed.
     pub fn reserve(&mut self) -> io::Result<()> {
         let owner = self.directory.metadata()?.uid();
         if owner != 0 {
@@ -139,8 +139,13 @@ impl Pinned {
             }
         }
         fs::set_permissions(&self.path, Permissions::from_mode(0o700))?;
-        if fs::read_dir(&self.path)?.any(|entry| is_content(&entry)) {
-            return Err(ErrorKind::DirectoryNotEmpty.into());
+        let own = self.directory.metadata()?.uid();
+        for entry in fs::read_dir(&self.path)?.filter(is_content) {
+            if entry?.metadata()?.uid() != own {
+                return Err(io::Error::other(
+                    "it contains another user's files (run the command as that user)",
+                ));
+            }
         }
         Ok(())
     }

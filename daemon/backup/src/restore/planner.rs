@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::TimelineId;
-use cluster_host::disk_space;
+use cluster_host::disk_space::{self, Demand};
 
 use crate::format::manifest::{Manifest, tablespace};
 use crate::format::tablespaces::TablespaceDirs;
+use crate::local::dirs::allocated_bytes;
+use crate::restore::selection::Selection;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
 use crate::storage::chain;
@@ -35,6 +37,36 @@ pub struct Plan {
     pub skipped: Vec<String>,
     /// The condition of the chosen backup.
     pub condition: Condition,
+    /// As it was requested.
+    pub scope: Scope,
+    /// The databases to restore.
+    pub selection: Selection,
+}
+
+impl Plan {
+    /// The entries of the destination that the restore replaces.
+    pub(super) fn replaced_entries(&self) -> std::io::Result<Vec<PathBuf>> {
+        let mut paths = cluster_host::files::list(&self.into)?;
+        paths.retain(|path| !self.scope.keep.iter().any(|name| path.ends_with(name)));
+        Ok(paths)
+    }
+}
+
+/// What a restore need not fetch. By default it writes everything to an empty directory.
+#[derive(Clone, Debug, Default)]
+pub struct Scope {
+    /// The destination may hold data. Matching blocks are kept, and the rest is removed.
+    pub reuses_destination: bool,
+    /// A data directory from which matching blocks are copied.
+    pub donor: Option<PathBuf>,
+    /// Entries of the destination that are left alone.
+    pub keep: Vec<String>,
+    /// Directories whose space counts as free.
+    pub reclaimable: Vec<PathBuf>,
+    /// The names of the databases to restore, or none for all.
+    pub databases: Vec<String>,
+    /// Backups that must not be used, even as ancestors.
+    pub excluded: Vec<String>,
 }
 
 /// The parameters of a restore.
@@ -56,12 +88,21 @@ pub struct RestoreRequest<'a> {
     pub tablespace_layout: TablespaceLayout<'a>,
 }
 
+/// [`plan_with`] the default scope.
+pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Result<Plan, Error> {
+    plan_with(repository, request, Scope::default()).await
+}
+
 /// Chooses the backup, and validates the target and the destination.
 ///
 /// # Errors
 /// Returns [`Error::Refused`] with the reason and, where possible, a remedy.
-pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Result<Plan, Error> {
-    let (listed, route) = choose(repository, &request).await?;
+pub async fn plan_with(
+    repository: &Repository,
+    request: RestoreRequest<'_>,
+    scope: Scope,
+) -> Result<Plan, Error> {
+    let (listed, route) = Box::pin(choose(repository, &request, &scope.excluded)).await?;
     let chosen = &route.backup;
     let (builds_on, combine, bytes) = chain_requirements(&listed, chosen, request.bin_dir)?;
     for backup in builds_on.iter().chain([chosen]) {
@@ -70,15 +111,20 @@ pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Resul
             repository.open_key(backup.database, key).await?;
         }
     }
-    require_empty(request.into)?;
+    if !scope.reuses_destination {
+        require_empty(request.into)?;
+    }
+    let selection = Selection::of(repository, chosen, &scope.databases).await?;
     let tablespaces =
         tablespaces::destinations(repository, chosen, request.into, request.tablespace_layout)
             .await?;
-    let all = builds_on
-        .iter()
-        .filter(|_| combine.is_some())
-        .chain([chosen]);
-    require_disk_space(request.into, bytes, all, &tablespaces)?;
+    let restores_all = selection.is_none().then(|| {
+        format!(
+            "--database, because backup {} has an older format: every database is restored",
+            chosen.id
+        )
+    });
+    let selection = selection.unwrap_or_default();
     let flawed = listed
         .conditions
         .iter()
@@ -87,28 +133,41 @@ pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Resul
         .map(|(id, condition)| condition.describe(id))
         .chain(route.alternatives.clone())
         .collect();
-    Ok(Plan {
+    let mut plan = Plan {
         condition: listed.condition(&chosen.id).clone(),
         tablespaces,
         route,
         builds_on,
         combine,
         into: request.into.to_owned(),
-        bytes,
+        bytes: bytes.saturating_sub(selection.omitted_bytes),
         skipped: passed_over,
-    })
+        scope,
+        selection,
+    };
+    plan.skipped.extend(restores_all);
+    require_disk_space(&plan)?;
+    Ok(plan)
 }
 
 /// Chooses only the backup and the timeline.
 pub async fn route(repository: &Repository, request: RestoreRequest<'_>) -> Result<Route, Error> {
-    Ok(choose(repository, &request).await?.1)
+    Ok(Box::pin(choose(repository, &request, &[])).await?.1)
 }
 
 async fn choose(
     repository: &Repository,
     request: &RestoreRequest<'_>,
+    excluded: &[String],
 ) -> Result<(Survey, Route), Error> {
-    let listed = survey(repository, request.database).await?;
+    let mut listed = survey(repository, request.database).await?;
+    listed.backups.retain(|backup| {
+        !backup
+            .builds_on()
+            .iter()
+            .chain([&backup.id])
+            .any(|id| excluded.contains(id))
+    });
     let backups = of_one_database(repository, &listed, request.backup)?;
     let among = |backups| {
         Box::pin(target::choose(
@@ -210,14 +269,17 @@ fn of_one_database(
     }
 }
 
-/// Checks the free space on each destination volume. `bytes` is the total, including the output of
-/// `pg_combinebackup`.
-fn require_disk_space<'a>(
-    into: &Path,
-    bytes: u64,
-    backups: impl Iterator<Item = &'a Manifest>,
-    tablespaces: &TablespaceDirs,
-) -> Result<(), Error> {
+/// Checks the space on each destination volume, counting the data that the restore replaces.
+fn require_disk_space(plan: &Plan) -> Result<(), Error> {
+    let Plan {
+        into,
+        bytes,
+        tablespaces,
+        selection,
+        ..
+    } = plan;
+    let parts = plan.builds_on.iter().filter(|_| plan.combine.is_some());
+    let backups = parts.chain([&plan.route.backup]);
     let elsewhere = |number: &str| tablespaces.get(number).filter(|dir| !dir.starts_with(into));
     let files = backups.flat_map(Manifest::restored_sizes);
     let outside: Vec<(&Path, u64)> = files
@@ -226,16 +288,43 @@ fn require_disk_space<'a>(
             Some((dir.as_path(), bytes))
         })
         .collect();
-    if outside.is_empty() && tablespaces.keys().any(|number| elsewhere(number).is_some()) {
+    if outside.is_empty() && tablespaces.keys().any(|number| elsewhere(number).is_some())
+        || selection.omitted_bytes == 0 && !selection.omitted.is_empty()
+    {
         // pgBackRest reports only the total size.
         return Ok(());
     }
     let own = bytes.saturating_sub(outside.iter().map(|(_, bytes)| bytes).sum());
-    let shortfalls = disk_space::shortfalls(outside.into_iter().chain([(into, own)]));
-    if shortfalls.is_empty() {
-        Ok(())
-    } else {
-        Err(Error::Refused(shortfalls.join("; ")))
+    let written = outside.into_iter().chain([(into.as_path(), own)]);
+    let written = written.map(|(path, bytes)| Demand::writing(path, bytes));
+    let replaced = tablespaces.keys().filter_map(|number| elsewhere(number));
+    let replaced: BTreeSet<&PathBuf> = replaced
+        .chain([into])
+        .chain(&plan.scope.reclaimable)
+        .collect();
+    let freed = replaced.into_iter().map(|path| Demand {
+        path,
+        needs: 0,
+        frees: allocated_bytes(path),
+    });
+    let volumes = disk_space::by_volume(written.chain(freed));
+    let mut volumes = volumes
+        .map_err(|error| Error::Refused(error.to_string()))?
+        .into_iter();
+    match volumes.find(|volume| volume.needs > volume.available) {
+        Some(disk_space::Balance {
+            path,
+            needs,
+            available,
+        }) => Err(Error::NoSpace {
+            message: format!(
+                "not enough disk space at {}: {needs} bytes needed, {available} available",
+                path.display()
+            ),
+            needs,
+            available,
+        }),
+        None => Ok(()),
     }
 }
 

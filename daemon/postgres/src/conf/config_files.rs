@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
+pub(crate) use cluster_backup::local::layout::MANUAL_START_CONF;
 use cluster_core::model::MemberName;
 use cluster_core::model::replication::slots::{SPARE_SLOTS, limit_for};
 use cluster_core::model::replication::sync_standbys::members_named;
@@ -28,9 +29,6 @@ const CONFIG: &str = "postgresql.conf";
 pub(crate) const HBA: &str = "pg_hba.conf";
 const IDENT: &str = "pg_ident.conf";
 pub(super) const INPUTS: &str = "config-inputs.json";
-/// The file with settings for a start without clusterd. The `postgresql.conf` that we create in
-/// PGDATA includes it.
-pub(crate) const MANUAL_START_CONF: &str = "clusterd-foreign-start.conf";
 /// The parameter that delays replay.
 pub(crate) const APPLY_DELAY: &str = "recovery_min_apply_delay";
 /// Defaults that suit a replicated cluster better than PostgreSQL's. Users may override them.

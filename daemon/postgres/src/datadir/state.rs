@@ -66,11 +66,14 @@ impl DataDir {
             Ok(_) if has_no_data(data_dir) => return Ok(Some(DataDirKind::Empty)),
             Ok(_) => {}
         }
-        Ok(self.version_mismatch()?.map(|why| unusable(why, false)))
+        Ok(self.unsuitability()?.map(|why| unusable(why, false)))
     }
 
-    /// Why the directory's version does not match the configured binaries, if it does not.
-    pub(crate) fn version_mismatch(&self) -> Result<Option<String>, Error> {
+    /// Why the directory's content or version rules it out for this member, if it does.
+    pub(crate) fn unsuitability(&self) -> Result<Option<String>, Error> {
+        if let Some(why) = cluster_backup::restore::incompleteness(&self.options.data_dir) {
+            return Ok(Some(why.to_owned()));
+        }
         let found = installation::data_version(&self.options.data_dir);
         let path = self.join(installation::VERSION_FILE);
         let Some(found) = found.map_err(Error::file("read", &path))? else {

@@ -38,7 +38,7 @@ impl Postgres {
                 "bootstrap.command created an invalid data directory: {why}"
             ))
         };
-        if let Some(why) = self.data().version_mismatch()? {
+        if let Some(why) = self.data().unsuitability()? {
             return Err(unusable(why));
         }
         if let Some(wal_dir) = &options.wal_dir

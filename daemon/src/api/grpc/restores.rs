@@ -193,6 +193,7 @@ impl v1::restores_server::Restores for RestoreService {
             self.planner.as_deref(),
             &target,
             backup.as_deref(),
+            &params.databases,
             (params.keep_ms > 0).then(|| Duration::from_millis(params.keep_ms)),
             &params.by,
         )

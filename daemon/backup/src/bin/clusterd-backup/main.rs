@@ -92,7 +92,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Restore a standalone server into an empty directory, up to a recovery target.
+    /// Restore a standalone server, or some of its databases, up to a recovery target.
     Restore(commands::restore::Flags),
     /// Run a temporary standalone restore, and remove it after a time limit. Started by clusterd.
     #[command(hide = true)]

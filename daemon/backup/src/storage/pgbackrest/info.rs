@@ -67,7 +67,16 @@ pub struct Backup {
     prior: Option<String>,
     /// Present only if the backup is selected with `--set`.
     tablespace: Option<Vec<Tablespace>>,
+    /// Likewise.
+    #[serde(rename = "database-ref")]
+    databases: Option<Vec<NamedDatabase>>,
     timestamp: Timestamps,
+}
+
+#[derive(Debug, Deserialize)]
+struct NamedDatabase {
+    name: String,
+    oid: u32,
 }
 
 #[derive(Debug, Deserialize)]
@@ -117,6 +126,14 @@ impl Info {
         all.into_iter()
             .next()
             .ok_or_else(|| invalid_info("no stanza"))
+    }
+
+    /// The databases of the backup selected with `--set`.
+    pub fn databases(&self) -> Vec<(u32, String)> {
+        let all = self.backup.iter().flat_map(|backup| &backup.databases);
+        all.flatten()
+            .map(|found| (found.oid, found.name.clone()))
+            .collect()
     }
 
     /// The original tablespace locations of the backup selected with `--set`.

@@ -1,0 +1,141 @@
+//! Configures an unpacked copy and, with `--start`, recovers it to the target.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use cluster_backup::Repository;
+use cluster_backup::format::limits::RecordedSettings;
+use cluster_backup::format::time::format_time;
+use cluster_backup::progress::Meter;
+use cluster_backup::restore::{Plan, Target};
+use cluster_host::installation;
+use cluster_host::wal::SegmentName;
+
+use super::destination::{Destination, Replay, is_recovering};
+use super::flags::Flags;
+use crate::recovery::{self, AtTarget, Prepared, Recovery};
+
+pub async fn recover(
+    flags: &Flags,
+    repository: &Repository,
+    plan: &Plan,
+    destination: &mut Destination,
+    prepared: Prepared,
+) -> Result<()> {
+    let data = &destination.data;
+    let at_target = match plan.route.target {
+        Target::Latest if flags.start || flags.stop_at_gap => AtTarget::Promote,
+        Target::Latest => AtTarget::Continue,
+        _ => AtTarget::Pause,
+    };
+    let mut recovery = prepared.recovery(data, &flags.repository, &flags.unlock, at_target)?;
+    recovery.sockets.clone_from(&plan.into);
+    recovery.parameters.clone_from(&flags.parameter);
+    recovery.configure()?;
+    destination.state.replay = Some(Replay {
+        backup: plan.route.backup.id.clone(),
+        databases: flags.database.clone(),
+        damaged: plan.scope.excluded.clone(),
+        prepared,
+    });
+    destination.save()?;
+    let pg_ctl = pg_ctl(flags, plan.route.backup.major);
+    let pg_ctl = pg_ctl.display();
+    let path = plan.into.display();
+    let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) else {
+        recovery.limits = plan
+            .route
+            .highest_limits(repository, recovery.stop, data)
+            .await?;
+        recovery.configure()?;
+        destination.allow_starts()?;
+        destination.finish()?;
+        println!(
+            "Restored into {path}. The archive reaches {}.",
+            position(&recovery)
+        );
+        println!(
+            "Start it as the owner of the directory, confined so that it cannot write into other servers' tablespaces:"
+        );
+        println!("  clusterd-backup confined --below {path} -- {pg_ctl} -D {path} -w start");
+        return Ok(());
+    };
+    println!("Restored into {path}. Replaying WAL; the log is {path}/restore.log.");
+    destination.allow_starts()?;
+    if let Err(error) = replay(&mut recovery, bin_dir, plan).await {
+        // A start by hand would serve reads from before the target. A full disk may prevent this.
+        let _ = destination.block_starts();
+        if !is_recovering(data)? && !plan.selection.losses(data)?.is_empty() {
+            // It has left recovery, but holds nothing that the next run has to ask about.
+            destination.state.replay = None;
+            destination.save()?;
+        }
+        return Err(error);
+    }
+    destination.finish()?;
+    if recovery.log.accepts_writes {
+        println!(
+            "The copy accepts writes, on a new timeline from {}.",
+            position(&recovery)
+        );
+    } else {
+        println!("The copy is read-only, paused at {}.", position(&recovery));
+    }
+    if plan
+        .selection
+        .omitted
+        .values()
+        .any(|name| name == "postgres")
+    {
+        println!("  psql 'host={path} dbname=DATABASE'");
+    } else {
+        println!("  psql 'host={path} dbname=postgres'");
+    }
+    println!("  pg_dump 'host={path} dbname=DATABASE' --table=TABLE > table.sql");
+    println!("  {pg_ctl} -D {path} stop && rm -r {path}    # when you are done");
+    Ok(())
+}
+
+async fn replay(recovery: &mut Recovery, bin_dir: &Path, plan: &Plan) -> Result<()> {
+    let size = RecordedSettings::read(&plan.into)?.segment_bytes.into();
+    let (start, end, meter) = (plan.route.backup.start, recovery.stop.end, Meter::default());
+    meter.set_total(end.0.saturating_sub(start.0));
+    let mut advance = |segment: &str| {
+        let at = SegmentName::parse(segment).and_then(|name| name.start(size));
+        let done = at.map_or(0, |at| at.min(end).0.saturating_sub(start.0));
+        match meter.progress().bytes {
+            0 => meter.skip(done),
+            before => meter.add(done.saturating_sub(before)),
+        }
+    };
+    crate::with_progress("Replaying WAL", &meter, recovery.run(bin_dir, &mut advance)).await?;
+    let losses = plan.selection.losses(&plan.into)?;
+    if !losses.is_empty() {
+        recovery::stop(bin_dir, &plan.into, "fast").await?;
+        bail!("{}", losses.join("; "));
+    }
+    Ok(())
+}
+
+/// Packages do not put `pg_ctl` on the `PATH`.
+fn pg_ctl(flags: &Flags, major: u32) -> PathBuf {
+    let mut packaged = installation::packaged().into_iter();
+    let packaged = packaged.find(|bin_dir| installation::major_in(bin_dir) == Some(major));
+    flags
+        .bin_dir
+        .clone()
+        .or(packaged)
+        .unwrap_or_default()
+        .join("pg_ctl")
+}
+
+fn position(recovery: &Recovery) -> String {
+    match recovery.stop.newest_commit_unix_ms {
+        Some(commit) => format!(
+            "{} (last commit {})",
+            recovery.stop.end,
+            format_time(commit)
+        ),
+        None => format!("{} (no commit since the backup)", recovery.stop.end),
+    }
+}
