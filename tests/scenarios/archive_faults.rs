@@ -65,7 +65,7 @@ fn faulty_store_and_expired_credentials_are_reported_without_loss() -> Result<()
 }
 
 #[test]
-fn backup_without_disk_space_reports_it_and_cleans_up() -> Result<()> {
+fn a_backup_needs_no_local_space_for_the_database() -> Result<()> {
     let cluster = ClusterBuilder::new("no-room")
         .repository()
         .host_disks(DISK)
@@ -82,22 +82,13 @@ fn backup_without_disk_space_reports_it_and_cleans_up() -> Result<()> {
     let ballast = fill_volume(&member.volume(), LEFT)?;
     let name = member.name.clone();
     let create = ["backup", "create", "--member", &name];
-    let refused = cluster.ctl(&create);
-    let message = format!(
-        "{:#}",
-        refused.expect_err("the disk is too full for a backup")
-    );
-    println!("{message}");
-    ensure!(message.contains("not enough disk space: 1"), "{message}");
-    let spool = member.state_dir().join("postgres/backup-spool");
-    ensure!(!spool.exists(), "{} is left", spool.display());
+    let stored = cluster.ctl(&create)?;
+    ensure!(stored.contains(" completed ("), "{stored}");
     ensure!(
         cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     std::fs::remove_file(ballast)?;
-    let stored = cluster.ctl(&create)?;
-    ensure!(stored.contains(" completed ("), "{stored}");
     cluster.finish()
 }
 

@@ -6,16 +6,21 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::member::chown_to_postgres;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
+
+use crate::incremental::private_folder;
 
 /// Slow enough to kill the daemon between two chunks.
 const SLOW: &str = "piece_size = \"1MB\"\nmax_rate = \"1MB\"\n";
 const ROWS: &str =
     "CREATE TABLE filler AS SELECT md5(random()::text) FROM generate_series(1, 200000)";
 
-/// The chunks of the base archive that are in the repository.
-fn pieces(cluster: &Cluster) -> Vec<PathBuf> {
+/// The objects in the repository whose names start with `prefix`.
+fn pieces(cluster: &Cluster, prefix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![cluster.repository()];
     while let Some(folder) = folders.pop() {
@@ -25,15 +30,31 @@ fn pieces(cluster: &Cluster) -> Vec<PathBuf> {
             match path.is_dir() {
                 true => folders.push(path),
                 // A chunk that is still being written has a different suffix.
-                false if name.starts_with("base.tar.0") && name.ends_with(".zst") => {
-                    found.push(path)
-                }
+                false if name.starts_with(prefix) && name.ends_with(".zst") => found.push(path),
                 false => {}
             }
         }
     }
     found.sort();
     found
+}
+
+/// Waits for two more resume points, because the newest may not be recorded locally yet.
+fn wait_resumable(cluster: &Cluster, before: usize) -> Result<()> {
+    wait_until("resume points", WAIT_TIMEOUT, || {
+        match pieces(cluster, "index.").len() {
+            few if few < before + 2 => Err(format!("{few}")),
+            _ => Ok(()),
+        }
+    })
+}
+
+fn worker(cluster: &Cluster, member: usize) -> Option<Pid> {
+    let is_worker = |pid: &i32| {
+        fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.ends_with(b"\0take\0"))
+    };
+    let all = cluster.members[member].host.processes().into_iter();
+    all.map(|(pid, _)| pid).find(is_worker).map(Pid::from_raw)
 }
 
 fn listed(cluster: &Cluster) -> Result<Vec<String>> {
@@ -55,20 +76,25 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     let create = ["backup", "create", "--member", &name];
     let mut first = cluster.ctl_command(&create)?;
     let mut first = first.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    // Chunks are also uploaded while pg_basebackup runs, but only a complete copy can be resumed.
-    let state_dir = cluster.members[source].state_dir();
-    let progress = state_dir.join("postgres/backup-spool/clusterd-upload.json");
-    wait_until("some chunks are stored", WAIT_TIMEOUT, || {
-        match pieces(&cluster).len() {
-            _ if !progress.exists() => Err("pg_basebackup is still running".to_owned()),
-            few @ 0..3 => Err(format!("{few}")),
-            _ => Ok(()),
-        }
-    })?;
+    wait_resumable(&cluster, 0)?;
+    // As an earlier release may have left it.
+    let spool = cluster.members[source]
+        .state_dir()
+        .join("postgres/backup-spool");
+    fs::create_dir(&spool)?;
+    chown_to_postgres(&spool)?;
     cluster.members[source].kill_daemon()?;
     ensure!(!first.wait()?.success(), "the backup had already finished");
+    wait_until(
+        "the worker dies with the daemon",
+        WAIT_TIMEOUT,
+        || match worker(&cluster, source) {
+            None => Ok(()),
+            Some(pid) => Err(format!("{pid}")),
+        },
+    )?;
     let modified = |path: &PathBuf| Ok(fs::metadata(path)?.modified()?);
-    let before = pieces(&cluster);
+    let before = pieces(&cluster, "pack.");
     let times: Result<Vec<_>> = before.iter().map(modified).collect();
     let times = times?;
     ensure!(listed(&cluster)?.is_empty(), "there is a manifest");
@@ -77,9 +103,9 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     let output = cluster.ctl(&create)?;
     ensure!(output.contains("completed (full)"), "{output}");
-    let all = pieces(&cluster);
+    let all = pieces(&cluster, "pack.");
     ensure!(
-        all.len() > before.len() + 3,
+        all.len() > before.len(),
         "{} and {}",
         before.len(),
         all.len()
@@ -91,6 +117,7 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     let log = fs::read_to_string(cluster.members[source].log())?;
     ensure!(log.contains("resuming an interrupted base backup"), "{log}");
 
+    ensure!(!spool.exists(), "the spool is left");
     let copy = cluster.restore("copy", &["--latest"])?;
     let rows = copy.sql("SELECT count(*) FROM filler")?;
     ensure!(rows == ["200000"], "{rows:?}");
@@ -115,4 +142,107 @@ fn the_cluster_knows_it_without_the_repository(cluster: &Cluster) -> Result<()> 
     let output = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.contains("Could not read the repository"), "{output}");
     cluster.open_repository()
+}
+
+/// One backup is cancelled, then killed, then its standby is promoted. It still restores.
+#[test]
+fn a_long_backup_releases_its_wal_and_survives_changes_of_the_server() -> Result<()> {
+    let cluster = ClusterBuilder::new("long-backup")
+        .repository_with(SLOW)
+        .start()?;
+    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.sql(primary, &ROWS.replace("200000", "600000"))?;
+    cluster.sql(primary, "CHECKPOINT")?;
+    cluster.wait_replayed(primary, WAIT_TIMEOUT)?;
+    let source = (primary + 1) % 3;
+    let name = &cluster.members[source].name;
+    let start = || {
+        let mut command = cluster.ctl_command(&["backup", "create", "--member", name])?;
+        anyhow::Ok(
+            command
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()?,
+        )
+    };
+    let wait_slot = |condition: &str| {
+        let query = format!(
+            "SELECT 1 FROM pg_replication_slots WHERE slot_name LIKE 'base_backup%' AND {condition}"
+        );
+        wait_until(condition, WAIT_TIMEOUT, || {
+            match cluster.sql(source, &query) {
+                Ok(rows) if rows.len() == 1 => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+    };
+    let signal = |signal: Signal| {
+        anyhow::Ok(kill(
+            worker(&cluster, source).context("no worker")?,
+            signal,
+        )?)
+    };
+
+    let cancelled = start()?;
+    wait_resumable(&cluster, 0)?;
+    wait_until("the progress is listed", WAIT_TIMEOUT, || {
+        match cluster.status() {
+            Ok(text) if text.contains("B/s") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+    cluster.ctl(&["cancel", "backup"])?;
+    let error = String::from_utf8(cancelled.wait_with_output()?.stderr)?;
+    ensure!(error.contains("was cancelled by"), "{error}");
+
+    let killed = start()?;
+    wait_slot("true")?;
+    let lsn = cluster
+        .sql(primary, "SELECT pg_create_restore_point('x')::text")?
+        .concat();
+    cluster.sql(primary, "SELECT pg_switch_wal()")?;
+    wait_slot(&format!("restart_lsn > '{lsn}'"))?;
+    signal(Signal::SIGKILL)?;
+    ensure!(!killed.wait_with_output()?.status.success());
+
+    let last = start()?;
+    wait_slot("true")?;
+    signal(Signal::SIGSTOP)?;
+    cluster.ctl(&["switchover", "--to", name, "--yes"])?;
+    let output = last.wait_with_output()?;
+    ensure!(output.status.success(), "{output:?}");
+    let packs = pieces(&cluster, "pack.");
+    ensure!(
+        packs.iter().all(|pack| pack.parent() == packs[0].parent()),
+        "the backup started over: {packs:?}"
+    );
+    cluster.wait_archived()?;
+    let copy = cluster.restore("copy", &["--latest"])?;
+    assert_eq!(copy.sql("SELECT count(*) FROM filler")?, ["600000"]);
+    copy.remove()?;
+    cluster.finish()
+}
+
+#[test]
+fn a_tablespace_created_during_a_backup_is_restored() -> Result<()> {
+    let wanted = ClusterBuilder::new("late-space")
+        .members(1, 0)
+        .mode("async");
+    let cluster = wanted.repository_with(SLOW).start()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.sql(0, ROWS)?;
+    let mut backup = cluster.ctl_command(&["backup", "create"])?.spawn()?;
+    wait_resumable(&cluster, 0)?;
+    let worker = worker(&cluster, 0).context("no worker")?;
+    kill(worker, Signal::SIGSTOP)?;
+    let location = private_folder(&cluster, "space")?;
+    cluster.sql(0, &format!("CREATE TABLESPACE late LOCATION '{location}'"))?;
+    cluster.sql(0, "CREATE TABLE placed TABLESPACE late AS SELECT 7")?;
+    kill(worker, Signal::SIGCONT)?;
+    ensure!(backup.wait()?.success());
+    cluster.wait_archived()?;
+    let copy = cluster.restore("copy", &["--latest"])?;
+    assert_eq!(copy.sql("TABLE placed")?, ["7"]);
+    copy.remove()?;
+    cluster.finish()
 }

@@ -81,13 +81,20 @@ fn require_restores(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
     copy.remove()
 }
 
+/// The largest object of a backup whose name starts with `name`.
 pub fn object(cluster: &Cluster, id: &str, name: &str) -> Result<std::path::PathBuf> {
     let database = cluster
         .sql(0, "SELECT system_identifier::text FROM pg_control_system()")?
         .concat();
-    Ok(cluster
-        .repository()
-        .join(format!("{database}/backup/{id}/{name}")))
+    let folder = cluster.repository().join(format!("{database}/backup/{id}"));
+    let found = folder
+        .read_dir()?
+        .flatten()
+        .filter(|it| it.file_name().to_string_lossy().starts_with(name));
+    let largest = found.max_by_key(|it| it.metadata().map_or(0, |it| it.len()));
+    Ok(largest
+        .with_context(|| format!("{id} has no {name}"))?
+        .path())
 }
 
 #[test]
@@ -100,7 +107,7 @@ fn backup_chain_is_restored_verified_and_pruned_as_a_whole() -> Result<()> {
 
 fn chain_of(major: u32) -> Result<()> {
     let wanted = ClusterBuilder::new(&format!("incremental-{major}")).major(major);
-    // Small pieces are uploaded and freed while the full backup is being indexed.
+    // Small pieces give each backup several packs.
     let cluster = wanted
         .members(1, 0)
         .mode("async")
@@ -125,7 +132,7 @@ fn chain_of(major: u32) -> Result<()> {
         &["UPDATE filler SET text = 'new' WHERE n % 10000 = 0"],
     )?;
     let first = create(&cluster, 0, &[], &[&full])?;
-    let blocks = object(&cluster, &first, "blocks.tar.zst")?;
+    let blocks = object(&cluster, &first, "pack.")?;
     ensure!(
         blocks.metadata()?.len() < 300_000,
         "unchanged blocks were stored"
@@ -183,7 +190,7 @@ fn chain_of(major: u32) -> Result<()> {
         "{:#}",
         verify(&cluster, &third).expect_err("a parent is incomplete")
     );
-    ensure!(error.contains(&format!("{first}/blocks.tar")), "{error}");
+    ensure!(error.contains(&format!("{first}/pack.")), "{error}");
     tool(
         &cluster,
         "prune",
@@ -196,8 +203,8 @@ fn chain_of(major: u32) -> Result<()> {
     );
 
     // An incomplete backup is not used as a parent.
-    std::fs::remove_file(object(&cluster, &newest, "backup_manifest.zst")?)?;
-    create(&cluster, 0, &["--incremental"], &[])?;
+    std::fs::remove_file(object(&cluster, &newest, "files.json")?)?;
+    create(&cluster, 0, &["--incremental"], &[&full, &differential])?;
     cluster.finish()
 }
 

@@ -45,7 +45,7 @@ fn list_manual_jobs(cluster: &Cluster, primary: usize) -> Result<()> {
     let mut backup = cluster.ctl_command(&create)?.spawn()?;
     let checked = wait_open(cluster, &["backup"]).and_then(|_| {
         eventually("the refusals", || {
-            refused(cluster, &["cancel", "backup"], "cannot be cancelled")?;
+            cluster.ctl(&["cancel", "backup", "--dry-run"])?;
             refused(
                 cluster,
                 &["dr", "drill", "failover", "--accept-data-loss", "--dry-run"],

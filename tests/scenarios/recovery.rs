@@ -62,21 +62,6 @@ fn metric(cluster: &Cluster, name: &str, label: &str) -> Result<String> {
     Ok(line.rsplit(' ').next().unwrap_or_default().to_owned())
 }
 
-/// The path of a backup's base archive.
-fn base_of(cluster: &Cluster, id: &str) -> Result<std::path::PathBuf> {
-    for database in std::fs::read_dir(cluster.repository())? {
-        let file = database?
-            .path()
-            .join("backup")
-            .join(id)
-            .join("base.tar.zst");
-        if file.exists() {
-            return Ok(file);
-        }
-    }
-    anyhow::bail!("{id} is not in the repository")
-}
-
 /// Audits every two seconds instead of every ten minutes.
 fn audit_often(cluster: &Cluster) -> Result<()> {
     for member in &cluster.members {
@@ -283,7 +268,7 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
     ensure!(breached(&cluster)? == "0");
 
     // Flip one byte of the backup.
-    let base = base_of(&cluster, &id)?;
+    let base = crate::incremental::object(&cluster, &id, "pack.")?;
     let mut content = std::fs::read(&base)?;
     let middle = content.len() / 2;
     content[middle] ^= 1;
@@ -291,7 +276,7 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
     let failed = wait_over(&cluster, "verifications", |run| run["failure"].is_string())?;
     let message = failed["failure"].as_str().unwrap_or_default();
     ensure!(
-        message.starts_with("FAILED: ") && message.contains("base.tar.zst"),
+        message.starts_with("FAILED: ") && message.contains("/pack."),
         "{failed}"
     );
     set(&cluster, &["verify_schedule=off", "verification_age=1ms"])?;
@@ -305,7 +290,7 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
             "{shown}"
         );
         ensure!(
-            shown.contains(" FAILED ") && shown.contains("base.tar.zst"),
+            shown.contains(" FAILED ") && shown.contains("/pack."),
             "{shown}"
         );
     }
@@ -385,7 +370,7 @@ fn clusterctl_verifies_and_prunes_an_encrypted_repository() -> Result<()> {
     run(&verify_old, 0)?;
     let files = Command::new("find")
         .arg(cluster.repository())
-        .args(["-path", &format!("*/{old}/base.tar*"), "-delete"])
+        .args(["-path", &format!("*/{old}/pack.*"), "-delete"])
         .status()?;
     ensure!(files.success());
     ensure!(run(&verify_old, 8)?["verdict"] == "FAILED");

@@ -285,7 +285,7 @@ fn ransomed_repository_is_replaced_and_its_damage_reported() -> Result<()> {
     ensure!(!is_whole, "the audit found no gap: {output}");
     let verify = ["verify", "--repository", &old_name, "--level", "archive"];
     let (is_good, output) = tool(&cluster, &verify)?;
-    ensure!(!is_good && output.contains("base.tar"), "{output}");
+    ensure!(!is_good && output.contains("/pack."), "{output}");
 
     // Step 4: restore the object store's earlier versions under the same names.
     fs::write(base, was)?;
