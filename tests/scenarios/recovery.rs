@@ -94,7 +94,7 @@ fn check_wal_gap_is_reported(cluster: &Cluster, backup: &str) -> Result<()> {
     })?;
     let problems = whole["problems"].as_array().context("problems")?;
     ensure!(problems.is_empty() && whole["failure"].is_null(), "{whole}");
-    let wal = base_of(cluster, backup)?;
+    let wal = crate::incremental::object(cluster, backup, "pack.")?;
     let wal = wal.ancestors().nth(3).context("the database")?.join("wal");
     let lost = cluster.sql(primary, "SELECT pg_walfile_name(pg_current_wal_lsn())")?;
     let lost = lost.into_iter().next().context("its name")?;

@@ -243,8 +243,11 @@ fn ransomed_repository_is_replaced_and_its_damage_reported() -> Result<()> {
     let old = cluster.repository();
     let old_name = path(&old)?.to_owned();
     // An attacker encrypts the base backup and deletes WAL.
-    let base = files(&old, ".tar.zst")?;
-    let base = base.first().context("a base backup")?;
+    let base = files(&old, ".zst")?;
+    let base = base
+        .iter()
+        .find(|it| it.to_string_lossy().contains("/pack."))
+        .context("a base backup")?;
     let was = fs::read(base)?;
     fs::write(base, b"pay")?;
     let is_segment = |it: &PathBuf| {

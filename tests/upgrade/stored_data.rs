@@ -266,8 +266,11 @@ fn block_level_backups_from_0_2_0_restore_and_are_extended() -> Result<()> {
     let released = back_up(&cluster, primary, &[], "(since ")?;
 
     upgrade_backup_tool(&cluster)?;
-    cluster.members[primary].upgrade()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    // The primary is last, so that it has no report of an older version.
+    for member in [2, 1 - primary, primary] {
+        cluster.members[member].upgrade()?;
+        cluster.wait_healthy(WAIT_TIMEOUT)?;
+    }
     let extended = back_up(&cluster, primary, &[], &format!("(since {released}"))?;
     cluster.wait_archived()?;
     for id in [released, extended] {

@@ -121,6 +121,9 @@ fn destination(request: &Request) -> Result<Destination, Error> {
     let open = |options: &Options| {
         let options = Options {
             retry_for: RETRY_FOR,
+            jobs: request.writer.jobs,
+            max_rate: request.writer.max_rate,
+            rate_file: request.writer.rate_file.clone(),
             ..options.clone()
         };
         Repository::open_with(&request.repository, options)
