@@ -12,6 +12,8 @@ use crate::{Remote, durable_file, tool};
 const EXTENT_BLOCKS: u32 = 64;
 /// Bounds the list to about 12 MB. These rows cover up to 128 GiB.
 const MAX_EXTENTS: u32 = 1 << 18;
+/// Bounds the chosen files, the most used first, to about 8 MB.
+const MAX_FILES: usize = 1 << 16;
 /// The forks by their number. The init fork is never read during normal operation.
 const FORKS: [&str; 3] = ["main", "fsm", "vm"];
 
@@ -89,11 +91,21 @@ impl Remote {
 /// Takes the first `budget` blocks of the list, without databases that have only catalog blocks.
 fn choose(list: &str, mut budget: u64) -> Result<BTreeMap<u32, Files>, PrewarmError> {
     let mut databases = BTreeMap::<u32, Files>::new();
+    let mut file_count = 0;
     for line in list.lines() {
         let Some((database, file, first, bitmap)) = parse_extent(line) else {
             let text = format!("unexpected row in the list of shared buffers: {line}");
             return Err(PrewarmError::Failed(text));
         };
+        if !databases
+            .get(&database)
+            .is_some_and(|it| it.contains_key(&file))
+        {
+            if file_count == MAX_FILES {
+                continue;
+            }
+            file_count += 1;
+        }
         for offset in (0..EXTENT_BLOCKS).filter(|offset| bitmap & (1_i64 << *offset) != 0) {
             if budget > 0 {
                 budget -= 1;
