@@ -34,7 +34,7 @@ const PROBLEMS_KEPT: usize = 5;
 pub(super) const CLEANUP_GRACE: Duration = Duration::from_secs(600);
 
 /// Timeout for an archive audit, which only lists names, a thousand per request.
-const AUDIT_LIMIT: Duration = Duration::from_secs(600);
+pub(super) const AUDIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// Timeout for a prune, which only lists and deletes. An aborted prune leaves the repository
 /// consistent, and the next one continues.

@@ -17,7 +17,7 @@ use crate::storage::{chain, identity};
 use crate::{Error, Repository};
 
 /// Whether a backup can be relied on, from best to worst, with the reason.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum Condition {
     /// Nothing is known against it.
     Clean,

@@ -105,6 +105,9 @@ enum Command {
     #[command(hide = true)]
     #[command(mut_args(prompt))]
     Replayable(commands::replayable::Flags),
+    /// Summarize the backups in a repository. Started by clusterd.
+    #[command(hide = true)]
+    Catalog(RepositoryArgs),
     /// Take a backup of a running member. Started by clusterd.
     #[command(hide = true)]
     Take,
@@ -335,6 +338,7 @@ fn main() -> ExitCode {
         Command::Replayable(flags) => {
             run(commands::replayable::run(&flags)).map(|()| ExitCode::SUCCESS)
         }
+        Command::Catalog(args) => run(commands::list::catalog(&args)).map(|()| ExitCode::SUCCESS),
         Command::Take => commands::take::run(),
         Command::Snapshot(command) => Ok(commands::snapshot::run(&command)),
         Command::Key(command) => commands::key::key(command).map(|()| ExitCode::SUCCESS),

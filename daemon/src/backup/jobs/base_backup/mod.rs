@@ -10,7 +10,7 @@ use cluster_backup::storage::chain::BackupType;
 use cluster_backup::storage::manifest;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
-use cluster_backup::take::messages::{Cause, Readers, Request, Stored};
+use cluster_backup::take::messages::{Cause, Failure, Readers, Request, Stored};
 use cluster_backup::take::policy;
 use cluster_backup::{Manifest, Repository};
 use cluster_core::change::feature::STREAMED_BACKUPS;
@@ -31,7 +31,7 @@ use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::identity::RepositoryVerifier;
-use crate::backup::{require_own_repository, source};
+use crate::backup::{cli, require_own_repository, source};
 use worker::Worker;
 
 /// In the state directory: the block indexes, and the record of an unfinished backup.
@@ -83,7 +83,14 @@ impl Backups {
             .send_replace(result.as_ref().err().map(|error| FailedBackup {
                 at_unix_ms: now_unix_ms(),
                 is_resumable: has_advanced
-                    && matches!(error, BackupError::Capture(it) if it.cause == Cause::Interrupted),
+                    && matches!(
+                        error,
+                        BackupError::Cancelled(_)
+                            | BackupError::Capture(Failure {
+                                cause: Cause::Interrupted,
+                                ..
+                            })
+                    ),
             }));
         result.inspect(|Stored { entry, .. }| {
 self.catalog_updates.stored(entry.clone());
@@ -296,27 +303,36 @@ impl BackupControl for Backups {
 
     async fn list(&self) -> Listed {
         let verifier = Arc::clone(&self.verifier);
+        // Examining a backup lists all of its objects, which is too much for the daemon's memory.
+        let mut command = tokio::process::Command::new(&self.binary);
+        command.args([
+            "catalog",
+            "--retry-for=0s",
+            "--repository",
+            verifier.location(),
+        ]);
+        if let Some(file) = &verifier.reader.options.credentials {
+            command.arg("--credentials").arg(file);
+        }
         let read = async move {
-            let repository = verifier.reader().await?;
-            Ok::<_, BackupError>(
-                cluster_backup::storage::usability::survey(&repository, None).await?,
-            )
+            verifier.await_verified().await?;
+            anyhow::Ok(cli::run(command.kill_on_drop(true), cli::AUDIT_LIMIT).await?)
         };
         let read = self.runtime.spawn(read).await;
         let read = read.unwrap_or_else(|error| Err(error.into()));
         let repository = self.verifier.location().to_owned();
         match read {
-            Ok(listed) => Listed {
+            Ok((backups, conditions)) => Listed {
                 repository,
-                backups: listed.backups.iter().map(Manifest::entry).collect(),
-                conditions: listed.conditions,
+                backups,
+                conditions,
                 read_error: None,
             },
             Err(error) => Listed {
                 repository,
                 backups: self.status.borrow().state.catalogue.clone(),
                 conditions: Default::default(),
-                read_error: Some(error_chain(&error)),
+                read_error: Some(error_chain(&*error)),
             },
         }
     }

@@ -19,6 +19,20 @@ pub async fn run(args: &RepositoryArgs, json: bool) -> anyhow::Result<()> {
     print(&listed, &args.repository, json)
 }
 
+/// Prints the catalog entries and the conditions, which unlike the manifests stay small.
+pub async fn catalog(args: &RepositoryArgs) -> anyhow::Result<()> {
+    let listed = survey(
+        &args.open_unchecked(&IdentityArgs { identity: None })?,
+        None,
+    )
+    .await?;
+    let entries: Vec<_> = listed.backups.iter().map(Manifest::entry).collect();
+    Ok(serde_json::to_writer(
+        std::io::stdout(),
+        &(entries, listed.conditions),
+    )?)
+}
+
 /// Prints the readable backups, then fails if any manifest is unreadable.
 fn print(listed: &Survey, location: &str, json: bool) -> anyhow::Result<()> {
     if json {
