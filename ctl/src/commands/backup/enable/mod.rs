@@ -286,12 +286,7 @@ async fn first_backup(context: &Context, rollout: &Rollout) -> Result<String, Cl
         let job = status.backups.clone().unwrap_or_default();
         let is_running = job.newest.is_some_and(|run| run.ended_unix_ms.is_none());
         let is_due = job.newest_stored.is_none() || job.next_unix_ms <= Some(now_unix_ms());
-        let limit = if is_running {
-            super::BACKUP_TIMEOUT
-        } else {
-            START_LIMIT
-        };
-        if !(is_running || is_due) || began.elapsed() > limit {
+        if !is_running && (!is_due || began.elapsed() > START_LIMIT) {
             break status;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use cluster_backup::storage::chain::BackupType;
-use cluster_backup::storage::manifest;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
+use cluster_backup::storage::{manifest, usability};
 use cluster_backup::take::messages::{Cause, Failure, Readers, Request, Stored};
 use cluster_backup::take::policy;
 use cluster_backup::{Manifest, Repository};
@@ -201,7 +201,7 @@ tracing::info!(id = entry.id, by, end = %entry.end, kind = entry.kind, "base bac
         repository: &Repository,
         state: &ClusterState,
     ) -> Result<Vec<Manifest>, BackupError> {
-        let mut backups = manifest::read_all(repository).await?.backups;
+        let mut backups = usability::survey(repository, None).await?.backups;
         backups.retain(|backup| Some(backup.database) == state.system_identifier);
         Ok(backups)
     }
