@@ -259,6 +259,8 @@ fn lost_blocks_are_found_and_backups_avoid_or_mark_them() -> Result<()> {
         results == (Some(8), vec!["corrupt".into(); 3]),
         "{results:?}"
     );
+    damage_page(&cluster, standbys[1])?;
+    damage_page(&cluster, standbys[0])?;
     let (_, messages) = back_up()?;
     ensure!(messages.contains("relation public.cold"), "{messages}");
     cluster.ctl(&["snapshot", "create", "--plain"])?;

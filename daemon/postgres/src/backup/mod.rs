@@ -50,6 +50,7 @@ impl Postgres {
         &self,
         path: &Path,
         label: &str,
+        verifies_checksums: bool,
         progress: watch::Sender<Progress>,
     ) -> Result<BaseBackup, Error> {
         self.volumes().require_copyable().await?;
@@ -65,7 +66,7 @@ impl Postgres {
             options.superuser,
             options.member
         );
-        let arguments = vec![
+        let mut arguments = vec![
             format!("--dbname={login}"),
             format!("--pgdata={}", path.display()),
             "--format=tar".to_owned(),
@@ -79,6 +80,9 @@ impl Postgres {
             "--progress".to_owned(),
             "--verbose".to_owned(),
         ];
+        if !verifies_checksums {
+            arguments.push("--no-verify-checksums".to_owned());
+        }
         self.tools()
             .run_basebackup(arguments, &[path], progress)
             .await?;

@@ -7,7 +7,7 @@ use crate::{Error, Scrubber, StateDir, durable_file, limits, lock};
 
 const FILE: &str = "integrity.json";
 
-/// How pgBackRest reports a page or file that it could not read.
+/// How pgBackRest and pg_basebackup report a page or file that they could not read.
 const READ_ERRORS: [&str; 5] = [
     "checksum verification fail",
     "checksum error",

@@ -132,7 +132,9 @@ impl SnapshotJob {
         self.require_disk_space(postgres).await?;
         let findings = source::findings(postgres, &context.status, CopyJob::Snapshot).await?;
         let spool = context.directory.join(steps::spool(&self.id));
-        let copied = self.copy(postgres, &spool).await?;
+        let copied = self.copy(postgres, &spool, findings.is_empty()).await;
+        let copied = copied
+            .inspect_err(|error| postgres.scrubber().report_backup_error(&error_chain(error)))?;
         // Rounded up, so that the completion time is never too early.
         let ended_unix_ms = now_signed_ms() + 1;
         self.wait_for_parts().await?;
@@ -208,10 +210,11 @@ impl SnapshotJob {
         &self,
         postgres: &Postgres,
         spool: &Path,
+        verifies_checksums: bool,
     ) -> Result<cluster_postgres::BaseBackup, SnapshotError> {
         let (progress, _) = watch::channel(Progress::default());
         let label = format!("snapshot {}", self.id);
-        let copying = postgres.base_backup_into(spool, &label, progress);
+        let copying = postgres.base_backup_into(spool, &label, verifies_checksums, progress);
         tokio::pin!(copying);
         let mut status = self.context.status.clone();
         let invalidated = async {
