@@ -1,4 +1,4 @@
--- One tenant's tables, with about 570 bytes for each of :orders. Run by psql.
+-- One tenant's tables, with about 620 bytes for each of :orders. Run by psql.
 
 CREATE SCHEMA tenant0;
 SET search_path = tenant0;

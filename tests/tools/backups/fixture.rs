@@ -18,7 +18,7 @@ use super::{Arguments, Store, Tool};
 
 /// The largest schema, in megabytes. Larger sizes are copies of it, which write no WAL.
 const TENANT_SIZE: u64 = 256;
-const ORDERS_PER_MEGABYTE: u64 = 1830;
+const ORDERS_PER_MEGABYTE: u64 = 1700;
 
 /// Only the benchmark may change relation files or recycle WAL.
 const PARAMETERS: &str = "[postgres.parameters]
