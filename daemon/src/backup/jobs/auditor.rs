@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_backup::codec::keys;
-use cluster_backup::format::manifest::Manifest;
 use cluster_backup::format::names::{self, WalName};
 use cluster_backup::storage::damage::{DamageLog, Record};
 use cluster_backup::storage::pgbackrest;
-use cluster_backup::storage::usability::survey;
+use cluster_backup::storage::usability::Condition;
 use cluster_core::decide::leader::backups;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{ArchiveAudit, AuditFindings, CataloguedBackup, MemberName};
@@ -39,6 +38,8 @@ const RETRY_SHARE: u32 = 10;
 const WARNING_FACTOR: u32 = 6;
 /// Like `RETRY_SHARE`, for the listings of WAL between audits.
 const LISTING_SHARE: u32 = 100;
+/// A larger archive is listed only by audits, which use none of the daemon's memory.
+const MAX_LISTED_SEGMENTS: u64 = 20_000;
 
 /// The task that audits the WAL archive.
 pub struct Auditor {
@@ -151,7 +152,16 @@ impl Auditor {
         }
         let repository = self.verifier.reader().await?;
         let damage = DamageLog::of(&repository, database).standing().await?;
-        let objects = repository.list(&names::wal(database)).await?;
+        let audited = self
+            .status
+            .borrow()
+            .audit()
+            .and_then(|(_, audit)| audit.found);
+        let objects = if audited.is_some_and(|found| found.segments > MAX_LISTED_SEGMENTS) {
+            Vec::new()
+        } else {
+            repository.list(&names::wal(database)).await?
+        };
         let files = objects.iter().filter_map(|name| name.rsplit('/').nth(1));
         Ok(Some((WalOutline::of(files, archived), damage)))
     }
@@ -164,7 +174,7 @@ impl Auditor {
         status: &LocalStatus,
         database: u64,
         is_due: bool,
-    ) -> Result<Option<Vec<CataloguedBackup>>, BackupError> {
+    ) -> anyhow::Result<Option<Vec<CataloguedBackup>>> {
         if pgbackrest::is_stanza_location(&self.cli.repository) || !status.all_support_catalog() {
             return Ok(None);
         }
@@ -179,11 +189,19 @@ impl Auditor {
                 return Ok(None);
             }
         }
-        let found: Vec<_> = survey(&repository, Some(database))
+        // Start no process for an empty repository, or with put-only credentials.
+        if repository
+            .folders(&names::backups(database))
             .await?
-            .usable()
-            .map(Manifest::entry)
-            .collect();
+            .is_empty()
+        {
+            return Ok((!known.is_empty()).then(Vec::new));
+        }
+        let (mut found, conditions) = self
+            .verifier
+            .catalog(&self.cli.binary, Some(database))
+            .await?;
+        found.retain(|backup| conditions.get(&backup.id).is_some_and(Condition::is_usable));
         let is_same =
             found.len() == known.len() && found.iter().all(|backup| known.contains(backup));
         Ok((!is_same).then_some(found))

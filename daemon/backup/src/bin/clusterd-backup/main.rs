@@ -107,7 +107,13 @@ enum Command {
     Replayable(commands::replayable::Flags),
     /// Summarize the backups in a repository. Started by clusterd.
     #[command(hide = true)]
-    Catalog(RepositoryArgs),
+    Catalog {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Include only the database with this system identifier.
+        #[arg(long)]
+        database: Option<u64>,
+    },
     /// Take a backup of a running member. Started by clusterd.
     #[command(hide = true)]
     Take,
@@ -338,7 +344,10 @@ fn main() -> ExitCode {
         Command::Replayable(flags) => {
             run(commands::replayable::run(&flags)).map(|()| ExitCode::SUCCESS)
         }
-        Command::Catalog(args) => run(commands::list::catalog(&args)).map(|()| ExitCode::SUCCESS),
+        Command::Catalog {
+            repository,
+            database,
+        } => run(commands::list::catalog(&repository, database)).map(|()| ExitCode::SUCCESS),
         Command::Take => commands::take::run(),
         Command::Snapshot(command) => Ok(commands::snapshot::run(&command)),
         Command::Key(command) => commands::key::key(command).map(|()| ExitCode::SUCCESS),

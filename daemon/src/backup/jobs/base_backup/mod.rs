@@ -31,7 +31,7 @@ use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::identity::RepositoryVerifier;
-use crate::backup::{cli, require_own_repository, source};
+use crate::backup::{require_own_repository, source};
 use worker::Worker;
 
 /// In the state directory: the block indexes, and the record of an unfinished backup.
@@ -302,22 +302,8 @@ impl BackupControl for Backups {
     }
 
     async fn list(&self) -> Listed {
-        let verifier = Arc::clone(&self.verifier);
-        // Examining a backup lists all of its objects, which is too much for the daemon's memory.
-        let mut command = tokio::process::Command::new(&self.binary);
-        command.args([
-            "catalog",
-            "--retry-for=0s",
-            "--repository",
-            verifier.location(),
-        ]);
-        if let Some(file) = &verifier.reader.options.credentials {
-            command.arg("--credentials").arg(file);
-        }
-        let read = async move {
-            verifier.await_verified().await?;
-            anyhow::Ok(cli::run(command.kill_on_drop(true), cli::AUDIT_LIMIT).await?)
-        };
+        let (verifier, binary) = (Arc::clone(&self.verifier), self.binary.clone());
+        let read = async move { verifier.catalog(&binary, None).await };
         let read = self.runtime.spawn(read).await;
         let read = read.unwrap_or_else(|error| Err(error.into()));
         let repository = self.verifier.location().to_owned();

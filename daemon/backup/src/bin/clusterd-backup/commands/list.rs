@@ -20,10 +20,10 @@ pub async fn run(args: &RepositoryArgs, json: bool) -> anyhow::Result<()> {
 }
 
 /// Prints the catalog entries and the conditions, which unlike the manifests stay small.
-pub async fn catalog(args: &RepositoryArgs) -> anyhow::Result<()> {
+pub async fn catalog(args: &RepositoryArgs, database: Option<u64>) -> anyhow::Result<()> {
     let listed = survey(
         &args.open_unchecked(&IdentityArgs { identity: None })?,
-        None,
+        database,
     )
     .await?;
     let entries: Vec<_> = listed.backups.iter().map(Manifest::entry).collect();
