@@ -189,14 +189,14 @@ async fn store(
     let scanning = async {
         let scanned = Box::pin(capture.scan(scan, &meter)).await?;
         send(WorkerEvent::Scanned);
-        Ok(scanned)
+        Ok::<_, Error>(scanned)
     };
-    let both = async { tokio::try_join!(copying, scanning) };
+    let storing = async {
+        let (ended, scanned) = tokio::try_join!(copying, scanning)?;
+        Box::pin(scanned.finish(ended)).await
+    };
     let show = |progress| send(WorkerEvent::Progress(progress));
-    let (ended, scanned) = meter
-        .report(PROGRESS_INTERVAL, show, Box::pin(both))
-        .await?;
-    scanned.finish(ended).await
+    meter.report(PROGRESS_INTERVAL, show, storing).await
 }
 
 /// Follows the server's WAL until backup mode ends.
