@@ -287,6 +287,7 @@ fn degraded_cluster() -> v1::Status {
     let cloning = &mut status.members[2];
     cloning.state = "creating replica".to_owned();
     cloning.busy = Some(v1::Busy {
+        detail: String::new(),
         with: "clone".to_owned(),
         for_ms: 61_000,
         done_bytes: Some(3 << 29),

@@ -1340,6 +1340,7 @@ async fn liveness_fails_when_the_loop_hangs_and_not_while_paused() {
 async fn member_without_data_reports_it() {
     let mut empty = board("b", PostgresStatus::Empty);
     empty.own.busy = Some(cluster_core::model::cluster::member::LongOperation {
+        detail: String::new(),
         with: "clone".to_owned(),
         for_ms: 1000,
         bytes: None,
@@ -1362,6 +1363,7 @@ async fn member_being_rewound_is_stopped_and_has_not_failed() {
     };
     let mut rewinding = board("b", unusable);
     rewinding.own.busy = Some(cluster_core::model::cluster::member::LongOperation {
+        detail: String::new(),
         with: "rewind".to_owned(),
         for_ms: 1000,
         bytes: None,

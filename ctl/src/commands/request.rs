@@ -302,6 +302,10 @@ impl ProgressDisplay {
         if !progress.text.is_empty() {
             line = format!("{line}: {}", progress.text);
         }
+        let detail = progress.busy.as_ref().map_or("", |busy| &busy.detail);
+        if !detail.is_empty() {
+            detail.clone_into(&mut line);
+        }
         let Some(bar) = &self.bar else {
             if line != self.last_line {
                 eprintln!("{line}");
@@ -309,7 +313,7 @@ impl ProgressDisplay {
             }
             return;
         };
-        if let Some(busy) = &progress.busy {
+        if let Some(busy) = progress.busy.as_ref().filter(|_| detail.is_empty()) {
             match (busy.done_bytes, busy.total_bytes) {
                 (Some(done), Some(total)) if total > 0 => {
                     bar.set_style(bytes_bar());

@@ -73,10 +73,17 @@ pub enum RestoreError {
     /// The error message of `clusterd-backup`.
     #[error("{0}")]
     Failed(String),
+    /// A signal or the store ended the run, and another may continue it.
+    #[error("{0}")]
+    Interrupted(String),
+    #[error("{message}")]
+    NoSpace {
+        message: String,
+        needs: u64,
+        available: u64,
+    },
     #[error("clusterd-backup exited without an error message")]
     Exited,
-    #[error("clusterd-backup did not produce the requested standalone restore")]
-    NotStandalone,
-    #[error("clusterd-backup unexpectedly produced a standalone restore")]
-    UnexpectedStandalone,
+    #[error("clusterd-backup did not produce the requested kind of restore")]
+    UnexpectedResult,
 }

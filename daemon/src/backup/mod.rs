@@ -17,6 +17,7 @@ pub(crate) mod jobs;
 mod lazy_repository;
 mod quorum_recovery;
 mod restore;
+mod restore_worker;
 pub mod snapshot;
 mod source;
 
@@ -50,7 +51,7 @@ pub use jobs::mirror::MirrorTask;
 pub use jobs::schedule_runner::ScheduleRunner;
 use lazy_repository::LazyRepository;
 pub use quorum_recovery::{ArchiveLocation, RecoveryArchive, stopped_wal_end};
-pub use restore::{RestorePlanner, RestoreRunner, UpstreamRepository};
+pub use restore::{RestorePlanner, RestoreRunner, StandbySource};
 
 /// Rejects the repository of the cluster that this one was restored from. Both have the same system
 /// identifier and may reuse the same epoch and timeline numbers, so they must not share an archive.

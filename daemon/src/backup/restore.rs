@@ -9,39 +9,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_backup::format::restore_messages::{Planned, Rebuilt, RestoreMessage, RunningSandbox};
+use cluster_backup::format::restore_messages::{
+    Planned, Rebuilt, RestoreMessage, RestoreProgress, RunningSandbox,
+};
 use cluster_core::change::Command;
 use cluster_core::model::backup::restore::{Restore, RestoreStage, RestoreTarget, RestoredCopy};
 use cluster_core::model::cluster::check::{CheckResult, DATA_LAYOUT};
+use cluster_core::model::cluster::view::InsufficientSpace;
 use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberName, MemberReport, PostgresStatus, TimelineId,
 };
 use cluster_host::{error_chain, files};
-use cluster_postgres::{Postgres, RebuildTarget};
+use cluster_postgres::Postgres;
 use jiff::Timestamp;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::Child;
 use tokio::sync::watch;
 
 use crate::backup::control::RestoreControl;
-use crate::reconcile::actions::Repository;
+use crate::reconcile::actions::{CopyError, CopyRequest, Repository};
 use crate::status::model::{LocalStatus, Propose};
 
 use super::cli::BackupCli;
 use super::error::RestoreError;
+use super::restore_worker::{self, Rebuild, STOP_LIMIT};
 
 /// Delay before retrying a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Timeout for planning, which lists the archive and may search the WAL for a transaction.
-const PLAN_LIMIT: Duration = Duration::from_secs(600);
-
 /// How long to wait at the end of the archive for the target while a primary is still archiving;
 /// several times `archive_timeout`.
 const ARCHIVE_WAIT: &str = "10m";
-
-/// Time for the subprocess to stop its server before it is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(60);
 
 /// Plans restores, and runs standalone restores and copies for standbys.
 #[derive(Clone)]
@@ -131,17 +127,8 @@ impl RestoreControl for RestorePlanner {
         self.require_replaceable().await?;
         let into = self.postgres.data().restored_path();
         let mut command = self.command(database, target, backup, &into);
-        command
-            .args(["--dry-run", "--retry-for=0s"])
-            .kill_on_drop(true);
-        let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
-        let output = output
-            .map_err(|_| RestoreError::PlanTimedOut { limit: PLAN_LIMIT })?
-            .map_err(RestoreError::Spawn)?;
-        match serde_json::from_slice(&output.stdout) {
-            Ok(RestoreMessage::Plan(planned)) => Ok(planned),
-            Ok(_) | Err(_) => Err(child_error(&output.stderr)),
-        }
+        command.arg("--retry-for=0s");
+        restore_worker::plan(command).await
     }
 
     async fn sandbox(
@@ -170,9 +157,9 @@ impl RestoreControl for RestorePlanner {
         let mut child = command.spawn().map_err(RestoreError::Spawn)?;
         tracing::info!(%target, by, "starting a standalone restore");
         // If this future is dropped, the child's standard input closes and it removes its copy.
-        let outcome = read_child_output(&mut child, &watch::Sender::new(None)).await?;
-        let ChildOutcome::Standalone(sandbox) = outcome else {
-            return Err(RestoreError::NotStandalone);
+        let outcome = restore_worker::follow(&mut child, drop).await?;
+        let RestoreMessage::Stands(sandbox) = outcome else {
+            return Err(RestoreError::UnexpectedResult);
         };
         let dir = sandbox.folder.clone();
         let stdin = child.stdin.take();
@@ -220,15 +207,6 @@ fn written(report: &MemberReport) -> Option<Lsn> {
         PostgresStatus::Primary(primary) => Some(primary.flushed),
         PostgresStatus::Standby(standby) => Some(standby.end_of_wal()),
         _ => None,
-    }
-}
-
-fn child_error(stderr: &[u8]) -> RestoreError {
-    let text = String::from_utf8_lossy(stderr);
-    let text = text.trim().trim_start_matches("clusterd-backup: ");
-    match text {
-        "" => RestoreError::Exited,
-        text => RestoreError::Failed(text.to_owned()),
     }
 }
 
@@ -324,20 +302,19 @@ impl RestoreRunner {
         if state.followable().is_some() {
             command.args(["--patience", ARCHIVE_WAIT]);
         }
-        let mut child = match command.spawn() {
-            Ok(child) => child,
-            Err(error) => return Some(Err(RestoreError::Spawn(error))),
-        };
+        let mut rebuild = Rebuild::new(command);
+        let show =
+            |progress: RestoreProgress| drop(self.progress.send_replace(Some(progress.text)));
         let mut status = self.planner.status.clone();
         let finished = status.wait_for(|status| {
             let current = pending_restore(&status.state, &self.me);
             current.is_none_or(|current| current.id != restore.id)
         });
         let rebuilt = tokio::select! {
-            rebuilt = read_child_output(&mut child, &self.progress) => Some(rebuilt.and_then(ChildOutcome::into_restored)),
+            rebuilt = rebuild.run(&show) => Some(rebuilt),
             _ = finished => None,
         };
-        stop_child(child).await;
+        rebuild.stop().await;
         rebuilt
     }
 
@@ -378,113 +355,86 @@ impl RestoreRunner {
     }
 }
 
-/// Closes the child's standard input, which makes it stop its server and exit; kills it after a
-/// timeout.
-async fn stop_child(mut child: Child) {
-    drop(child.stdin.take());
-    if tokio::time::timeout(STOP_LIMIT, child.wait())
-        .await
-        .is_err()
-    {
-        let _ = child.kill().await;
-    }
+/// A repository from which standbys are built.
+pub struct StandbySource {
+    /// Runs `clusterd-backup`.
+    pub cli: BackupCli,
+    /// Whether it belongs to the upstream of this standby cluster.
+    pub is_upstream: bool,
 }
 
-/// The final message of the subprocess.
-enum ChildOutcome {
-    Restored(Rebuilt),
-    Standalone(RunningSandbox),
-}
-
-impl ChildOutcome {
-    fn into_restored(self) -> Result<Rebuilt, RestoreError> {
-        match self {
-            ChildOutcome::Restored(rebuilt) => Ok(rebuilt),
-            ChildOutcome::Standalone(_) => Err(RestoreError::UnexpectedStandalone),
-        }
-    }
-}
-
-/// Reads the child's messages until it finishes or fails, publishing each step.
-async fn read_child_output(
-    child: &mut Child,
-    progress: &watch::Sender<Option<String>>,
-) -> Result<ChildOutcome, RestoreError> {
-    let (Some(out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
-        return Err(RestoreError::NoOutput);
-    };
-    let stderr_task = tokio::spawn(async move {
-        let mut stderr = Vec::new();
-        let _ = err.read_to_end(&mut stderr).await;
-        stderr
-    });
-    let mut lines = BufReader::new(out).lines();
-    while let Ok(Some(line)) = lines.next_line().await {
-        match serde_json::from_str(&line) {
-            Ok(RestoreMessage::Done(rebuilt)) => return Ok(ChildOutcome::Restored(rebuilt)),
-            Ok(RestoreMessage::Stands(sandbox)) => return Ok(ChildOutcome::Standalone(sandbox)),
-            Ok(RestoreMessage::Step(text)) => drop(progress.send_replace(Some(text))),
-            Ok(RestoreMessage::Plan(plan)) => {
-                tracing::info!(backup = plan.backup, timeline = %plan.timeline, "restoring from a backup");
-            }
-            Err(_) => {}
-        }
-    }
-    Err(child_error(&stderr_task.await.unwrap_or_default()))
-}
-
-#[async_trait]
-impl Repository for RestorePlanner {
-    async fn copy(
-        &self,
-        state: &ClusterState,
-        into: &RebuildTarget,
-        purpose: &str,
-    ) -> Result<TimelineId, String> {
-        let database = self
+impl StandbySource {
+    fn command(&self, request: &CopyRequest<'_>) -> Result<tokio::process::Command, RestoreError> {
+        let CopyRequest { state, into, .. } = request;
+        let database = if self.is_upstream {
+            state.system_identifier
+        } else {
+            Some(self.cli.database(state)?)
+        };
+        let target = request
+            .restored_end
+            .map_or(RestoreTarget::Latest, |end| RestoreTarget::Lsn(end.lsn));
+        let mut command = self
             .cli
-            .database(state)
-            .map_err(|error| error.to_string())?;
-        let copied = copy_newest(&self.cli, Some(database), into, purpose).await;
-        copied.map_err(|error| error.to_string())
+            .restore_command("rebuild", database, &target, &into.directory);
+        command
+            .args(&into.arguments)
+            .args(["--purpose", &request.purpose]);
+        // A standby streams the rest from its primary.
+        command.arg("--stop-at-gap");
+        if let Some((end, restore)) = request.restored_end.zip(state.restore.as_ref()) {
+            command.args(["--exclusive", "--timeline", &end.timeline.0.to_string()]);
+            command.args(
+                restore
+                    .spec
+                    .backup
+                    .iter()
+                    .map(|id| format!("--backup={id}")),
+            );
+        }
+        Ok(command)
     }
 }
-
-/// The repository of a standby cluster's upstream.
-pub struct UpstreamRepository(pub BackupCli);
 
 #[async_trait]
-impl Repository for UpstreamRepository {
+impl Repository for StandbySource {
     async fn copy(
         &self,
-        state: &ClusterState,
-        into: &RebuildTarget,
-        purpose: &str,
-    ) -> Result<TimelineId, String> {
-        let copied = copy_newest(&self.0, state.system_identifier, into, purpose).await;
-        copied.map_err(|error| error.to_string())
+        request: &CopyRequest<'_>,
+        show: &(dyn Fn(RestoreProgress) + Sync),
+    ) -> Result<TimelineId, CopyError> {
+        let mut rebuild = Rebuild::new(self.command(request)?);
+        tracing::info!("building a standby from a backup and the WAL archive");
+        let rebuilt = rebuild.run(show).await?;
+        tracing::info!(backup = rebuilt.backup, end = %rebuilt.end, "finished building the standby's data directory");
+        Ok(rebuilt.timeline)
+    }
+
+    async fn check_in_place(&self, request: &CopyRequest<'_>) -> Result<(), CopyError> {
+        let mut command = self.command(request)?;
+        command.arg("--in-place");
+        restore_worker::plan(command).await?;
+        Ok(())
     }
 }
 
-async fn copy_newest(
-    cli: &BackupCli,
-    database: Option<u64>,
-    into: &RebuildTarget,
-    purpose: &str,
-) -> Result<TimelineId, RestoreError> {
-    let newest = RestoreTarget::Latest;
-    let mut command = cli.restore_command("rebuild", database, &newest, &into.directory);
-    command.args(&into.arguments).args(["--purpose", purpose]);
-    // A standby streams the rest from its primary.
-    command.arg("--stop-at-gap");
-    let mut child = command.spawn().map_err(RestoreError::Spawn)?;
-    tracing::info!("building a standby from the latest backup and the WAL archive");
-    // If this future is dropped, the child's standard input closes and it exits.
-    let rebuilt = read_child_output(&mut child, &watch::Sender::new(None)).await;
-    stop_child(child).await;
-    let rebuilt = rebuilt.and_then(ChildOutcome::into_restored)?;
-    tracing::info!(backup = rebuilt.backup, end = %rebuilt.end, "finished building the standby's data directory");
-    Ok(rebuilt.timeline)
+impl From<RestoreError> for CopyError {
+    fn from(error: RestoreError) -> Self {
+        let shortage = match error {
+            RestoreError::NoSpace {
+                needs, available, ..
+            } => Some(InsufficientSpace {
+                needs_bytes: needs,
+                has_bytes: available,
+                even_in_place: false,
+            }),
+            _ => None,
+        };
+        CopyError {
+            why: error.to_string(),
+            shortage,
+        }
+    }
 }
 
 fn copy(rebuilt: Rebuilt) -> RestoredCopy {

@@ -442,6 +442,9 @@ impl Subsystems<'_> {
 
     /// Returns `None` on a witness.
     fn executor(&self) -> Option<ActionExecutor> {
+        let source = |cli, is_upstream| {
+            Arc::new(backup::StandbySource { cli, is_upstream }) as Arc<dyn Repository>
+        };
         self.server
             .as_ref()
             .map(|(postgres, guard, _)| ActionExecutor {
@@ -456,11 +459,11 @@ impl Subsystems<'_> {
                 applied: self.store.watch(),
                 callbacks: self.callbacks.clone(),
                 poolers: self.poolers.clone(),
-                repository: (self.planner.clone())
-                    .map(|planner| Arc::new(planner) as Arc<dyn Repository>),
-                upstream_repository: followed_programs(self.config).map(|programs| {
-                    Arc::new(backup::UpstreamRepository(programs)) as Arc<dyn Repository>
-                }),
+                repository: self
+                    .planner
+                    .clone()
+                    .map(|planner| source(planner.cli, false)),
+                upstream_repository: followed_programs(self.config).map(|cli| source(cli, true)),
                 prefers_repository: self.config.reconcile.clone_from_backup,
                 reexec: self.reexec.clone(),
             })

@@ -1,20 +1,54 @@
 //! The JSON lines that `clusterd-backup rebuild` and `sandbox` print for clusterd.
 
+use std::time::Duration;
+
 use cluster_core::model::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
-/// One line of output.
+/// How often progress is reported.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// One line of output. A reader skips the lines that it does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreMessage {
     /// The restore plan.
     Plan(Planned),
-    /// A progress message for display.
-    Step(String),
+    /// How far the work has come.
+    Progress(RestoreProgress),
+    /// The backup is unpacked.
+    Unpacked {
+        /// Bytes that came from the repository.
+        fetched: u64,
+        /// Bytes that were on this host already.
+        reused: u64,
+    },
+    /// The run fails because of a signal or the store. Repeating it continues the work.
+    Interrupted,
+    /// The run fails because the copy does not fit on a volume.
+    NoSpace {
+        /// Bytes needed.
+        needs: u64,
+        /// Bytes available.
+        available: u64,
+    },
     /// The data directory is ready.
     Done(Rebuilt),
     /// The standalone restore is running.
     Stands(RunningSandbox),
+}
+
+/// The progress of the current step.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreProgress {
+    /// The step with its bytes, rate and time left, for display.
+    pub text: String,
+    /// How far WAL is replayed. `None` before replay.
+    pub replayed: Option<Lsn>,
+    /// The bytes of this step that are done.
+    pub done_bytes: u64,
+    /// Its size, if known.
+    pub total_bytes: Option<u64>,
 }
 
 /// A standalone restore that is running at its target.

@@ -3,7 +3,7 @@
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use cluster_host::files::{self, if_exists};
+use cluster_host::files::if_exists;
 
 use crate::Error;
 
@@ -30,13 +30,6 @@ pub fn remove_lost_and_found(dir: &Path) -> Result<(), Error> {
 pub(crate) fn removed(path: &Path, result: std::io::Result<()>) -> Result<(), Error> {
     if_exists(result).map_err(Error::file("remove", path))?;
     Ok(())
-}
-
-/// Empties a directory without removing it, because it may be a mount point.
-pub fn clear(dir: &Path) -> std::io::Result<()> {
-    let entries = if_exists(std::fs::read_dir(dir))?.into_iter().flatten();
-    let mut content = entries.filter(is_content);
-    content.try_for_each(|entry| files::remove_tree(&entry?.path()))
 }
 
 /// Estimates the disk space that replacing the files below `dir` frees. Holes and files with other

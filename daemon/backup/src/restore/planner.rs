@@ -7,6 +7,7 @@ use cluster_core::model::TimelineId;
 use cluster_host::disk_space::{self, Demand};
 
 use crate::format::manifest::{Manifest, tablespace};
+use crate::format::names::of_backup;
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::dirs::allocated_bytes;
 use crate::restore::selection::Selection;
@@ -44,6 +45,13 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The backup of the chain that `error` proves to be damaged.
+    pub fn damaged_by(&self, error: &Error) -> Option<&Manifest> {
+        let object = error.damaged_object()?;
+        let mut chain = self.builds_on.iter().chain([&self.route.backup]);
+        chain.find(|backup| object.starts_with(&of_backup(backup.database, &backup.id, "")))
+    }
+
     /// The entries of the destination that the restore replaces.
     pub(super) fn replaced_entries(&self) -> std::io::Result<Vec<PathBuf>> {
         let mut paths = cluster_host::files::list(&self.into)?;

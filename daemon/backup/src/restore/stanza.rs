@@ -38,13 +38,13 @@ pub(super) async fn restore(
         *dir = create(dir)?;
     }
     let lock = File::open(&work).map_err(&failed)?;
-    lock.try_lock().map_err(|error| match error {
-        TryLockError::WouldBlock => Error::Refused(format!(
-            "pgbackrest is still restoring into {} for an interrupted command: wait for it, or stop it",
-            data.display()
-        )),
-        TryLockError::Error(error) => failed(error),
-    })?;
+    // pgBackRest outlives a killed run, and its work is kept.
+    while let Err(error) = lock.try_lock() {
+        if let TryLockError::Error(error) = error {
+            return Err(failed(error));
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
     move_in(plan, &work).map_err(&failed)?;
 
     // pgBackRest reports no progress.

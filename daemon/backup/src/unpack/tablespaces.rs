@@ -231,16 +231,6 @@ pub(crate) fn create_dirs(dirs: &TablespaceDirs) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes the staging directories of a discarded restore.
-///
-/// # Errors
-/// Fails on a file error.
-pub fn remove_staged(copy: &Path) -> Result<(), Error> {
-    let dirs = linked(copy)?.into_values();
-    dirs.filter(|dir| is_staging_dir(dir))
-        .try_for_each(|dir| remove(&dir))
-}
-
 /// Removes the staging directories that are no longer linked. Recovery leaves one behind when it
 /// drops a tablespace or recreates it at its original location.
 ///

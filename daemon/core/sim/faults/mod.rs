@@ -4,6 +4,7 @@
 pub(super) mod corruption;
 pub(super) mod drills;
 pub(super) mod generator;
+mod in_place;
 mod limitations;
 pub(super) mod mutant;
 pub(super) mod operations;

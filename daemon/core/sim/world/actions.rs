@@ -200,10 +200,19 @@ impl World {
                 from,
                 epoch,
                 request,
-                in_place: _,
+                in_place,
             } => {
                 let from = self.index_of(from)?;
                 self.check_source(node, from, *epoch, "clone");
+                if in_place.is_some() {
+                    let host = &mut self.nodes[node];
+                    if host.postgres.runs() {
+                        host.postgres.begin_stop(self.now + 20 * MS, true);
+                        return Some(50 * MS);
+                    }
+                    host.durable.marker = Some(Marker::Clone);
+                    host.postgres.unusable = Some(true);
+                }
                 let request = request.clone();
                 self.begin_work(
                     node,
@@ -638,7 +647,14 @@ impl World {
         mut work: BackgroundWork,
     ) {
         let Some(data) = self.copy_of(node, from, &work) else {
-            self.abort_work(node, work.is_swapping);
+            let is_in_place = matches!(
+                work.began.0,
+                Action::Clone {
+                    in_place: Some(_),
+                    ..
+                }
+            );
+            self.abort_work(node, work.is_swapping || is_in_place);
             return;
         };
         if !work.is_swapping {

@@ -196,6 +196,7 @@ impl World {
             })
         });
         let busy = host.daemon.work.as_ref().map(|work| LongOperation {
+            detail: String::new(),
             with: work.as_str().to_owned(),
             for_ms: (self.now - work.since) / 1000,
             bytes: None,
@@ -247,13 +248,13 @@ impl World {
                 .durable
                 .incarnation
                 .and_then(|incarnation| host.flush_marks.of(incarnation)),
-            insufficient_space: None,
+            insufficient_space: host.shortage.as_ref(),
             managed_fork: None,
             failed_clone_source: None,
             failed_upstream: None,
             source_conflict: None,
             configured_upstream: None,
-            clones_in_place: false,
+            clones_in_place: true,
             reports: &host.daemon.peers,
             cannot_read_wal: false,
         }

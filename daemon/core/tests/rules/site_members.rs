@@ -280,6 +280,7 @@ fn superseded_primary_is_killed_even_during_a_clean_shutdown() {
     });
     assert_eq!(a.acts(&serves), Action::StopForDemotion { epoch: EPOCH });
     a.busy = Some(LongOperation {
+        detail: String::new(),
         with: "stop".to_owned(),
         for_ms: 1,
         bytes: None,

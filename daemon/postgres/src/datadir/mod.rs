@@ -6,6 +6,7 @@ pub(crate) mod control_file;
 pub(crate) mod diverged;
 mod layout;
 pub mod mounts;
+mod recycle;
 pub(crate) mod restore;
 pub(crate) mod slot;
 mod start_barrier;

@@ -52,6 +52,10 @@ impl DataDir {
     pub fn drop_restored(&self) -> Result<(), Error> {
         let restored = self.restored_path();
         tablespaces::remove_all(&restored, DataDirSlot::Restored)?;
+        // An unfinished copy has no links yet.
+        for dir in self.tablespace_dirs()? {
+            remove_tree(&work_dir(&dir.current, DataDirSlot::Restored.as_str()))?;
+        }
         remove_tree(&restored)
     }
 
@@ -175,6 +179,7 @@ impl Postgres {
             move_directory(&pre_restore, wal)?;
             relink(data, &[(pre_restore, wal.clone())])?;
         }
+        self.data().abandon_staged();
         self.state_dir().clear_markers()?;
         if was_unfinished {
             self.state_dir().set_marker(Marker::Swap, "")?;

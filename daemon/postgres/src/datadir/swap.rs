@@ -33,7 +33,7 @@ pub(crate) struct SwapDir {
 
 impl SwapDir {
     /// Beside `current` if it can be renamed, and otherwise inside it.
-    fn of(current: &Path) -> SwapDir {
+    pub(crate) fn of(current: &Path) -> SwapDir {
         if is_fixed(current) {
             return SwapDir::inside(current.to_owned());
         }
@@ -185,6 +185,13 @@ impl DataDir {
                 .collect())
         })
         .await?
+    }
+
+    /// Leaves an unfinished copy to [`Postgres::discard_old`]. A failure costs only space.
+    pub(crate) fn abandon_staged(&self) {
+        for dir in self.replaced_dirs().into_iter().flatten() {
+            let _ = fs::rename(&dir.staging, numbered(&dir.old, TRASH_OFFSET + 1));
+        }
     }
 
     fn replaced_dirs(&self) -> Result<Vec<SwapDir>, Error> {

@@ -88,10 +88,21 @@ impl DataDir {
             .collect())
     }
 
+    /// The data directory, or the pre-restore one while nothing has taken its place.
+    pub(crate) fn latest_data(&self) -> PathBuf {
+        let data = &self.options.data_dir;
+        if has_no_data(data) {
+            DataDirSlot::PreRestore.path_for(data)
+        } else {
+            data.clone()
+        }
+    }
+
     /// The arguments of `clusterd-backup rebuild` for a copy that will become this member's data.
     pub(crate) fn rebuild_arguments(&self, suffix: &str) -> Vec<String> {
         let data = self.options.data_dir.display().to_string();
-        let own = ["--replaces", &data, "--within", suffix].map(str::to_owned);
+        let donor = self.latest_data().display().to_string();
+        let own = ["--replaces", &data, "--donor", &donor, "--within", suffix].map(str::to_owned);
         let map = self.options.tablespace_map.iter();
         let map = map.flat_map(|(remote, local)| {
             ["--tablespace-mapping".to_owned(), mapping(remote, local)]

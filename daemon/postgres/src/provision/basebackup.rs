@@ -65,6 +65,7 @@ impl Postgres {
         self.postmaster().require_stopped().await?;
         // A tool started by an earlier daemon process would write to the same directory.
         self.tools().cancel().await?;
+        self.data().wait_for_rebuild().await;
         self.config().write_passfile()?;
         if let Some(wanted) = wanted {
             self.remote()
@@ -118,6 +119,7 @@ impl Postgres {
     pub(crate) fn activate_staged(&self, dirs: &SwapDirs) -> Result<(), Error> {
         // A copy of an unmanaged server lacks the file, and must not be put in place without it.
         durable_file::write(&dirs.data.staging.join(STANDBY_SIGNAL), b"", self.owner())?;
+        self.data().remove_recycled(dirs)?;
         self.state_dir().set_marker(Marker::Swap, "")?;
         self.swap_in(dirs)?;
         // The old directory's parameter minimums do not apply to the new one.

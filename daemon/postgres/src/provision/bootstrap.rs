@@ -4,11 +4,16 @@
 //! Pending post-bootstrap steps are recorded as a comment on the replication role. The comment is
 //! replicated, so a member that is promoted midway sees it and runs the steps again from the start.
 
+use std::io::{Seek, SeekFrom};
+
+use cluster_backup::format::restore_messages::{RestoreMessage, RestoreProgress};
+
 use crate::conf::conninfo::{quote_identifier, quote_literal};
 use crate::datadir::restore::remove_restore_artifacts;
 use crate::datadir::slot::DataDirSlot;
 use crate::datadir::tablespaces;
-use crate::{Error, Postgres, Roles, Tools, durable_file, limits};
+use crate::marker::Marker;
+use crate::{Error, Postgres, Roles, StateDir, Tools, durable_file, limits};
 
 /// The role comment while post-bootstrap steps are pending. It is stored in the database and
 /// compared, so it must not change.
@@ -16,6 +21,24 @@ const PENDING: &str = "clusterd: what [bootstrap] asks for has not been done to 
 /// A file in the state directory: this member created the data, and the post-bootstrap steps have
 /// not finished.
 const CREATED_MARKER: &str = "first-data-made";
+/// The name of the restore in messages, and of its log.
+const RESTORE: &str = "bootstrap.restore";
+/// Enough of the end of that log for its last line.
+const LOG_TAIL_BYTES: u64 = 1024;
+
+impl StateDir {
+    /// The progress that a running `bootstrap.restore` reported last.
+    pub fn bootstrap_progress(&self) -> Option<RestoreProgress> {
+        let mut log = std::fs::File::open(self.join(&format!("{RESTORE}.log"))).ok()?;
+        let start = log.metadata().ok()?.len().saturating_sub(LOG_TAIL_BYTES);
+        log.seek(SeekFrom::Start(start)).ok()?;
+        let tail = std::io::read_to_string(log).ok()?;
+        match serde_json::from_str(tail.lines().next_back()?).ok()? {
+            RestoreMessage::Progress(progress) => Some(progress),
+            _ => None,
+        }
+    }
+}
 
 impl Postgres {
     /// Runs `bootstrap.command` to fill the empty data directory. The arguments are Patroni's:
@@ -55,6 +78,12 @@ impl Postgres {
             .map_err(|error| unusable(error.to_string()))
     }
 
+    /// Whether the configured restore was interrupted. The marker holds its command while it runs.
+    pub(crate) fn resumes_bootstrap_restore(&self) -> Result<bool, Error> {
+        let command = self.options().bootstrap.restore.join(" ");
+        Ok(!command.is_empty() && self.state_dir().read(Marker::Initdb.file())? == Some(command))
+    }
+
     /// Creates the data from a backup and archived WAL, up to a recovery target. Any later start
     /// ends recovery at that target, and the values that the old cluster recorded are preserved.
     pub(crate) async fn bootstrap_from_backup(&self) -> Result<(), Error> {
@@ -66,9 +95,13 @@ impl Postgres {
             options.bin_dir.display().to_string(),
         ];
         arguments.extend(self.data().restored_arguments());
+        let command = &options.bootstrap.restore;
+        self.state_dir()
+            .set_marker(Marker::Initdb, &command.join(" "))?;
         self.tools()
-            .run_bootstrap_command("bootstrap.restore", &options.bootstrap.restore, arguments)
+            .run_bootstrap_command(RESTORE, command, arguments)
             .await?;
+        self.state_dir().set_marker(Marker::Initdb, "")?;
         remove_restore_artifacts(&options.data_dir)?;
         tablespaces::move_all(&options.data_dir, Some(DataDirSlot::Restored), None)?;
         match &options.wal_dir {
@@ -189,7 +222,8 @@ impl Tools {
             return Ok(());
         };
         let arguments = arguments.iter().cloned().chain(extra_args).collect();
-        let limit = Some(self.options.bootstrap.time_limit);
+        // A restore takes as long as its size requires, and fails by itself if the store stalls.
+        let limit = (key != RESTORE).then_some(self.options.bootstrap.time_limit);
         self.run_program(key, program.into(), arguments, limit)
             .await
             .map(drop)

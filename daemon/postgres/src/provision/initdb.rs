@@ -42,8 +42,10 @@ impl Postgres {
             return Err(Error::NotEmpty);
         }
         self.tools().cancel().await?;
-        self.state_dir().set_marker(Marker::Initdb, "")?;
-        self.data().empty_for_initdb()?;
+        if !self.resumes_bootstrap_restore()? {
+            self.state_dir().set_marker(Marker::Initdb, "")?;
+            self.data().empty_for_initdb()?;
+        }
         let bootstrap = &self.options().bootstrap;
         if !bootstrap.restore.is_empty() {
             self.bootstrap_from_backup().await?;

@@ -3,7 +3,9 @@
 //! As with a clone, the old directories are kept, and an interrupted step leaves nothing that could
 //! be started.
 
+use std::fs::{File, TryLockError};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use cluster_core::model::TimelineId;
 use cluster_core::model::backup::tablespace::tablespace_of;
@@ -17,16 +19,28 @@ use crate::datadir::tree::remove_tree;
 use crate::options::Upstream;
 use crate::{DataDir, Error, Postgres, durable_file};
 
+const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Where a copy from the repository is staged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RebuildTarget {
     /// The staging data directory.
     pub directory: PathBuf,
-    /// The tablespace arguments of `clusterd-backup rebuild`.
+    /// The arguments for tablespaces and existing data of `clusterd-backup rebuild`.
     pub arguments: Vec<String>,
 }
 
 impl DataDir {
+    /// Waits for the exit of a cancelled `clusterd-backup rebuild`, which locks the staging directory.
+    pub(crate) async fn wait_for_rebuild(&self) {
+        let staging = SwapDir::of(&self.options.data_dir).staging;
+        while File::open(&staging)
+            .is_ok_and(|dir| matches!(dir.try_lock(), Err(TryLockError::WouldBlock)))
+        {
+            tokio::time::sleep(LOCK_INTERVAL).await;
+        }
+    }
+
     /// Where to stage the copy that [`Postgres::activate_rebuilt`] activates.
     ///
     /// # Errors
@@ -57,6 +71,7 @@ impl Postgres {
             let _lock = self.inner.change_lock.lock().await;
             // A tool started by an earlier daemon process would write to the same directory.
             self.tools().cancel().await?;
+            self.data().wait_for_rebuild().await;
             remove_tree(&staging)?;
             durable_file::make_directory(&staging, self.owner())?;
             self.config().write_passfile()?;
@@ -117,12 +132,17 @@ impl Postgres {
             }
         }
         for dir in &dirs.tablespaces {
+            // An earlier attempt may have staged a tablespace that this copy does not have.
+            if !linked.contains(&dir.staging) {
+                remove_tree(&dir.staging)?;
+            }
             durable_file::make_directory(&dir.staging, self.owner())?;
         }
         let copy = &dirs.data.staging;
         remove_restore_artifacts(copy)?;
         // `ALTER SYSTEM` settings belong to the member, not to the backup.
-        let auto_conf = durable_file::read(&self.data().join(AUTO_CONF))?.unwrap_or_default();
+        let auto_conf =
+            durable_file::read(&self.data().latest_data().join(AUTO_CONF))?.unwrap_or_default();
         durable_file::write(&copy.join(AUTO_CONF), auto_conf.as_bytes(), self.owner())?;
         if let Some(wal) = &dirs.wal {
             remove_tree(&wal.staging)?;

@@ -144,6 +144,7 @@ pub fn busy(busy: &LongOperation) -> v1::Busy {
     v1::Busy {
         with: busy.with.clone(),
         for_ms: busy.for_ms,
+        detail: busy.detail.clone(),
         done_bytes: busy.bytes.map(|(done, _)| done),
         total_bytes: busy.bytes.map(|(_, total)| total),
     }

@@ -12,7 +12,7 @@ use cluster_core::model::{
 };
 use cluster_postgres::{ExpectedSource, Upstream};
 
-use super::copy::CopyMethod;
+use super::copy::{CopyError, CopyMethod};
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
 /// How long a new member's clone waits for the built-in CA to be installed.
@@ -105,15 +105,25 @@ impl ActionExecutor {
         } else {
             self.repository.as_deref()
         };
-        let from_repository = CopyMethod::Repository(repository);
+        let from_repository = CopyMethod::Repository {
+            repository,
+            in_place: in_place.is_some(),
+        };
         if let Some(request) = request.as_ref().filter(|_| source == CloneSource::Backup) {
             return match self
                 .copy_and_swap(from_repository, epoch, Some(request), &context)
                 .await?
             {
                 Ok(done) => Ok(done),
+                // The core decides whether the old data may be updated in place.
+                Err(CopyError {
+                    shortage: Some(shortage),
+                    ..
+                }) if context.clones_in_place && in_place.is_none() => {
+                    Ok(ActionOutcome::NoSpace(shortage))
+                }
                 // A retry would fail again, so end the request.
-                Err(why) => {
+                Err(CopyError { why, .. }) => {
                     let outcome = RequestOutcome::Failed { why };
                     let id = request.clone();
                     self.propose_command(Command::End { id, outcome }).await
@@ -139,7 +149,9 @@ impl ActionExecutor {
             };
         }
         let is_exhausted = context.clone_is_exhausted || is_remote && checked.is_err();
-        if (self.prefers_repository || is_exhausted && repository.is_some())
+        let has_most_blocks =
+            self.restored_end(&context.state).is_some() || self.postgres.data().is_recycled();
+        if (self.prefers_repository || (is_exhausted || has_most_blocks) && repository.is_some())
             && source == CloneSource::Any
             && let Ok(done) = self
                 .copy_and_swap(from_repository, epoch, request.as_ref(), &context)
@@ -177,7 +189,7 @@ impl ActionExecutor {
         let timeline = epoch_state.map(|epoch_state| epoch_state.timeline);
         let wanted = database.zip(timeline.or(remote_timeline));
         let wanted = wanted.map(|(database, timeline)| ExpectedSource { database, timeline });
-        let cloned = match in_place {
+        let cloned = match in_place.filter(|_| !self.postgres.data().is_recycled()) {
             None => {
                 let cloning = self
                     .postgres

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use cluster_backup::format::restore_messages::RestoreProgress;
 use cluster_core::decide::member::cancel::Cancellation;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_core::model::cluster::view::Divergence;
@@ -29,6 +30,10 @@ pub struct ActionContext {
     pub divergence: Option<Divergence>,
     /// Receives the byte progress of a long-running action.
     pub progress: watch::Sender<Progress>,
+    /// Receives its current step, for display.
+    pub detail: watch::Sender<Option<String>>,
+    /// `postgres.clone_in_place`.
+    pub clones_in_place: bool,
     /// Set by the action before it appends WAL, which voids the member's seal.
     pub appends_wal: Arc<AtomicBool>,
     /// Set by the member loop when the reason for the action has ended.
@@ -36,6 +41,16 @@ pub struct ActionContext {
 }
 
 impl ActionContext {
+    /// Publishes the progress of a restore from the repository, or withdraws it.
+    pub(super) fn show(&self, restore: Option<RestoreProgress>) {
+        self.progress.send_replace(Progress {
+            done_bytes: restore.as_ref().map_or(0, |restore| restore.done_bytes),
+            total_bytes: restore.as_ref().and_then(|restore| restore.total_bytes),
+        });
+        self.detail
+            .send_replace(restore.map(|restore| restore.text));
+    }
+
     /// Runs a step that may be dropped at any await point, unless the action is cancelled. Every wait for
     /// another server is such a step. All other steps run to their end.
     pub(super) fn cancellable<T>(

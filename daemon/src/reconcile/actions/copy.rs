@@ -1,24 +1,123 @@
 //! Builds a new data directory from the repository or with `clone_command`, while the old server
-//! keeps running.
+//! keeps running. Without room for two copies, the old data becomes the start of the new one.
 
-use cluster_core::model::{Epoch, RequestId};
+use async_trait::async_trait;
+use cluster_backup::format::restore_messages::RestoreProgress;
+use cluster_core::model::backup::restore::LineageRoot;
+use cluster_core::model::cluster::view::{InsufficientSpace, Marker};
+use cluster_core::model::site::WalEnd;
+use cluster_core::model::{ClusterState, Epoch, RequestId, TimelineId};
 use cluster_host::error_chain;
-use cluster_postgres::Upstream;
+use cluster_postgres::{RebuildTarget, Upstream};
 
-use super::{
-    ActionContext, ActionExecutor, ActionOutcome, Error, Repository, STOP_BUDGET, failed_to,
-};
+use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
+
+/// A copy to make from a backup repository.
+pub struct CopyRequest<'a> {
+    /// The applied cluster state.
+    pub state: &'a ClusterState,
+    /// Where to stage it.
+    pub into: RebuildTarget,
+    /// An interrupted replay is resumed if this is the same.
+    pub purpose: String,
+    /// Where the cluster's restore ended. `None` replays the whole archive.
+    pub restored_end: Option<WalEnd>,
+}
+
+/// Why one method made no copy. Another may be tried.
+pub struct CopyError {
+    /// The message for the operator.
+    pub why: String,
+    /// Set if the copy does not fit.
+    pub shortage: Option<InsufficientSpace>,
+}
+
+impl From<String> for CopyError {
+    fn from(why: String) -> Self {
+        CopyError {
+            why,
+            shortage: None,
+        }
+    }
+}
+
+/// Restores a copy of the database from a backup repository, next to the running server.
+#[async_trait]
+pub trait Repository: Send + Sync {
+    /// Makes the copy, and returns its last timeline.
+    async fn copy(
+        &self,
+        request: &CopyRequest<'_>,
+        show: &(dyn Fn(RestoreProgress) + Sync),
+    ) -> Result<TimelineId, CopyError>;
+
+    /// Checks that the copy could be made if it took over the member's files. Changes nothing.
+    async fn check_in_place(&self, request: &CopyRequest<'_>) -> Result<(), CopyError>;
+}
 
 /// How the copy is made.
 #[derive(Clone, Copy)]
 pub(crate) enum CopyMethod<'a> {
     /// By `clusterd-backup`, from the latest backup and the WAL archive.
-    Repository(Option<&'a dyn Repository>),
+    Repository {
+        repository: Option<&'a dyn Repository>,
+        /// The core allows the old data to be given up.
+        in_place: bool,
+    },
     /// By `postgres.clone_command`, which may use this upstream or any other source.
     Command(&'a Upstream),
 }
 
 impl ActionExecutor {
+    /// Where the cluster's restore ended, if this member has moved its data aside for it and has no
+    /// other yet. The archive may not have the new timeline, so a copy must stop there too.
+    pub(super) fn restored_end(&self, state: &ClusterState) -> Option<WalEnd> {
+        let record = self.durable.get();
+        let is_waiting = record.incarnation.is_none()
+            && record.previous_data?.restore == state.restore.as_ref()?.id;
+        match state.lineage.as_ref()?.root {
+            LineageRoot::Place { timeline, end } if is_waiting => {
+                Some(WalEnd { timeline, lsn: end })
+            }
+            LineageRoot::Place { .. } | LineageRoot::Undone { .. } => None,
+        }
+    }
+
+    async fn copy_from_repository(
+        &self,
+        repository: &dyn Repository,
+        request: &CopyRequest<'_>,
+        in_place: bool,
+        context: &ActionContext,
+    ) -> Result<Result<TimelineId, CopyError>, Error> {
+        if in_place {
+            if let Err(error) = context
+                .cancellable(repository.check_in_place(request))
+                .await?
+            {
+                return Ok(Err(error));
+            }
+            self.stop_for_copy(context).await?;
+            tracing::warn!("not enough disk space for two copies; updating the old data in place");
+            self.durable
+                .change(|record| record.marker = Some(Marker::Clone))
+                .await?;
+            let recycled = self.postgres.recycle().await;
+            recycled.map_err(failed_to("reuse the old data directory"))?;
+        }
+        let show = |progress| context.show(Some(progress));
+        let copied = context.cancellable(repository.copy(request, &show)).await;
+        context.show(None);
+        copied
+    }
+
+    async fn stop_for_copy(&self, context: &ActionContext) -> Result<(), Error> {
+        let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
+        stopped.map_err(failed_to("stop PostgreSQL"))?;
+        // The shutdown can take long, and a failover that began meanwhile may need the old data.
+        context.cancellable(async {}).await
+    }
+
     /// Makes a copy and swaps it in. The inner error means that this method failed and another may
     /// be tried.
     pub(crate) async fn copy_and_swap(
@@ -27,7 +126,7 @@ impl ActionExecutor {
         epoch: Epoch,
         request: Option<&RequestId>,
         context: &ActionContext,
-    ) -> Result<Result<ActionOutcome, String>, Error> {
+    ) -> Result<Result<ActionOutcome, CopyError>, Error> {
         let target = self.postgres.data().rebuild_target();
         let target = target.map_err(failed_to("choose a directory for the copy"))?;
         let copied = match method {
@@ -36,24 +135,35 @@ impl ActionExecutor {
                 let copied = context
                     .cancellable(self.postgres.copy_by_command(upstream, database))
                     .await?;
-                copied.map_err(|error| error_chain(&error))
+                copied.map_err(|error| error_chain(&error).into())
             }
-            CopyMethod::Repository(Some(repository)) => {
-                let purpose = match request {
-                    Some(request) => format!("reinit {request}"),
-                    None => format!("clone of {} in epoch {epoch}", self.me),
+            CopyMethod::Repository {
+                repository: Some(repository),
+                in_place,
+            } => {
+                let restored_end = self.restored_end(&context.state);
+                let purpose = match (restored_end, request) {
+                    (Some(end), _) => format!("restore to {end}"),
+                    (None, Some(request)) => format!("reinit {request}"),
+                    (None, None) => format!("clone of {} in epoch {epoch}", self.me),
                 };
-                context
-                    .cancellable(repository.copy(&context.state, &target, &purpose))
-                    .await?
+                let copy = CopyRequest {
+                    state: &context.state,
+                    into: target,
+                    purpose,
+                    restored_end,
+                };
+                Box::pin(self.copy_from_repository(repository, &copy, in_place, context)).await?
             }
-            CopyMethod::Repository(None) => Err("this member has no backup repository".to_owned()),
+            CopyMethod::Repository {
+                repository: None, ..
+            } => Err("this member has no backup repository".to_owned().into()),
         };
         let found = match copied {
             Ok(found) => found,
-            Err(why) => {
-                tracing::warn!(why, "could not make a copy with this method");
-                return Ok(Err(why));
+            Err(error) => {
+                tracing::warn!(why = error.why, "could not make a copy with this method");
+                return Ok(Err(error));
             }
         };
         // Another member was promoted after this action started. The copy is kept for the next
@@ -63,10 +173,7 @@ impl ActionExecutor {
             let source = cluster_postgres::Error::CopyOfAnotherTimeline { found, wanted };
             return Err(failed_to("use the copy")(source));
         }
-        let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
-        stopped.map_err(failed_to("stop PostgreSQL"))?;
-        // The shutdown can take long, and a failover that began meanwhile may need the old data.
-        context.cancellable(async {}).await?;
+        self.stop_for_copy(context).await?;
         let swapped = self.postgres.activate_rebuilt().await;
         swapped.map_err(failed_to("move the copy into place"))?;
         self.record_clone(epoch, &context.state).await?;

@@ -28,6 +28,7 @@ pub(crate) struct RunningAction {
     pub(crate) action: Action,
     pub(crate) since: Instant,
     pub(crate) progress: watch::Receiver<Progress>,
+    pub(crate) detail: watch::Receiver<Option<String>>,
     pub(crate) task: JoinHandle<()>,
     /// The cluster state in which the action was chosen.
     pub(crate) began: Arc<ClusterState>,
@@ -53,6 +54,7 @@ impl RunningAction {
         LongOperation {
             with: action_name(&self.action).to_owned(),
             for_ms: millis(self.since.elapsed()),
+            detail: self.detail.borrow().clone().unwrap_or_default(),
             bytes: progress
                 .total_bytes
                 .map(|total| (progress.done_bytes, total)),

@@ -65,7 +65,9 @@ impl Screen {
         }
         if let Some(busy) = &member.busy {
             let _ = write!(text, ", {} for {}", busy.with, format_duration(busy.for_ms));
-            if let (Some(done), Some(total)) = (busy.done_bytes, busy.total_bytes) {
+            if !busy.detail.is_empty() {
+                let _ = write!(text, " ({})", busy.detail);
+            } else if let (Some(done), Some(total)) = (busy.done_bytes, busy.total_bytes) {
                 let _ = write!(text, " ({} of {})", format_bytes(done), format_bytes(total));
             }
         }

@@ -61,7 +61,7 @@ pub fn clone(
         let from = donor.unwrap_or(&epoch_state.holder).clone();
         return act(clone(from.clone(), None), Reason::Clone(from, why));
     };
-    // A clone in place has no copy to fall back on, so it uses only the primary as its source.
+    // A clone in place has no copy to fall back on, so it never uses a standby as its source.
     let from = epoch_state.holder.clone();
     let space = format!(
         "{} bytes needed, {} available",
@@ -156,12 +156,20 @@ fn why_keep_old_data(
             epoch_state.holder
         ));
     }
-    // Otherwise one disk failure on the primary would lose the last copy.
+    // Otherwise one disk failure on the primary would lose the last copy. A standby keeps streaming
+    // during a reinit from the repository, but may give up its data at any moment.
+    let is_reinitialized = |name: &MemberName| {
+        view.state
+            .open_requests()
+            .iter()
+            .any(|open| matches!(&open.kind, RequestKind::Reinit { member, .. } if member == name))
+    };
     let streams = |(name, seen): (&MemberName, &ReceivedReport)| {
         name != view.me
             && *name != epoch_state.holder
             && follows(seen, epoch_state)
             && !seen.report.health.is_corrupt()
+            && !is_reinitialized(name)
     };
     (!view.reports.iter().any(streams))
         .then(|| "no other standby is streaming, so only one copy would remain".to_owned())

@@ -411,7 +411,10 @@ pub fn interrupted(
     }
     match followed.filter(|epoch_state| epoch_state.holder != *view.me) {
         Some(epoch_state) if view.durable.min_epoch <= epoch_state.epoch => {
-            clone(view, epoch_state, &operation)
+            // An interrupted reinit continues with the source that it asked for.
+            requests::reinit(view, epoch_state)
+                .filter(|_| marker == Marker::Clone)
+                .unwrap_or_else(|| clone(view, epoch_state, &operation))
         }
         Some(_) | None => idle(reason),
     }

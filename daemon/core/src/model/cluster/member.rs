@@ -377,6 +377,9 @@ pub struct LongOperation {
     pub for_ms: u64,
     /// Progress in bytes (done and to do), if known.
     pub bytes: Option<(u64, u64)>,
+    /// The current step with its rate and time left, for display. Empty if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub detail: String,
 }
 
 /// The status that a member sends to the leader several times a second. Never stored in the Raft

@@ -29,6 +29,9 @@ pub(super) fn backup(backup: &CataloguedBackup) -> v1::Backup {
     }
 }
 
+/// How often the step of a reinit is repeated, with the progress of its copy.
+const COPY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Streams the steps of a request until it ends, the client disconnects or the wait times out.
 pub(super) async fn send_progress(
     cluster: ClusterHandle,
@@ -36,11 +39,13 @@ pub(super) async fn send_progress(
     mut progress: RequestProgress,
     sender: tokio::sync::mpsc::Sender<Result<v1::AskProgress, Status>>,
 ) {
+    let mut copying = None;
     loop {
         let request = tokio::select! {
-            request = progress.next() => request,
-            () = sender.closed() => return,
-        };
+                    request = progress.next() => request,
+        () = tokio::time::sleep(COPY_INTERVAL), if copying.is_some() => copying.take(),
+                    () = sender.closed() => return,
+                };
         let Some(request) = request else {
             let text =
                 "timed out; the operation may still be in progress (see `clusterctl status`)";
@@ -69,6 +74,7 @@ pub(super) async fn send_progress(
         if sender.send(Ok(message)).await.is_err() || has_ended {
             return;
         }
+        copying = matches!(kind, RequestKind::Reinit { .. }).then_some(request);
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster_backup::format::names;
+
 use cluster_backup::local::layout::{Layout, nested_path};
 use cluster_backup::progress::Meter;
 use cluster_backup::restore::{self, Plan, Target, Transferred};
@@ -291,10 +291,7 @@ async fn fall_back(
     error: Error,
 ) -> Result<Plan> {
     damage::note(repository, &error).await;
-    let object = error.damaged_object().unwrap_or_default();
-    let mut chain = plan.builds_on.iter().chain([&plan.route.backup]);
-    let damaged =
-        chain.find(|backup| object.starts_with(&names::of_backup(backup.database, &backup.id, "")));
+    let damaged = plan.damaged_by(&error);
     let error = anyhow::Error::from(error);
     let Some(damaged) = damaged.filter(|_| !flags.unpack_only) else {
         return Err(error);
