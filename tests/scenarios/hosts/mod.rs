@@ -2,6 +2,7 @@
 
 mod addresses;
 mod configuration;
+mod delta;
 mod links;
 mod logging;
 mod mounts;

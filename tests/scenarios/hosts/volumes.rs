@@ -16,14 +16,14 @@ const INSERT: &str = "INSERT INTO cold SELECT generate_series(1, 1000)";
 const NEW_TABLE: &str = "CREATE TABLE new TABLESPACE space AS SELECT 7 AS n";
 
 /// Hosts that mount their own volumes at boot. PostgreSQL can write to the bare mount points.
-struct Hosts {
-    cluster: Cluster,
-    primary: usize,
-    standby: usize,
+pub(super) struct Hosts {
+    pub cluster: Cluster,
+    pub primary: usize,
+    pub standby: usize,
 }
 
 impl Hosts {
-    fn start(builder: ClusterBuilder) -> Result<Hosts> {
+    pub fn start(builder: ClusterBuilder) -> Result<Hosts> {
         let mut hosts = Hosts {
             cluster: builder.make()?,
             primary: 0,
@@ -61,7 +61,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    fn disk(&self, index: usize, name: &str) -> PathBuf {
+    pub fn disk(&self, index: usize, name: &str) -> PathBuf {
         self.cluster.members[index]
             .folder
             .join(format!("{name}-disk"))
@@ -127,7 +127,7 @@ impl Hosts {
         })
     }
 
-    fn restartpoint(&self, index: usize) -> Result<String> {
+    pub fn restartpoint(&self, index: usize) -> Result<String> {
         let location = "SELECT (checkpoint_lsn - '0/0')::text FROM pg_control_checkpoint()";
         self.run("CHECKPOINT")?;
         eventually("a restartpoint", || {
@@ -138,7 +138,7 @@ impl Hosts {
         })
     }
 
-    fn run(&self, sql: &str) -> Result<()> {
+    pub fn run(&self, sql: &str) -> Result<()> {
         self.cluster
             .sql(self.cluster.wait_primary(WAIT_TIMEOUT)?, sql)
             .map(drop)
