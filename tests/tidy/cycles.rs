@@ -125,8 +125,9 @@ fn module_of(file: &Path, root: &str) -> Option<Module> {
         .ok()?
         .to_str()?
         .strip_suffix(".rs")?;
-    let is_excluded =
-        ["lib", "main"].contains(&path) || path.starts_with("bin/") || file.ends_with("tests.rs");
+    let is_excluded = ["lib", "main"].contains(&path)
+        || path.starts_with("bin/")
+        || path.split('/').any(|part| part == "tests");
     let segments = path.trim_end_matches("/mod").split('/');
     (!is_excluded).then(|| segments.map(str::to_owned).collect())
 }

@@ -7,7 +7,7 @@ use zstd::bulk::{Compressor, Decompressor};
 use zstd::zstd_safe::{CParameter, compress_bound};
 
 use crate::Recipient;
-use crate::codec::compress::LEVEL;
+use crate::codec::compress::{LEVEL, MIN_GAIN_PERCENT};
 use crate::codec::encrypt::{self, EncryptingWriter};
 use crate::format::digest;
 use crate::format::packed::{Location, MAX_FRAME};
@@ -18,8 +18,7 @@ const USUAL: (i32, u32) = (LEVEL, 5);
 /// Random text, keys and compressed data gain little from the usual level, which is several times
 /// slower on them.
 const FAST: (i32, u32) = (1, 7);
-/// The usual level must save this many percent over the fast one.
-const MIN_GAIN_PERCENT: usize = 3;
+
 /// Both levels are compared once in this many frames.
 const SAMPLE_INTERVAL: u64 = 32;
 

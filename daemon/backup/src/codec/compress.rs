@@ -18,7 +18,7 @@ pub(crate) const LEVEL: i32 = 3;
 const FAST: i32 = 1;
 
 /// The default level must save this many percent over the fast one.
-const MIN_GAIN_PERCENT: usize = 3;
+pub(crate) const MIN_GAIN_PERCENT: usize = 3;
 
 /// Both levels are compared once in this many frames.
 const SAMPLE_INTERVAL: u32 = 16;

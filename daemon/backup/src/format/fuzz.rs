@@ -9,6 +9,12 @@ const FULL: &str = r#"{"format":1,"id":"b1","database":7,"major":15,"member":"m1
 {"name":"base.tar","bytes":9,"sha256":"a","pieces":[{"bytes":4,"sha256":"b"},{"bytes":5,"sha256":"c"}]},
 {"name":"16384.tar","bytes":3,"sha256":"d"},{"name":"pg_wal.tar","bytes":6,"sha256":"e"}]}"#;
 
+fn packed() -> String {
+    let layers = r#""format":3,"findings":["f"],"packed":{"layers":[{"packs":[5,6],"index":[{"stored":7,"sha256":"f"}]}],
+"bytes":20,"sizes":{"base.tar":8},"stored":{"pg_wal.tar":[3]}}"#;
+    FULL.replace(r#""format":1"#, layers)
+}
+
 fn block_level() -> String {
     let extent = r#""extent":{"blocks":{"since":["b0"],"sizes":{"base.tar":8,"1.tar":2}}},"files""#;
     FULL.replace(r#""files""#, extent)
@@ -16,7 +22,11 @@ fn block_level() -> String {
 
 #[test]
 fn an_accepted_manifest_round_trips_and_can_be_used() {
-    let samples = vec![FULL.as_bytes().to_vec(), block_level().into_bytes()];
+    let samples = vec![
+        FULL.as_bytes().to_vec(),
+        block_level().into_bytes(),
+        packed().into_bytes(),
+    ];
     for sample in &samples {
         manifest::parse("m", sample).expect("a valid sample");
     }
@@ -25,7 +35,9 @@ fn an_accepted_manifest_round_trips_and_can_be_used() {
             return;
         };
         let exact: u128 = found.files.iter().map(|file| u128::from(file.bytes)).sum();
-        assert_eq!(u128::from(found.entry().bytes), exact);
+        let packs = found.packed.as_ref().map_or(0, |packed| packed.bytes);
+        assert_eq!(u128::from(found.entry().bytes), exact + u128::from(packs));
+        assert!(found.stored_objects().len() >= found.files.len());
         assert!(found.restored_bytes() < u64::MAX);
         assert!(found.tablespaces().all(|oid| !oid.is_empty()));
         for file in &found.files {

@@ -198,7 +198,7 @@ pub async fn read_raw<T: Send + 'static>(
         };
         result.map_err(|error| match (fetching.take(), decoding.take()) {
             (Some(cause), _) => Error::stream("read", &name)(cause),
-            (None, Some(cause)) => corrupt(&name, cause),
+            (None, Some(cause)) => corrupt(&name, format!("could not read its content: {cause}")),
             (None, None) => error,
         })
     })

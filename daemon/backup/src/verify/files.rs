@@ -11,7 +11,7 @@ use super::postgres_manifest::{self, PostgresManifest};
 use super::report::{Findings, Level};
 use crate::blocks::{BASE, BLOCKS, LISTING};
 use crate::format::manifest::{Manifest, OWN_WAL, StoredFile, tablespace};
-use crate::format::packed::{FILE_LIST, SUMMARY};
+use crate::format::packed::{FILE_LIST, SUMMARY, Summary};
 use crate::storage::chain::missing_ancestor;
 use crate::storage::manifest;
 use crate::storage::pipeline;
@@ -171,6 +171,13 @@ fn parse(
         let mut text = Vec::new();
         content.read_to_end(&mut text)?;
         contents.listed = Some(postgres_manifest::read(&text, backup));
+    } else if name == SUMMARY {
+        let summary: Summary = serde_json::from_reader(io::BufReader::new(&mut content))?;
+        let range = summary.wal_ranges.first().zip(summary.wal_ranges.last());
+        let range = range.map(|(first, last)| (first.start, last.end, last.timeline));
+        if range != Some((backup.start, backup.end, backup.timeline)) {
+            return Err(io::Error::other("the manifest has another WAL range"));
+        }
     }
     io::copy(&mut content, &mut io::sink())?;
     match u64::MAX - content.limit() {

@@ -245,7 +245,7 @@ async fn reports_every_kind_of_corruption() {
         (
             "a segment that is no zstd file",
             Box::new(|fixture| fixture.overwrite("000000010000000000000004/", b"x")),
-            &["000000010000000000000004", "could not read"],
+            &["000000010000000000000004", "is damaged"],
         ),
         (
             "the history is gone",
