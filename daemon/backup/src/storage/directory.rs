@@ -44,6 +44,13 @@ pub(crate) fn create(
     in_repository(root, name, |root| store(root, name, write))
 }
 
+/// Deletes the temporary files that killed writers left in `folder`. Listings do not show them.
+pub(crate) fn delete_temporary(root: &Path, folder: &str) -> io::Result<()> {
+    let files = if_exists(cluster_host::files::names(&root.join(folder)))?;
+    let mut temporary = files.iter().flatten().filter(|file| file.ends_with("#0"));
+    temporary.try_for_each(|file| delete(root, &format!("{folder}{file}")))
+}
+
 /// Deletes the object `name` below `root`, if it exists.
 pub(crate) fn delete(root: &Path, name: &str) -> io::Result<()> {
     let removed = in_repository(root, name, |root| {

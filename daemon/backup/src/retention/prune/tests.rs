@@ -87,7 +87,10 @@ async fn prune_records_deletions_and_leaves_the_rest_intact() {
     let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert_eq!((plan.backups.len(), plan.wal.len()), (1, 5));
     let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
+    let folder = dir.path().join("repository/7/backup/b2");
+    std::fs::write(folder.join(".tmp1#0"), "of a killed writer").expect("written");
     let deleted = perform(&repository, DATABASE, &inventory, &plan, record).await;
+    assert!(!folder.exists());
     // A manifest, its file, five segments.
     assert_eq!(deleted.expect("deleted"), 7);
     let left = survey(&repository, None).await.expect("listed").backups;
