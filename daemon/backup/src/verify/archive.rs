@@ -18,8 +18,6 @@ use crate::wal::continuity;
 use crate::wal::continuity::ContinuityQuery;
 use crate::{Error, Repository};
 
-const CONCURRENCY: usize = 4;
-
 /// Reads and validates every segment that recovery would read.
 pub async fn verify_archive(
     repository: &Repository,
@@ -104,7 +102,7 @@ async fn follow(
                 read(repository, backup.database, size, name, object).await,
             )
         })
-        .buffered(CONCURRENCY);
+        .buffered(repository.requests());
     let mut bytes = 0;
     findings.segments.clone_from(&found.segments);
     while let Some((name, read)) = read.next().await {
