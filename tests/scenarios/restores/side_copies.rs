@@ -141,7 +141,7 @@ fn restores_one_database(wanted: ClusterBuilder) -> Result<()> {
     let file = site.in_database("large", "SELECT pg_relation_filepath('t')")?;
     site.in_database("shop", "CREATE TABLE kept AS SELECT 1 n")?;
     site.0.ctl(&["backup", "create"])?;
-    site.in_database("large", "UPDATE t SET n = 0 WHERE n < 100")?;
+    site.in_database("large", "INSERT INTO t VALUES (0)")?;
     let has_strategy = site.sql("SELECT current_setting('server_version_num')::int >= 150000")?;
     let strategy = if has_strategy == "t" {
         "STRATEGY file_copy"
