@@ -291,8 +291,7 @@ async fn a_chain_with_a_missing_link_does_not_restore() {
 /// Never record a fixture again.
 #[tokio::test]
 async fn stored_repositories_restore_and_can_be_extended() {
-    let fixtures = [(2, [1, 2, 2])];
-    for (version, formats) in fixtures {
+    for (version, formats) in [(2, [1, 2, 2]), (3, [3, 3, 3])] {
         let fixture = format!(
             "{}/tests/stored/repository-{version}.tar.gz",
             env!("CARGO_MANIFEST_DIR")
