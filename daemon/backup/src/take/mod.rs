@@ -19,6 +19,7 @@ use crate::format::manifest::OWN_WAL;
 use crate::progress::Meter;
 use crate::storage::chunks::FileWriter;
 use crate::storage::damage;
+use crate::storage::tasks::blocking;
 use crate::{Error, Manifest, Options, Repository};
 use hold::Hold;
 use messages::{Cause, Failure, Request, ServerEvent, Stored, WorkerEvent};
@@ -223,11 +224,4 @@ fn copy_wal(mut wal: OwnWal<FileWriter>, mut server: Server) -> io::Result<Ended
         databases: stopped.databases,
         ended_unix_ms,
     })
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    let result = tokio::task::spawn_blocking(work).await;
-    result.map_err(|_| Error::Aborted("a backup"))?
 }
