@@ -39,11 +39,11 @@ fn pieces(cluster: &Cluster, prefix: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Waits for two more resume points, because the newest may not be recorded locally yet.
-fn wait_resumable(cluster: &Cluster, before: usize) -> Result<()> {
+/// Waits for several packs, because the newest are not recorded locally yet.
+fn wait_resumable(cluster: &Cluster) -> Result<()> {
     wait_until("resume points", WAIT_TIMEOUT, || {
-        match pieces(cluster, "index.").len() {
-            few if few < before + 2 => Err(format!("{few}")),
+        match pieces(cluster, "pack.").len() {
+            few @ 0..5 => Err(format!("{few}")),
             _ => Ok(()),
         }
     })
@@ -76,7 +76,7 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     let create = ["backup", "create", "--member", &name];
     let mut first = cluster.ctl_command(&create)?;
     let mut first = first.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    wait_resumable(&cluster, 0)?;
+    wait_resumable(&cluster)?;
     // As an earlier release may have left it.
     let spool = cluster.members[source]
         .state_dir()
@@ -184,7 +184,7 @@ fn a_long_backup_releases_its_wal_and_survives_changes_of_the_server() -> Result
     };
 
     let cancelled = start()?;
-    wait_resumable(&cluster, 0)?;
+    wait_resumable(&cluster)?;
     wait_until("the progress is listed", WAIT_TIMEOUT, || {
         match cluster.status() {
             Ok(text) if text.contains("B/s") => Ok(()),
@@ -232,7 +232,7 @@ fn a_tablespace_created_during_a_backup_is_restored() -> Result<()> {
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     cluster.sql(0, ROWS)?;
     let mut backup = cluster.ctl_command(&["backup", "create"])?.spawn()?;
-    wait_resumable(&cluster, 0)?;
+    wait_resumable(&cluster)?;
     let worker = worker(&cluster, 0).context("no worker")?;
     kill(worker, Signal::SIGSTOP)?;
     let location = private_folder(&cluster, "space")?;

@@ -16,6 +16,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use crate::blocks::{Capture, Destination, Ended, Scan, Source, Stamps};
 use crate::format::lineage::SegmentSize;
 use crate::format::manifest::OWN_WAL;
+use crate::local::layout;
 use crate::progress::Meter;
 use crate::storage::chunks::FileWriter;
 use crate::storage::damage;
@@ -166,6 +167,10 @@ async fn store(
     let Some(ServerEvent::Started(started)) = server.events.recv().await else {
         return Err(Error::Aborted("backup mode"));
     };
+    let tablespaces = || {
+        layout::tablespaces(&request.data).map_err(Error::file("read the layout of", &request.data))
+    };
+    let at_start = tablespaces()?;
     let size = SegmentSize::new(started.wal_segment_bytes)
         .ok_or_else(|| Error::Refused("wal_segment_size is invalid".to_owned()))?;
     let (send, dir) = (server.send, source.data.join("pg_wal"));
@@ -194,6 +199,10 @@ async fn store(
     };
     let storing = async {
         let (ended, scanned) = tokio::try_join!(copying, scanning)?;
+        // Replay would create a new tablespace at its original path, which is in use on this host.
+        if tablespaces()? != at_start {
+            return Err(Error::TablespacesChanged);
+        }
         Box::pin(scanned.finish(ended)).await
     };
     let show = |progress| send(WorkerEvent::Progress(progress));
