@@ -56,7 +56,8 @@ fn a_damaged_backup_is_never_relied_on_and_a_full_repository_is_pruned() -> Resu
     cluster.sql(0, "CREATE TABLE kept AS SELECT 7 AS number")?;
     cluster.wait_archived()?;
 
-    let objects = std::fs::read_dir(object(&cluster, &damaged, "")?)?.flatten();
+    let manifest = object(&cluster, &damaged, "manifest.json")?;
+    let objects = std::fs::read_dir(manifest.parent().context("no folder")?)?.flatten();
     let largest = objects.max_by_key(|entry| entry.metadata().map_or(0, |it| it.len()));
     let largest = largest.context("no object")?.path();
     let mut content = std::fs::read(&largest)?;

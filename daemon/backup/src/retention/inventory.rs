@@ -2,6 +2,7 @@
 
 use crate::format::lineage::SegmentSize;
 use crate::format::manifest::Manifest;
+use crate::storage::damage::Record;
 use crate::storage::holds::{Lease, Pin};
 use crate::storage::usability::{Conditions, Evidence};
 use crate::wal::archive::Archive;
@@ -28,6 +29,8 @@ pub struct Inventory {
     pub backups: Vec<Manifest>,
     /// What is known against the backups.
     pub evidence: Evidence,
+    /// The records of damage that `evidence` includes.
+    pub damage: Vec<Record>,
     /// The objects that interrupted attempts left beside complete backups.
     pub leftovers: Vec<String>,
     /// Whether the repository is known to be out of space.

@@ -335,3 +335,27 @@ async fn spooled_damage_counts_until_it_is_cleared_and_an_outage_does_not() {
         .expect("cleared");
     assert_eq!(usable(&elsewhere).await, 2);
 }
+
+#[tokio::test]
+async fn damage_found_after_planning_aborts_the_prune() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = filled(dir.path()).await;
+    let inventory = read_inventory(&repository, DATABASE).await.expect("read");
+    let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
+    let (name, reason) = (inventory.backups[1].object("base.tar"), String::new());
+    crate::storage::damage::note(&repository, &Error::Corrupt { name, reason }).await;
+    let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
+    assert!(
+        perform(&repository, DATABASE, &inventory, &plan, record)
+            .await
+            .is_err()
+    );
+    assert_eq!(
+        survey(&repository, None)
+            .await
+            .expect("listed")
+            .backups
+            .len(),
+        2
+    );
+}
