@@ -7,14 +7,13 @@ use cluster_core::model::TimelineId;
 use cluster_host::disk_space::{self, Demand};
 
 use crate::format::manifest::{Manifest, tablespace};
-use crate::format::names::of_backup;
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::dirs::allocated_bytes;
 use crate::restore::selection::Selection;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
-use crate::storage::chain;
 use crate::storage::usability::{Condition, Survey, survey};
+use crate::storage::{chain, damage};
 use crate::unpack::tablespaces;
 use crate::unpack::tablespaces::TablespaceLayout;
 use crate::{Error, Repository};
@@ -47,9 +46,9 @@ pub struct Plan {
 impl Plan {
     /// The backup of the chain that `error` proves to be damaged.
     pub fn damaged_by(&self, error: &Error) -> Option<&Manifest> {
-        let object = error.damaged_object()?;
+        let (_, id) = damage::blamed_by(error)?;
         let mut chain = self.builds_on.iter().chain([&self.route.backup]);
-        chain.find(|backup| object.starts_with(&of_backup(backup.database, &backup.id, "")))
+        chain.find(|backup| backup.id == id)
     }
 
     /// The entries of the destination that the restore replaces.
