@@ -94,9 +94,9 @@ pub async fn copy(
             let (manifest, files): (Objects, Objects) = objects
                 .into_iter()
                 .partition(|(name, _)| name.ends_with(MANIFEST));
-            run.transfer(files).await?;
+            let is_whole = run.transfer(files).await?;
             // Pruning deletes the manifest first, so one that still exists has lost no file to it.
-            if run.transfer(manifest).await? {
+            if run.transfer(manifest).await? && is_whole {
                 position.backups.insert(id);
             }
         }
@@ -164,11 +164,12 @@ impl Run<'_> {
             self.transfer(self.announce(self.compare.folder(folder).await?))
                 .await?;
         }
-        if !self.transfer(self.announce(wal)).await? {
+        if self.transfer(self.announce(wal)).await? {
+            *anchors = next;
+        } else {
             self.transfer(self.announce(self.compare.folder("pruned").await?))
                 .await?;
         }
-        *anchors = next;
         Ok(())
     }
 
