@@ -367,6 +367,20 @@ fn member_with_a_finding_is_the_last_choice() {
 }
 
 #[test]
+fn last_attempt_uses_a_member_with_a_finding_if_the_intact_one_keeps_failing() {
+    let mut cluster = BackupFixture::new("daily 02:00");
+    for suspect in ["a", "b"] {
+        let health = &mut cluster.fixture.report(suspect).health;
+        health.integrity.get_or_insert_default().suspect("an index");
+    }
+    for member in ["c", "c", "b"] {
+        assert_eq!(cluster.begins(), name(member));
+        cluster.fails();
+        cluster.now += HOUR;
+    }
+}
+
+#[test]
 fn backup_spanning_a_primary_change_fails() {
     let mut cluster = BackupFixture::new("daily 02:00");
     cluster.begins();

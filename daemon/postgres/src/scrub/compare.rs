@@ -305,6 +305,7 @@ impl<'a> Comparison<'a> {
         Ok(owner)
     }
 
+    /// The commit probe's WAL moves a standby past the insert position of an idle primary.
     async fn wait_for_replay(&self, other: &Reference) -> Result<(), ScrubError> {
         let wanted = self.catalog.scrubber.position().await?.applied;
         let deadline = Instant::now() + CATCH_UP_LIMIT;

@@ -2,7 +2,7 @@
 
 use crate::model::backup::snapshot::Stage;
 use crate::model::cluster::view::ClusterView;
-use crate::model::{ClusterState, MemberName, MemberReport, PostgresStatus, RunKind};
+use crate::model::{BackupRun, ClusterState, MemberName, MemberReport, PostgresStatus, RunKind};
 
 /// A job that any suitable member can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,16 +36,37 @@ pub fn choose<'a>(
             Some(at) => Attempt::FailedAt(at),
             None => Attempt::None,
         };
-        let (is_corrupt, cost, leads) = rank(view, report);
+        let (_, cost, leads) = rank(view, report);
+        let is_last_resort = is_last_resort(view.state, job, report);
         let is_other = preferred != Some(&report.member);
-        (is_corrupt, attempt, cost, failed_at, is_other, leads)
+        (is_last_resort, attempt, cost, failed_at, is_other, leads)
     })
 }
 
 /// Whether a member other than `except` can run the job and has no integrity finding. Only if none
 /// can is a member with a finding copied.
 pub fn has_intact_alternative(view: &ClusterView, job: CopyJob, except: &MemberName) -> bool {
-    able(view, job).any(|report| report.member != *except && !report.health.is_corrupt())
+    able(view, job)
+        .any(|report| report.member != *except && !is_last_resort(view.state, job, report))
+}
+
+/// A member that keeps failing ranks with the corrupt ones, because a marked backup is better than none.
+fn is_last_resort(state: &ClusterState, job: CopyJob, report: &MemberReport) -> bool {
+    let keeps_failing =
+        job == CopyJob::Run(RunKind::Backup) && failed_backups(state, &report.member).count() > 1;
+    keeps_failing || report.health.is_corrupt()
+}
+
+/// The member's failed runs since a scheduled backup last succeeded, newest first.
+fn failed_backups<'a>(
+    state: &'a ClusterState,
+    member: &'a MemberName,
+) -> impl Iterator<Item = &'a BackupRun> {
+    let recent = state
+        .runs(RunKind::Backup)
+        .rev()
+        .take_while(|run| !run.is_success());
+    recent.filter(move |run| run.backup_member == *member && !run.is_open())
 }
 
 /// The members that can run the job now, by name.
@@ -125,11 +146,7 @@ fn can_resume(state: &ClusterState, job: CopyJob, report: &MemberReport) -> bool
         return false;
     }
     // Whatever keeps interrupting a member must not use up all attempts.
-    let failed = state
-        .runs(RunKind::Backup)
-        .rev()
-        .take_while(|run| !run.is_success());
-    let mut own = failed.filter(|run| run.backup_member == report.member);
+    let mut own = failed_backups(state, &report.member);
     let has_restarted = own
         .next()
         .is_some_and(|run| run.daemon_start != report.daemon_start);
