@@ -173,6 +173,13 @@ fn feature_version_8() -> Result<()> {
     check::<config::inherited::Inherited>("feature-8/inherited_backup", Policy::Extensible)
 }
 
+#[test]
+fn feature_version_9() -> Result<()> {
+    check::<model::MemberReport>("feature-9/member_report", Policy::Extensible)?;
+    check::<backup::Manifest>("feature-9/backup_manifest", Policy::Extensible)?;
+    check::<backup::snapshot::Document>("feature-9/snapshot_document", Policy::Extensible)
+}
+
 /// Requests that the daemon sends only if the guard's `Hello` announces them.
 const ANNOUNCED_GUARD_REQUESTS: [&str; 2] = ["accept_connections", "refuse_connections"];
 

@@ -11,7 +11,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("daemon/core/src", "model change decide"),
     (
         "daemon/backup/src",
-        "error format local codec storage wal unpack blocks restore mirror retention snapshot take verify",
+        "error progress format local codec storage wal unpack blocks restore mirror retention snapshot take verify",
     ),
     (
         "daemon/src",

@@ -569,7 +569,8 @@ fn all_repository_errors_are_reported_at_once() {
     );
     let good = format!("{}\n", fixture.good());
     let problems = fixture.problems(&(good.clone() + &table));
-    assert_eq!(problems.len(), 9, "{problems:#?}");
+    assert_eq!(problems.len(), 10, "{problems:#?}");
+    assert_has(&problems, "backup.jobs", "1 to 256");
     assert_has(&problems, "backup.piece_size", "at least 1MB");
     assert_has(&problems, "backup.stream_interval", "50ms");
     assert_has(&problems, "backup.identity", "/nowhere/key");
