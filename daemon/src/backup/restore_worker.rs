@@ -114,6 +114,10 @@ pub(super) async fn follow(
             RestoreMessage::Done(_) | RestoreMessage::Stands(_) => return Ok(message),
             RestoreMessage::Interrupted | RestoreMessage::NoSpace { .. } => cause = Some(message),
             RestoreMessage::Progress(progress) => show(progress),
+            RestoreMessage::Step(text) => show(RestoreProgress {
+                text,
+                ..RestoreProgress::default()
+            }),
             RestoreMessage::Plan(plan) => {
                 tracing::info!(backup = plan.backup, timeline = %plan.timeline, "restoring from a backup");
             }

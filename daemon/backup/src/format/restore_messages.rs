@@ -14,6 +14,8 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub enum RestoreMessage {
     /// The restore plan.
     Plan(Planned),
+    /// A step without a measure, for display.
+    Step(String),
     /// How far the work has come.
     Progress(RestoreProgress),
     /// The backup is unpacked.
