@@ -36,10 +36,15 @@ pub(super) async fn open(to: &Destination, request: &Request) -> Result<Capture,
             }),
         )
     };
-    if let Some(why) = needs_tar(&request.readers, usable.as_deref()) {
+    let interrupted = to.interrupted();
+    // Put-only credentials cannot tell, and a lost member must not make all their backups full.
+    let has_packed = interrupted.is_some()
+        || usable.is_none() && !entries.is_empty()
+        || known.iter().any(|it| it.packed.is_some());
+    if let Some(why) = needs_tar(&request.readers, has_packed) {
         return Capture::begin_tar(to, full(Some(why))).await;
     }
-    if let Some((mut unfinished, idle)) = to.interrupted() {
+    if let Some((mut unfinished, idle)) = interrupted {
         // Pruning removes an unfinished backup that another has superseded.
         let is_newest = entries
             .iter()
@@ -129,12 +134,12 @@ fn choose_chain(request: &Request, usable: &[CataloguedBackup]) -> Vec<String> {
 
 /// Why the backup must have format 1. An older member could not audit, verify or prune a repository
 /// with format 3. One that is down matters only until the repository has that format.
-fn needs_tar(readers: &Readers, usable: Option<&[Manifest]>) -> Option<String> {
+fn needs_tar(readers: &Readers, has_packed: bool) -> Option<String> {
     match readers {
         Readers::Older(name) => Some(format!(
             "{name} must be upgraded before it can read block-level backups"
         )),
-        Readers::Unknown(name) if usable?.iter().all(|it| it.packed.is_none()) => {
+        Readers::Unknown(name) if !has_packed => {
             Some(format!("{name} has not reported its version"))
         }
         Readers::Current | Readers::Unknown(_) => None,

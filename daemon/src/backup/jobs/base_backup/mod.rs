@@ -4,6 +4,7 @@ mod worker;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_backup::storage::chain::BackupType;
@@ -38,6 +39,8 @@ use worker::Worker;
 const CACHE: &str = "backup-previous";
 /// For failures that another attempt can overcome at once.
 const MAX_RETRIES: u32 = 3;
+/// After a restart or an election, the members' versions take a moment to arrive.
+const REPORTS_LIMIT: Duration = Duration::from_secs(5);
 
 /// Takes and lists base backups.
 #[derive(Clone)]
@@ -128,6 +131,9 @@ tracing::info!(id = entry.id, by, end = %entry.end, kind = entry.kind, "base bac
                 ..taken.into()
             });
         }
+        let mut status = self.status.clone();
+        let reported = status.wait_for(|status| !matches!(readers(status), Readers::Unknown(_)));
+        let _ = tokio::time::timeout(REPORTS_LIMIT, reported).await;
         let readers = readers(&self.status.borrow());
         let request = Request {
             repository: self.verifier.location().to_owned(),
