@@ -13,6 +13,7 @@ use super::{Route, Target, search};
 use crate::format::limits::{Limits, RecordedSettings};
 use crate::format::lineage::SegmentSize;
 use crate::format::time::format_time;
+use crate::progress::Meter;
 use crate::wal::archive::Archive;
 use crate::{Error, Repository};
 
@@ -66,19 +67,6 @@ impl Route {
         search(move || route.find_limit(&source.timeline_wal(route.timeline)?, stops_at_gap)).await
     }
 
-    /// Reads the archived WAL up to `limit`, to find damage before existing data is replaced.
-    pub async fn check_wal(&self, repository: &Repository, limit: Lsn) -> Result<(), Error> {
-        let source = self.source(repository).await?;
-        let (timeline, start) = (self.timeline, self.backup.start);
-        search(move || {
-            let wal = source.timeline_wal(timeline)?;
-            wal.prefetch(wal.number(start));
-            let mut numbers = wal.number(start)..=wal.number(Lsn(limit.0.saturating_sub(1)));
-            numbers.try_for_each(|number| wal.visit(number, &mut |_| Ok(())))
-        })
-        .await
-    }
-
     /// Extends the limit of [`Target::Latest`] by what was archived while the backup was unpacked.
     pub async fn refresh(
         &self,
@@ -104,19 +92,28 @@ impl Route {
         search(move || route.find_stop(&source.timeline_wal(route.timeline)?, limit)).await
     }
 
-    /// The highest limits that the WAL sets up to `stop`. Reads all of it.
-    pub async fn highest_limits(
+    /// Reads all WAL before `end`, in the archive or the `unpacked` backup, and returns the highest
+    /// limits that it sets. Fails if it is damaged.
+    pub async fn scan(
         &self,
         repository: &Repository,
-        stop: Stop,
-        data: &Path,
+        end: Lsn,
+        unpacked: Option<&Path>,
+        meter: &Meter,
     ) -> Result<Limits, Error> {
-        let source = self.source_with(repository, data).await?;
+        let source = match unpacked {
+            Some(data) => self.source_with(repository, data).await?,
+            None => self.source(repository).await?,
+        };
+        let meter = meter.clone();
         let (timeline, start) = (self.timeline, self.backup.start);
         search(move || {
             let (wal, mut highest) = (source.timeline_wal(timeline)?, Limits::default());
             wal.prefetch(wal.number(start));
-            for number in wal.number(start)..=wal.number(stop.record) {
+            let numbers = wal.number(start)..wal.number(Lsn(end.0.saturating_sub(1))) + 1;
+            meter.set_total(numbers.end.saturating_sub(numbers.start) * source.size.bytes());
+            for number in numbers {
+                meter.add(source.size.bytes());
                 for event in wal.events(number)? {
                     if let Kind::Limits(limits) = event.kind {
                         highest = highest.raised_to(limits);

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cluster_backup::local::layout::{Layout, nested_path};
 use cluster_backup::progress::Meter;
 use cluster_backup::restore::{self, Plan, Target, Transferred};
-use cluster_backup::storage::{damage, holds};
+use cluster_backup::storage::{damage, holds, identity};
 use cluster_backup::{Error, Repository};
 use cluster_core::model::Lsn;
 
@@ -80,7 +80,9 @@ pub async fn run(flags: &Flags) -> Result<()> {
         recovery::require_startable(bin_dir, backup.major, &flags.into).await?;
     }
     if let Content::Data(_) = content {
-        plan.route.check_wal(&repository, limit).await?;
+        let meter = Meter::default();
+        let checking = Box::pin(plan.route.scan(&repository, limit, None, &meter));
+        crate::with_progress("Checking WAL", &meter, checking).await?;
         confirm_replacement(flags, &plan)?;
     }
     if flags.dry_run {
@@ -204,7 +206,10 @@ async fn complete(
     if let Some(prepared) = resumable(flags, repository, &plan, limit, destination).await? {
         lease(flags, repository, &plan, destination).await?;
         let outcome = recover(flags, repository, &plan, destination, prepared).await;
-        if outcome.is_err() && is_recovering(&data)? {
+        if outcome.is_err()
+            && is_recovering(&data)?
+            && identity::require_present(repository).await.is_ok()
+        {
             // The interruption may be the cause, so the next run compares the files with the backup.
             destination.state.replay = None;
             destination.save()?;
@@ -278,7 +283,12 @@ async fn resumable(
     // This fails if replay has removed WAL that only the backup has.
     match route.stop(repository, limit, data).await {
         Ok(stop) if stop.end >= prepared.stop.end => prepared.stop = stop,
-        _ => return Ok(None),
+        Ok(_) => return Ok(None),
+        Err(_) => {
+            // An outage of the store must not discard the progress of replay.
+            identity::require_present(repository).await?;
+            return Ok(None);
+        }
     }
     Ok(Some(prepared))
 }

@@ -43,10 +43,12 @@ pub async fn recover(
     let pg_ctl = pg_ctl.display();
     let path = plan.into.display();
     let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) else {
-        recovery.limits = plan
-            .route
-            .highest_limits(repository, recovery.stop, data)
-            .await?;
+        let meter = Meter::default();
+        let reading = Box::pin(
+            plan.route
+                .scan(repository, recovery.stop.end, Some(data), &meter),
+        );
+        recovery.limits = crate::with_progress("Reading WAL", &meter, reading).await?;
         recovery.configure()?;
         destination.allow_starts()?;
         destination.finish()?;
