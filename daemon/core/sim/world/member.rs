@@ -741,6 +741,7 @@ impl World {
         if host.scrubber.is_none()
             && self.nodes.iter().all(|node| node.missing_volume.is_none())
             && host.storage_stuck.is_none()
+            && host.shortage.is_none()
             && self.state_of(node).fast_forward.is_none()
         {
             self.nodes[node].daemon.peers.clear();
