@@ -155,7 +155,7 @@ fn modules_import_only_lower_layers() {
         let mut found = BTreeSet::new();
         for file in &rust_files() {
             // A module's tests may use the layers above it.
-            let is_test = file.ends_with("tests.rs") || file.contains("/tests/");
+            let is_test = file.ends_with("tests.rs") || file.iter().any(|part| part == "tests");
             let module = top_level_module(file, root).filter(|_| !is_test);
             let Some(module) = module else {
                 continue;
