@@ -75,7 +75,7 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     let name = cluster.members[source].name.clone();
     let create = ["backup", "create", "--member", &name];
     let mut first = cluster.ctl_command(&create)?;
-    let mut first = first.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let first = first.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     wait_resumable(&cluster)?;
     // As an earlier release may have left it.
     let spool = cluster.members[source]
@@ -84,7 +84,11 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     fs::create_dir(&spool)?;
     chown_to_postgres(&spool)?;
     cluster.members[source].kill_daemon()?;
-    ensure!(!first.wait()?.success(), "the backup had already finished");
+    let error = String::from_utf8(first.wait_with_output()?.stderr)?;
+    ensure!(
+        error.contains(&format!("lost the connection to {name}")),
+        "{error}"
+    );
     wait_until(
         "the worker dies with the daemon",
         WAIT_TIMEOUT,
@@ -101,7 +105,10 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
 
     cluster.members[source].start()?;
     cluster.wait_healthy(WAIT_TIMEOUT)?;
-    let output = cluster.ctl(&create)?;
+    // A primary is otherwise the last choice.
+    cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let output = cluster.ctl(&create[..2])?;
     ensure!(output.contains("completed (full)"), "{output}");
     let all = pieces(&cluster, "pack.");
     ensure!(
@@ -203,7 +210,9 @@ fn a_long_backup_releases_its_wal_and_survives_changes_of_the_server() -> Result
     cluster.sql(primary, "SELECT pg_switch_wal()")?;
     wait_slot(&format!("restart_lsn > '{lsn}'"))?;
     signal(Signal::SIGKILL)?;
-    ensure!(!killed.wait_with_output()?.status.success());
+    let killed = killed.wait_with_output()?;
+    ensure!(killed.status.code() == Some(3), "{killed:?}");
+    ensure!(String::from_utf8(killed.stderr)?.contains("repeating the command continues"));
 
     let last = start()?;
     wait_slot("true")?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_backup::take::messages::{Cause, Failure};
 use cluster_core::model::{Lsn, MemberName};
 use jiff::Timestamp;
 
@@ -16,7 +17,7 @@ pub enum BackupError {
     Postgres(#[from] cluster_postgres::Error),
     /// Copying the data directory failed.
     #[error(transparent)]
-    Capture(#[from] cluster_backup::take::messages::Failure),
+    Capture(#[from] Failure),
     #[error("the standby was promoted during the backup")]
     Promoted,
     #[error("the backup was cancelled by {0}")]
@@ -51,6 +52,14 @@ pub enum BackupError {
     NoPrimary,
     #[error("pgBackRest does not list the backup that it just took")]
     NotListed,
+}
+
+impl BackupError {
+    /// Whether the next backup can use what this one stored.
+    pub(crate) fn is_interruption(&self) -> bool {
+        matches!(self, Self::Cancelled(_))
+            || matches!(self, Self::Capture(failure) if failure.cause == Cause::Interrupted)
+    }
 }
 
 /// An error from planning or running a restore.

@@ -163,6 +163,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         interval: context.stream_interval,
     };
     let flushed = FlushWatch::new(context.postgres.sessions().clone());
+    let interrupted = Backups::interrupted(&context.postgres);
     let backups = Backups {
         me: context.me,
         verifier,
@@ -174,7 +175,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         binary: context.binary,
         progress: watch::Sender::default(),
         cancelled_by: watch::Sender::default(),
-        failure: watch::Sender::default(),
+        failure: watch::Sender::new(interrupted),
         jobs: watch::Sender::default(),
     };
     let postgres = backups.postgres.clone();

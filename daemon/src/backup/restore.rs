@@ -4,7 +4,7 @@
 //! `clusterd-backup rebuild` does the work. It exits with the daemon, and the next daemon resumes
 //! from what is on disk.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,26 +86,11 @@ impl RestorePlanner {
         database: u64,
         target: &RestoreTarget,
         backup: Option<&str>,
-        into: &Path,
     ) -> tokio::process::Command {
-        let mut command = self.command_of("rebuild", database, target, backup, into);
+        let (cli, into) = (&self.cli, self.postgres.data().restored_path());
+        let mut command = cli.restore_command("rebuild", Some(database), target, &into);
+        command.args(backup.map(|id| format!("--backup={id}")));
         command.args(self.postgres.data().restored_arguments());
-        command
-    }
-
-    fn command_of(
-        &self,
-        subcommand: &str,
-        database: u64,
-        target: &RestoreTarget,
-        backup: Option<&str>,
-        into: &Path,
-    ) -> tokio::process::Command {
-        let database = Some(database);
-        let mut command = self.cli.restore_command(subcommand, database, target, into);
-        if let Some(backup) = backup {
-            command.args(["--backup", backup]);
-        }
         command
     }
 }
@@ -125,8 +110,7 @@ impl RestoreControl for RestorePlanner {
         let database = self.cli.database(&status.state)?;
         reject_future_target(&status, target)?;
         self.require_replaceable().await?;
-        let into = self.postgres.data().restored_path();
-        let mut command = self.command(database, target, backup, &into);
+        let mut command = self.command(database, target, backup);
         command.arg("--retry-for=0s");
         restore_worker::plan(command).await
     }
@@ -146,7 +130,10 @@ impl RestoreControl for RestorePlanner {
             .cli
             .sandboxes()
             .join(format!("{:08x}", rand::random::<u32>()));
-        let mut command = self.command_of("sandbox", database, target, backup, &into);
+        let mut command = self
+            .cli
+            .restore_command("sandbox", Some(database), target, &into);
+        command.args(backup.map(|id| format!("--backup={id}")));
         command.args(["--patience", ARCHIVE_WAIT]);
         command.args(
             databases
@@ -293,10 +280,7 @@ impl RestoreRunner {
         let request = &restore.spec;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
         let backup = request.backup.as_deref();
-        let into = self.planner.postgres.data().restored_path();
-        let mut command = self
-            .planner
-            .command(database, &request.target, backup, &into);
+        let mut command = self.planner.command(database, &request.target, backup);
         command.args(["--purpose", &restore.id.to_string()]);
         command.args(["--life", &rand::random::<u32>().to_string()]);
         if state.followable().is_some() {

@@ -113,6 +113,12 @@ fn restore_fetches_little_on_every_member_and_undo_is_exact() -> Result<()> {
     hosts.run("UPDATE big SET body = 'after the restore' WHERE n % 100 = 0")?;
     cluster.ctl(&["restore", "undo", "--yes"])?;
     wait_digest(&hosts, &before_restore)?;
+    let script = format!(
+        "find {:?} -path '*/lease/restore-*.json'",
+        cluster.repository()
+    );
+    let leases = shell(member, &script)?;
+    ensure!(leases.trim().is_empty(), "{leases}");
     hosts.cluster.finish()
 }
 

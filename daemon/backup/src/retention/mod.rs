@@ -312,10 +312,17 @@ fn reasons<'a>(
         if !conditions[&backup.id].is_usable() && backup.ended_unix_ms >= newest.ended_unix_ms {
             add(&backup.id, "not replaced yet".to_owned(), true);
         }
-        for lease in &inventory.leases {
-            if lease.backup == backup.id && lease.expires_unix_ms > now {
-                add(&backup.id, format!("{} by {}", lease.what, lease.by), true);
-            }
+        let mut expiries = BTreeMap::new();
+        for lease in inventory.leases.iter().filter(|it| it.backup == backup.id) {
+            let latest = expiries.entry((&lease.what, &lease.by)).or_insert(now);
+            *latest = lease.expires_unix_ms.max(*latest);
+        }
+        for ((what, by), at) in expiries.into_iter().filter(|(_, at)| *at > now) {
+            let until = match at {
+                i64::MAX => "it ends".to_owned(),
+                _ => crate::format::time::format_time(at),
+            };
+            add(&backup.id, format!("{what} by {by} until {until}"), true);
         }
         for pin in &inventory.pins {
             if pin.backup == backup.id {

@@ -14,7 +14,6 @@ use rustix::fs::{Mode, OFlags};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::format::manifest::Manifest;
 use crate::format::names;
 use crate::{Error, Put, Repository};
 
@@ -141,11 +140,11 @@ pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>
 ///
 /// # Errors
 /// Fails on a store error, such as read-only credentials, or if the backup has just been pruned.
-pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> Result<(), Error> {
-    match put(repository, &lease_name(backup.database, &lease.id), lease).await {
+pub async fn take(repository: &Repository, database: u64, lease: &Lease) -> Result<(), Error> {
+    match put(repository, &lease_name(database, &lease.id), lease).await {
         Err(error) if error.is_full() && repository.is_directory() => {
             // This blocks only for the instant in which `leases` tests the lock.
-            let folder = open_folder(repository, backup.database, &backup.id);
+            let folder = open_folder(repository, database, &lease.backup);
             let folder = folder
                 .filter(|folder| folder.lock_shared().is_ok())
                 .ok_or(error)?;
@@ -156,13 +155,13 @@ pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> 
         }
         stored => stored.map(drop)?,
     }
-    match crate::storage::manifest::read(repository, backup.database, &backup.id).await? {
+    match crate::storage::manifest::read(repository, database, &lease.backup).await? {
         Some(_) => Ok(()),
         None => {
-            release(repository, backup.database, &lease.id).await;
+            release(repository, database, &lease.id).await;
             Err(Error::Refused(format!(
                 "backup {} has just been pruned",
-                backup.id
+                lease.backup
             )))
         }
     }

@@ -1,6 +1,5 @@
 //! One attempt at a backup of a running server: all of its work on files and the repository.
 
-mod hold;
 pub mod messages;
 mod own_wal;
 mod parent;
@@ -18,13 +17,15 @@ use crate::format::lineage::SegmentSize;
 use crate::format::manifest::OWN_WAL;
 use crate::local::layout;
 use crate::progress::Meter;
+use crate::retention::ABORTED_AFTER_MS;
 use crate::storage::chunks::FileWriter;
 use crate::storage::damage;
+use crate::storage::renewal::Hold;
 use crate::storage::tasks::blocking;
 use crate::{Error, Manifest, Options, Repository};
-use hold::Hold;
 use messages::{Cause, Failure, Request, ServerEvent, Stored, WorkerEvent};
 use own_wal::OwnWal;
+pub use parent::interrupted_at;
 
 /// A shorter backup takes no lease on itself, which put-only credentials could not release.
 const LEASE_AFTER: Duration = Duration::from_secs(10);
@@ -74,7 +75,7 @@ async fn attempt(request: &Request, server: Server) -> Result<Stored, Failure> {
     });
     let (running, of_parent) = (
         Hold::of_running(&to.writer, &unfinished),
-        Hold::of_parent(&to.writer, &unfinished),
+        Hold::of_parent(&to.writer, &unfinished, ABORTED_AFTER_MS),
     );
     let mut is_leased = is_resumed;
     let leasing = async {

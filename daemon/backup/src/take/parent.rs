@@ -1,22 +1,32 @@
 //! Chooses what a backup builds on, a parent or an interrupted attempt.
 
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use cluster_core::model::{CataloguedBackup, Lsn, TimelineId};
-use cluster_host::clock::now_signed_ms;
+use cluster_host::clock::{millis, now_signed_ms};
 use cluster_host::error_chain;
 
-use super::hold::{HOUR_MS, Hold};
 use super::messages::{Readers, Request};
 use super::policy::{self, RequestedBackupType};
 use crate::blocks::{Capture, Destination};
 use crate::format::manifest::BackupType;
 use crate::retention::ABORTED_AFTER_MS;
+use crate::storage::renewal::{HOUR_MS, Hold};
 use crate::storage::{chain, damage, manifest, usability};
 use crate::{Error, Extent, Manifest, Repository};
 
 /// Ends well before pruning may remove an unfinished backup.
 const RESUME_WINDOW: Duration = Duration::from_millis((ABORTED_AFTER_MS - HOUR_MS).unsigned_abs());
+
+/// When the resumable backup that has its journal in `cache` last made progress, in Unix milliseconds.
+pub fn interrupted_at(cache: &Path) -> Option<u64> {
+    let mut paths = cluster_host::files::list(cache).ok()?.into_iter();
+    let journal = paths.find(|path| path.extension() == Some("json".as_ref()))?;
+    let changed = journal.metadata().ok()?.modified().ok()?;
+    let at = millis(changed.duration_since(UNIX_EPOCH).ok()?);
+    (changed.elapsed().unwrap_or_default() < RESUME_WINDOW).then_some(at)
+}
 
 /// Resumes or begins the backup. It is full, with the reason, if the parent cannot be used.
 pub(super) async fn open(to: &Destination, request: &Request) -> Result<Capture, Error> {
@@ -62,7 +72,9 @@ pub(super) async fn open(to: &Destination, request: &Request) -> Result<Capture,
                 resumed => return resumed,
             }
         }
-        Hold::of_parent(&to.writer, &unfinished).release().await;
+        Hold::of_parent(&to.writer, &unfinished, ABORTED_AFTER_MS)
+            .release()
+            .await;
     }
     let mut why = request.full_because.clone();
     if why.is_none() && !since.is_empty() {

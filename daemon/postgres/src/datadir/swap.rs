@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use cluster_backup::local::layout::nested_path;
-use cluster_core::model::backup::tablespace::work_dir;
+use cluster_core::model::backup::tablespace::{tablespace_of, work_dir};
 
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
 use super::tree::{has_no_data, is_fixed, move_contents, relink, remove_tree, with_suffix};
@@ -187,10 +187,19 @@ impl DataDir {
         .await?
     }
 
-    /// Leaves an unfinished copy to [`Postgres::discard_old`]. A failure costs only space.
-    pub(crate) fn abandon_staged(&self) {
-        for dir in self.replaced_dirs().into_iter().flatten() {
-            let _ = fs::rename(&dir.staging, numbered(&dir.old, TRASH_OFFSET + 1));
+    /// Deletes an unfinished copy in the background, or else leaves it to
+    /// [`Postgres::discard_old`]. A failure costs only space.
+    pub fn abandon_staged(&self) {
+        // The copy may have tablespaces that the current data lacks.
+        let staging = SwapDir::of(&self.options.data_dir).staging;
+        let linked = super::tablespaces::linked(&staging).unwrap_or_default();
+        let homes = linked.iter().filter_map(|path| tablespace_of(path, CLONE));
+        let own = homes.map(|home| SwapDir::inside(home.to_owned()));
+        for dir in own.chain(self.replaced_dirs().unwrap_or_default()) {
+            let trash = numbered(&dir.old, TRASH_OFFSET + 1);
+            if fs::rename(&dir.staging, &trash).is_ok() {
+                drop(tokio::task::spawn_blocking(move || remove_tree(&trash)));
+            }
         }
     }
 

@@ -124,6 +124,10 @@ impl ActionExecutor {
                 }
                 // A retry would fail again, so end the request.
                 Err(CopyError { why, .. }) => {
+                    // A member that has given up its data needs the copy for its next attempt.
+                    if self.durable.get().marker.is_none() && !self.postgres.data().is_recycled() {
+                        self.postgres.data().abandon_staged();
+                    }
                     let outcome = RequestOutcome::Failed { why };
                     let id = request.clone();
                     self.propose_command(Command::End { id, outcome }).await

@@ -12,6 +12,7 @@ macro_rules! eprintln {
     ($($part:tt)*) => { ::std::eprintln!("{}", $crate::escaped(::std::format_args!($($part)*))) };
 }
 
+mod abort;
 mod commands;
 mod duration;
 mod operator;

@@ -17,6 +17,7 @@ const CHECKPOINT_ONLINE: (u8, u8) = (0, 0x10);
 const PARAMETER_CHANGE: (u8, u8) = (0, 0x60);
 const RESTORE_POINT: (u8, u8) = (0, 0x70);
 const END_OF_RECOVERY: (u8, u8) = (0, 0x90);
+const CREATE_TABLESPACE: (u8, u8) = (5, 0x00);
 const HEAP_DELETE: (u8, u8) = (10, 0x10);
 const HEAP_INPLACE: (u8, u8) = (10, 0x70);
 /// Operations of `XACT`.
@@ -52,6 +53,8 @@ pub(super) enum Kind {
     /// A shutdown or the end of recovery: no transaction is running.
     Restart,
     Limits(Limits),
+    /// The creation of a tablespace outside the data directory.
+    Tablespace,
     /// An in-place update in a shared catalog, which can only be `pg_database`.
     SharedUpdate(Block),
     /// This transaction deleted a row of a shared catalog.
@@ -72,7 +75,7 @@ pub(super) fn needs_body(manager: u8, info: u8) -> bool {
     match (manager, info) {
         (XACT, _) => info & OPERATION_MASK <= ABORT_PREPARED,
         CHECKPOINT_SHUTDOWN | CHECKPOINT_ONLINE | PARAMETER_CHANGE | RESTORE_POINT
-        | END_OF_RECOVERY | HEAP_INPLACE | HEAP_DELETE => true,
+        | END_OF_RECOVERY | HEAP_INPLACE | HEAP_DELETE | CREATE_TABLESPACE => true,
         _ => false,
     }
 }
@@ -86,6 +89,11 @@ pub(super) fn decode(record: &Record, major: u32) -> io::Result<Option<Event>> {
             Some(block) if record.kind() == HEAP_INPLACE => (None, Kind::SharedUpdate(block)),
             Some(block) => (None, Kind::SharedDelete(block, record.xid())),
             None => return Ok(None),
+        },
+        CREATE_TABLESPACE => match main_data(&record.body) {
+            // The OID, and the empty location of an in-place tablespace.
+            Some([_, _, _, _, 0]) => return Ok(None),
+            _ => (None, Kind::Tablespace),
         },
         _ => content(record, major)
             .ok_or_else(|| io::Error::other(format!("could not decode the record at {start}")))?,

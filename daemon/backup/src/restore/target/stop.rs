@@ -125,6 +125,40 @@ impl Route {
         .await
     }
 
+    /// Fails if replay up to `end` creates a tablespace. A second call, with the `unpacked` backup
+    /// and the first call's `end`, reads what the first could not.
+    pub async fn reject_tablespaces(
+        &self,
+        repository: &Repository,
+        end: Lsn,
+        unpacked: Option<(&Path, Lsn)>,
+    ) -> Result<(), Error> {
+        let (source, checked) = match unpacked {
+            Some((data, checked)) => (self.source_with(repository, data).await?, checked),
+            None => (self.source(repository).await?, Lsn::ZERO),
+        };
+        let route = self.clone();
+        search(move || {
+            let (wal, backup) = (source.timeline_wal(route.timeline)?, &route.backup);
+            let listed = &route.archive.objects;
+            let was_listed = |number| wal.name(number).is_ok_and(|it| listed.contains_key(&it));
+            let was_read = |it| it < wal.number(checked) && was_listed(it) && was_listed(it + 1);
+            let last = wal.end().max(wal.number(backup.end)) + 1;
+            let last = last.min(wal.number(Lsn(end.0.saturating_sub(1))));
+            let numbers = (wal.number(backup.start)..=last).filter(|it| !was_read(*it));
+            let replayed = backup.start..end;
+            let creates = |it: &Event| it.kind == Kind::Tablespace && replayed.contains(&it.start);
+            wal.find(numbers, creates)?.map_or(Ok(()), |event| {
+                Err(Error::Refused(format!(
+                    "a tablespace was created after the backup, at {}, and recovery would write \
+                     into its live directory: take another backup, or choose an earlier target",
+                    event.start
+                )))
+            })
+        })
+        .await
+    }
+
     async fn source(&self, repository: &Repository) -> Result<Source, Error> {
         match self.source.lock().await.as_ref() {
             Some(source) => Ok(source.clone()),

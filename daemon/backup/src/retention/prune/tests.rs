@@ -125,7 +125,7 @@ async fn concurrent_restore_aborts_prune_and_keeps_its_backup() {
     let inventory = read_inventory(&repository, DATABASE).await.expect("read");
     let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert_eq!(plan.backups, ["b2"]);
-    holds::take(&repository, &inventory.backups[0], &lease("b2"))
+    holds::take(&repository, DATABASE, &lease("b2"))
         .await
         .expect("taken");
     let before = survey(&repository, None).await.expect("listed").backups;
@@ -150,7 +150,7 @@ async fn concurrent_verification_of_a_kept_backup_does_not_abort_prune() {
     let repository = filled(dir.path()).await;
     let inventory = read_inventory(&repository, DATABASE).await.expect("read");
     let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
-    holds::take(&repository, &inventory.backups[1], &lease("b6"))
+    holds::take(&repository, DATABASE, &lease("b6"))
         .await
         .expect("taken");
     let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
@@ -165,10 +165,9 @@ async fn concurrent_verification_of_a_kept_backup_does_not_abort_prune() {
 async fn lease_on_pruned_backup_is_rejected_and_pins_are_set_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let repository = filled(dir.path()).await;
-    let backups = survey(&repository, None).await.expect("listed").backups;
     let name = names::of_backup(DATABASE, "b2", names::MANIFEST);
     repository.delete(&name).await.expect("deleted");
-    let refused = holds::take(&repository, &backups[0], &lease("b2")).await;
+    let refused = holds::take(&repository, DATABASE, &lease("b2")).await;
     assert!(refused.expect_err("refused").to_string().contains("pruned"));
     let leases = holds::leases(&repository, DATABASE).await.expect("listed");
     assert!(leases.is_empty());

@@ -69,7 +69,11 @@ impl Source {
             let _ = tokio::time::timeout(REPORT_LIMIT, reported).await;
             other = self.better_member().filter(|_| is_corrupt);
         }
-        refusal(error_chain(&error), other)
+        let mut message = error_chain(&error);
+        if error.is_interruption() {
+            message += "; the backup is unfinished, and repeating the command continues it";
+        }
+        refusal(message, other)
     }
 }
 

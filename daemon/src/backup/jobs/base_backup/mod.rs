@@ -11,8 +11,8 @@ use cluster_backup::storage::chain::BackupType;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
 use cluster_backup::storage::{manifest, usability};
-use cluster_backup::take::messages::{Cause, Failure, Readers, Request, Stored};
-use cluster_backup::take::policy;
+use cluster_backup::take::messages::{Cause, Readers, Request, Stored};
+use cluster_backup::take::{interrupted_at, policy};
 use cluster_backup::{Manifest, Repository};
 use cluster_core::change::feature::STREAMED_BACKUPS;
 use cluster_core::decide::leader::runner::CopyJob;
@@ -72,6 +72,14 @@ pub struct Backups {
 }
 
 impl Backups {
+    /// The backup that an earlier daemon process left unfinished.
+    pub(crate) fn interrupted(postgres: &Postgres) -> Option<FailedBackup> {
+        Some(FailedBackup {
+            at_unix_ms: interrupted_at(&postgres.state_dir().join(CACHE))?,
+            is_resumable: true,
+        })
+    }
+
     async fn take(self, by: String, requested: RequestedBackupType) -> Result<Stored, BackupError> {
         let _guard = self
             .backup_lock
@@ -85,20 +93,13 @@ impl Backups {
         self.failure
             .send_replace(result.as_ref().err().map(|error| FailedBackup {
                 at_unix_ms: now_unix_ms(),
-                is_resumable: has_advanced
-                    && matches!(
-                        error,
-                        BackupError::Cancelled(_)
-                            | BackupError::Capture(Failure {
-                                cause: Cause::Interrupted,
-                                ..
-                            })
-                    ),
+                is_resumable: has_advanced && error.is_interruption(),
             }));
-        result.inspect(|Stored { entry, .. }| {
-self.catalog_updates.stored(entry.clone());
-tracing::info!(id = entry.id, by, end = %entry.end, kind = entry.kind, "base backup stored");
-})
+        let stored = result?;
+        let entry = &stored.entry;
+        self.catalog_updates.stored(entry.clone());
+        tracing::info!(id = entry.id, by, end = %entry.end, kind = entry.kind, "base backup stored");
+        Ok(stored)
     }
 
     async fn take_locked(

@@ -15,8 +15,8 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use cluster_host::executable;
 use landlock::{
-    ABI, AccessFs, AccessNet, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, RulesetStatus,
-    path_beneath_rules,
+    ABI, AccessFs, AccessNet, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _,
+    RulesetCreatedAttr as _, RulesetStatus, path_beneath_rules,
 };
 
 /// Always writable. `/dev/shm` is not, because it may hold other data; a restored server keeps its
@@ -38,6 +38,13 @@ pub struct Flags {
     /// Run this command with these arguments.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
+}
+
+/// Whether this process can use Landlock.
+pub fn is_enforced() -> bool {
+    let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    let ruleset = required.handle_access(AccessFs::WriteFile);
+    ruleset.and_then(Ruleset::create).is_ok()
 }
 
 /// Applies the restrictions and executes the command in place of this process.

@@ -6,12 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::restore_messages::{RestoreMessage, RunningSandbox};
 use cluster_host::pid_file::PID_FILE;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::commands::rebuild;
 use crate::commands::rebuild::emit;
-use crate::commands::verify::stdin_closed;
 use crate::recovery::{self, AtTarget};
 
 /// How often to check whether the server has been stopped.
@@ -38,16 +36,13 @@ pub async fn run(flags: &Flags) -> Result<()> {
     );
     // The directory is removed at the end, so it must be new.
     ensure!(!into.exists(), "{} already exists", into.display());
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
     let result = tokio::select! {
         result = restore_and_serve(flags) => result,
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
-        () = stdin_closed(true) => Ok(()),
+        _ = crate::abort::requested(true)? => Ok(()),
     };
     let stopped = recovery::stop(&flags.copy.bin_dir, into, "immediate").await;
     let removed = std::fs::remove_dir_all(into);
+    crate::operator::release().await;
     result.and(stopped)?;
     removed.with_context(|| format!("could not remove {}", into.display()))
 }
@@ -65,9 +60,8 @@ async fn restore_and_serve(flags: &Flags) -> Result<()> {
     recovery
         .parameters
         .push(("default_transaction_read_only".to_owned(), "on".to_owned()));
-    let outcome = recovery.run(&copy.bin_dir, &mut |_| {}).await;
-    state.release(&repository).await;
-    outcome?;
+    recovery.run(&copy.bin_dir, &mut |_| {}).await?;
+    crate::operator::release().await;
     recovery.disconnect(&copy.bin_dir).await?;
     recovery.run(&copy.bin_dir, &mut |_| {}).await?;
     emit(&RestoreMessage::Stands(RunningSandbox {

@@ -115,7 +115,10 @@ impl Recovery {
         // The host's huge pages are reserved for its own server.
         set("huge_pages", &"off");
         set("min_wal_size", &two_segments_mb.max(80));
-        set("max_wal_size", &two_segments_mb.max(1024));
+        // A rebuild shares the member's volume, and only restartpoints remove replayed WAL.
+        let is_rebuild = self.at_target == AtTarget::Shutdown;
+        let max_wal_mb = if is_rebuild { 80 } else { 1024 };
+        set("max_wal_size", &two_segments_mb.max(max_wal_mb));
         set("track_commit_timestamp", &recorded.tracks_commit_timestamps);
         // Later lines take precedence, so these override only the defaults above.
         for (name, value) in &self.parameters {

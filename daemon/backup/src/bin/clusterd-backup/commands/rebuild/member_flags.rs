@@ -92,6 +92,11 @@ impl MemberFlags {
         replaced.is_some_and(|dir| !tablespaces::linked(dir).is_ok_and(|found| found.is_empty()))
     }
 
+    /// Whether only reading the WAL can show that recovery leaves those tablespaces alone.
+    pub fn needs_wal_check(&self, into: &Path) -> bool {
+        self.has_live_tablespaces(into) && !crate::commands::confined::is_enforced()
+    }
+
     /// Creates the directory of a tablespace that is newer than the backup, after recovery failed
     /// for lack of it. This is allowed only on a host without a data directory, where it cannot
     /// belong to another server.

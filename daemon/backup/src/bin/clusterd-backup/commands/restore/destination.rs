@@ -37,7 +37,6 @@ pub struct State {
     pub request: String,
     /// The target time, which may have been given as "15 minutes ago".
     pub time: Option<String>,
-    pub lease: Option<String>,
     /// Set once the backup is unpacked and configured.
     pub replay: Option<Replay>,
 }

@@ -6,14 +6,13 @@ mod replay;
 
 use std::io::IsTerminal as _;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use cluster_backup::local::layout::{Layout, nested_path};
 use cluster_backup::progress::Meter;
 use cluster_backup::restore::{self, Plan, Target, Transferred};
-use cluster_backup::storage::{damage, holds, identity};
+use cluster_backup::storage::{damage, identity};
 use cluster_backup::{Error, Repository};
 use cluster_core::model::Lsn;
 
@@ -22,9 +21,6 @@ use crate::recovery::{self, Prepared};
 use destination::{Content, Destination, is_recovering};
 pub use flags::Flags;
 use replay::recover;
-
-/// After this long, a lease that could not be released is left to expire.
-const RELEASE_LIMIT: Duration = Duration::from_secs(5);
 
 pub async fn run(flags: &Flags) -> Result<()> {
     ensure!(
@@ -92,9 +88,10 @@ pub async fn run(flags: &Flags) -> Result<()> {
     let mut destination = claim(flags, &plan, &content).await?;
     let outcome = Box::pin(complete(flags, &repository, plan, limit, &mut destination)).await;
     // A copy that is started by hand needs the archive until the lease expires.
-    if flags.start || outcome.is_err() {
-        release(&repository, &mut destination).await;
+    if !flags.start && outcome.is_ok() {
+        operator::extend_by_a_day().await;
     }
+    operator::release().await;
     if outcome.is_err() && !flags.unpack_only {
         println!(
             "The copy in {} is unfinished. Repeating the command continues it.",
@@ -173,26 +170,12 @@ async fn claim(flags: &Flags, plan: &Plan, planned: &Content) -> Result<Destinat
     Ok(destination)
 }
 
-/// Replaces the lease of an earlier run or plan, and saves the state.
-async fn lease(
-    flags: &Flags,
-    repository: &Repository,
-    plan: &Plan,
-    destination: &mut Destination,
-) -> Result<()> {
+async fn lease(flags: &Flags, repository: &Repository, plan: &Plan) -> Result<()> {
     if !flags.no_lease {
-        let lease = operator::lease_of_restore(repository, &plan.route.backup).await?;
-        release(repository, destination).await;
-        destination.state.lease = lease.map(|lease| lease.id);
+        let backup = (plan.route.backup.database, &*plan.route.backup.id);
+        operator::lease(repository, backup, "restore", &flags.into).await?;
     }
-    destination.save()
-}
-
-async fn release(repository: &Repository, destination: &mut Destination) {
-    if let Some(lease) = destination.state.lease.take() {
-        let releasing = holds::release(repository, destination.state.system, &lease);
-        let _ = tokio::time::timeout(RELEASE_LIMIT, releasing).await;
-    }
+    Ok(())
 }
 
 async fn complete(
@@ -204,7 +187,8 @@ async fn complete(
 ) -> Result<()> {
     let data = destination.data.clone();
     if let Some(prepared) = resumable(flags, repository, &plan, limit, destination).await? {
-        lease(flags, repository, &plan, destination).await?;
+        lease(flags, repository, &plan).await?;
+        destination.save()?;
         let outcome = recover(flags, repository, &plan, destination, prepared).await;
         if outcome.is_err()
             && is_recovering(&data)?
@@ -218,7 +202,8 @@ async fn complete(
     }
     destination.state.replay = None;
     let Transferred { fetched, reused } = loop {
-        lease(flags, repository, &plan, destination).await?;
+        lease(flags, repository, &plan).await?;
+        destination.save()?;
         if repository.stanza().is_some() {
             // Our own restore removes them as it goes.
             destination.remove_links()?;

@@ -15,12 +15,11 @@ use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, TimelineId};
 use cluster_host::clock::millis;
 use cluster_host::disk_space::FreeSpace;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use super::inspection::{self, Inspection};
+use super::scratch;
 use super::standby_copy::Standby;
-use super::{scratch, stdin_closed};
 use crate::recovery::{self, Recovery};
 
 /// The free space below which the drill is aborted. The volume also holds the member's Raft log,
@@ -85,15 +84,11 @@ async fn promote_and_remove(flags: &PromoteFlags) -> Result<PromotedCopy> {
     scratch::clear_leftovers(bin_dir, directory).await?;
     require_space(directory, flags.standby.bytes()?)?;
     let copy = scratch::copy_in(directory);
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
     let result = tokio::select! {
         result = Box::pin(promote(&flags.standby, bin_dir, &copy)) => result,
         error = space_runs_out(directory) => Err(error),
         () = tokio::time::sleep(flags.timeout) => Err(anyhow!("the drill timed out after {:?}", flags.timeout)),
-        _ = interrupt.recv() => Err(anyhow!("the drill was interrupted")),
-        _ = terminate.recv() => Err(anyhow!("the drill was terminated")),
-        () = stdin_closed(true) => Err(anyhow!("the drill was aborted because its parent process exited")),
+        how = crate::abort::requested(true)? => Err(anyhow!("the drill was {how}")),
     };
     let cleared = scratch::clear(bin_dir, &copy).await;
     result.and_then(|promoted| cleared.map(|()| promoted))
