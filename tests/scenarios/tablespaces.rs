@@ -340,6 +340,14 @@ fn incremental_backups_rebuild_members_and_clusters_with_tablespaces() -> Result
     // A new cluster after every host and volume is lost, with a tablespace that is in no backup.
     fixture.create("late")?;
     fixture.cluster.wait_archived()?;
+    // A member has that tablespace already, so its rebuild fails, with or without Landlock.
+    let refused = fixture
+        .cluster
+        .ctl(&["reinit", &name, "--from-backup", "--yes"]);
+    let message = format!("{:#}", refused.expect_err("no backup has the tablespace"));
+    ensure!(message.contains("take another backup"), "{message}");
+    let left = fixture.left();
+    ensure!(!left.iter().any(|it| it.ends_with("_clone")), "{left:?}");
     for member in &mut fixture.cluster.members {
         member.wipe_disk()?;
         std::fs::remove_dir_all(volume(member))?;

@@ -210,14 +210,8 @@ impl BackupCli {
         command
             .arg("--state-dir")
             .arg(self.scratch.with_file_name(""));
-        for (flag, file) in [
-            ("--credentials", &self.read_credentials),
-            ("--to-credentials", &to.credentials),
-        ] {
-            if let Some(file) = file {
-                command.arg(flag).arg(file);
-            }
-        }
+        command.args(file_flag("--credentials", self.read_credentials.as_ref()));
+        command.args(file_flag("--to-credentials", to.credentials.as_ref()));
         run(&mut command, COPY_LIMIT).await
     }
 
@@ -266,16 +260,14 @@ impl BackupCli {
         if let Some(database) = database.into() {
             command.args(["--database", &database.to_string()]);
         }
-        for (flag, file) in [
-            ("--credentials", credentials),
-            ("--identity", self.identity.as_ref()),
-        ] {
-            if let Some(file) = file {
-                command.arg(flag).arg(file);
-            }
-        }
+        command.args(file_flag("--credentials", credentials));
+        command.args(file_flag("--identity", self.identity.as_ref()));
         command
     }
+}
+
+fn file_flag(flag: &str, file: Option<&PathBuf>) -> Vec<PathBuf> {
+    file.map_or_else(Vec::new, |file| vec![flag.into(), file.clone()])
 }
 
 /// Runs the command and parses its JSON reply. The exit status is not checked, because a

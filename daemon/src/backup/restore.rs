@@ -135,11 +135,7 @@ impl RestoreControl for RestorePlanner {
             .restore_command("sandbox", Some(database), target, &into);
         command.args(backup.map(|id| format!("--backup={id}")));
         command.args(["--patience", ARCHIVE_WAIT]);
-        command.args(
-            databases
-                .iter()
-                .map(|name| format!("--only-database={name}")),
-        );
+        command.args(databases.iter().map(|it| format!("--only-database={it}")));
         command.args(["--keep-for", &format!("{}s", keep_for.as_secs())]);
         let mut child = command.spawn().map_err(RestoreError::Spawn)?;
         tracing::info!(%target, by, "starting a standalone restore");
@@ -206,15 +202,9 @@ fn pending_restore<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a R
 
 /// Whether the restored directory on this member is still needed.
 fn is_needed(state: &ClusterState, me: &MemberName) -> bool {
-    let restore = state.restore.as_ref();
-    let has_copy = |open_restore: &Restore| {
-        open_restore.spec.member == *me
-            && matches!(
-                open_restore.stage,
-                RestoreStage::Copying | RestoreStage::Copied(_)
-            )
-    };
-    restore.is_some_and(has_copy) || state.awaited_copy().is_some_and(|(name, _)| name == me)
+    let own = state.restore.as_ref().filter(|it| it.spec.member == *me);
+    own.is_some_and(|it| matches!(it.stage, RestoreStage::Copying | RestoreStage::Copied(_)))
+        || state.awaited_copy().is_some_and(|(name, _)| name == me)
 }
 
 impl RestoreRunner {
@@ -240,7 +230,7 @@ impl RestoreRunner {
                 is_clear = false;
                 let outcome = self.build_copy(&state, restore).await;
                 self.progress.send_replace(None);
-                if let Some(outcome) = outcome {
+                if let Some(outcome) = outcome.transpose() {
                     self.report_outcome(restore, outcome).await;
                 }
                 continue;
@@ -269,14 +259,9 @@ impl RestoreRunner {
         &self,
         state: &ClusterState,
         restore: &Restore,
-    ) -> Option<Result<Rebuilt, RestoreError>> {
-        let database = match self.planner.cli.database(state) {
-            Ok(database) => database,
-            Err(error) => return Some(Err(error.into())),
-        };
-        if let Err(error) = self.planner.require_replaceable().await {
-            return Some(Err(error));
-        }
+    ) -> Result<Option<Rebuilt>, RestoreError> {
+        let database = self.planner.cli.database(state)?;
+        self.planner.require_replaceable().await?;
         let request = &restore.spec;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
         let backup = request.backup.as_deref();
@@ -295,8 +280,8 @@ impl RestoreRunner {
             current.is_none_or(|current| current.id != restore.id)
         });
         let rebuilt = tokio::select! {
-            rebuilt = rebuild.run(&show) => Some(rebuilt),
-            _ = finished => None,
+            rebuilt = rebuild.run(&show) => rebuilt.map(Some),
+            _ = finished => Ok(None),
         };
         rebuild.stop().await;
         rebuilt
@@ -368,13 +353,8 @@ impl StandbySource {
         command.arg("--stop-at-gap");
         if let Some((end, restore)) = request.restored_end.zip(state.restore.as_ref()) {
             command.args(["--exclusive", "--timeline", &end.timeline.0.to_string()]);
-            command.args(
-                restore
-                    .spec
-                    .backup
-                    .iter()
-                    .map(|id| format!("--backup={id}")),
-            );
+            let backup = restore.spec.backup.as_ref();
+            command.args(backup.map(|id| format!("--backup={id}")));
         }
         Ok(command)
     }

@@ -95,11 +95,6 @@ pub struct RestoreRequest<'a> {
     pub tablespace_layout: TablespaceLayout<'a>,
 }
 
-/// [`plan_with`] the default scope.
-pub async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Result<Plan, Error> {
-    plan_with(repository, request, Scope::default()).await
-}
-
 /// Chooses the backup, and validates the target and the destination.
 ///
 /// # Errors
@@ -384,6 +379,10 @@ mod tests {
                 sha256: String::new(),
             }],
         }
+    }
+
+    async fn plan(repository: &Repository, request: RestoreRequest<'_>) -> Result<Plan, Error> {
+        plan_with(repository, request, Scope::default()).await
     }
 
     fn request_for<'a>(

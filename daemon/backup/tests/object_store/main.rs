@@ -245,8 +245,9 @@ async fn put_only_client_backs_up_and_read_client_restores() {
         bin_dir: None,
         tablespace_layout: cluster_backup::unpack::tablespaces::TablespaceLayout::Standalone,
     };
-    let plan = restore::plan(&restorer, asked).await;
-    let performed = restore::perform(&restorer, &plan.expect("a plan")).await;
+    let plan = restore::plan_with(&restorer, asked, Default::default()).await;
+    let performed =
+        restore::perform_with(&restorer, &plan.expect("a plan"), &Default::default()).await;
     performed.expect("restored");
     assert!(std::fs::read(into.join("large")).expect("read") == noise(9 << 20));
     assert_cli_reads_repository(&fixture);

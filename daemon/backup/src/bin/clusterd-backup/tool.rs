@@ -16,6 +16,11 @@ pub async fn output(command: &mut Command) -> Result<Output> {
     output.with_context(|| format!("could not run {}", program.display()))
 }
 
+pub fn require_success(program: &str, result: &Output) -> Result<()> {
+    anyhow::ensure!(result.status.success(), lines(program, result).join("; "));
+    Ok(())
+}
+
 /// A command's output, as one problem per line.
 pub fn lines(program: &str, result: &Output) -> Vec<String> {
     let text = [&result.stdout[..], &result.stderr[..]].concat();

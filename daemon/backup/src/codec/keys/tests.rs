@@ -119,8 +119,8 @@ impl Fixture {
             bin_dir: None,
             tablespace_layout: crate::unpack::tablespaces::TablespaceLayout::Standalone,
         };
-        let plan = restore::plan(repository, request).await?;
-        restore::perform(repository, &plan).await?;
+        let plan = restore::plan_with(repository, request, Default::default()).await?;
+        restore::perform_with(repository, &plan, &Default::default()).await?;
         Ok(into)
     }
 

@@ -87,7 +87,7 @@ impl Route {
         limit: Lsn,
         data: &Path,
     ) -> Result<Stop, Error> {
-        let source = self.source_with(repository, data).await?;
+        let source = self.source(repository, Some(data)).await?;
         let route = self.clone();
         search(move || route.find_stop(&source.timeline_wal(route.timeline)?, limit)).await
     }
@@ -101,10 +101,7 @@ impl Route {
         unpacked: Option<&Path>,
         meter: &Meter,
     ) -> Result<Limits, Error> {
-        let source = match unpacked {
-            Some(data) => self.source_with(repository, data).await?,
-            None => self.source(repository).await?,
-        };
+        let source = self.source(repository, unpacked).await?;
         let meter = meter.clone();
         let (timeline, start) = (self.timeline, self.backup.start);
         search(move || {
@@ -133,10 +130,9 @@ impl Route {
         end: Lsn,
         unpacked: Option<(&Path, Lsn)>,
     ) -> Result<(), Error> {
-        let (source, checked) = match unpacked {
-            Some((data, checked)) => (self.source_with(repository, data).await?, checked),
-            None => (self.source(repository).await?, Lsn::ZERO),
-        };
+        let (data, checked) = unpacked.unzip();
+        let checked = checked.unwrap_or(Lsn::ZERO);
+        let source = self.source(repository, data).await?;
         let route = self.clone();
         search(move || {
             let (wal, backup) = (source.timeline_wal(route.timeline)?, &route.backup);
@@ -159,15 +155,12 @@ impl Route {
         .await
     }
 
-    async fn source(&self, repository: &Repository) -> Result<Source, Error> {
-        match self.source.lock().await.as_ref() {
-            Some(source) => Ok(source.clone()),
-            None => Source::new(repository, Arc::clone(&self.archive), &self.backup).await,
-        }
-    }
-
-    async fn source_with(&self, repository: &Repository, data: &Path) -> Result<Source, Error> {
-        let mut source = self.source(repository).await?;
+    async fn source(&self, repository: &Repository, data: Option<&Path>) -> Result<Source, Error> {
+        let mut source = match self.source.lock().await.as_ref() {
+            Some(source) => source.clone(),
+            None => Source::new(repository, Arc::clone(&self.archive), &self.backup).await?,
+        };
+        let Some(data) = data else { return Ok(source) };
         let size = SegmentSize::new(RecordedSettings::read(data)?.segment_bytes.into());
         source.size = size.unwrap_or(source.size);
         source.unpacked = Some(data.join("pg_wal"));

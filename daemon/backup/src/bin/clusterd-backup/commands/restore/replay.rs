@@ -4,12 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use cluster_backup::Repository;
-use cluster_backup::format::limits::RecordedSettings;
 use cluster_backup::format::time::format_time;
 use cluster_backup::progress::Meter;
 use cluster_backup::restore::{Plan, Target};
 use cluster_host::installation;
-use cluster_host::wal::SegmentName;
 
 use super::destination::{Destination, Replay, is_recovering};
 use super::flags::Flags;
@@ -41,7 +39,7 @@ pub async fn recover(
     destination.save()?;
     let pg_ctl = pg_ctl(flags, plan.route.backup.major);
     let pg_ctl = pg_ctl.display();
-    let path = plan.into.display();
+    let (path, at) = (plan.into.display(), position(&recovery));
     let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) else {
         let meter = Meter::default();
         let reading = Box::pin(
@@ -52,10 +50,7 @@ pub async fn recover(
         recovery.configure()?;
         destination.allow_starts()?;
         destination.finish()?;
-        println!(
-            "Restored into {path}. The archive reaches {}.",
-            position(&recovery)
-        );
+        println!("Restored into {path}. The archive reaches {at}.");
         println!(
             "Start it as the owner of the directory, confined so that it cannot write into other servers' tablespaces:"
         );
@@ -76,41 +71,21 @@ pub async fn recover(
     }
     destination.finish()?;
     if recovery.log.accepts_writes {
-        println!(
-            "The copy accepts writes, on a new timeline from {}.",
-            position(&recovery)
-        );
+        println!("The copy accepts writes, on a new timeline from {at}.");
     } else {
-        println!("The copy is read-only, paused at {}.", position(&recovery));
+        println!("The copy is read-only, paused at {at}.");
     }
-    if plan
-        .selection
-        .omitted
-        .values()
-        .any(|name| name == "postgres")
-    {
-        println!("  psql 'host={path} dbname=DATABASE'");
-    } else {
-        println!("  psql 'host={path} dbname=postgres'");
-    }
+    let is_omitted = plan.selection.omitted.values().any(|it| it == "postgres");
+    let database = if is_omitted { "DATABASE" } else { "postgres" };
+    println!("  psql 'host={path} dbname={database}'");
     println!("  pg_dump 'host={path} dbname=DATABASE' --table=TABLE > table.sql");
     println!("  {pg_ctl} -D {path} stop && rm -r {path}    # when you are done");
     Ok(())
 }
 
 async fn replay(recovery: &mut Recovery, bin_dir: &Path, plan: &Plan) -> Result<()> {
-    let size = RecordedSettings::read(&plan.into)?.segment_bytes.into();
-    let (start, end, meter) = (plan.route.backup.start, recovery.stop.end, Meter::default());
-    meter.set_total(end.0.saturating_sub(start.0));
-    let mut advance = |segment: &str| {
-        let at = SegmentName::parse(segment).and_then(|name| name.start(size));
-        let done = at.map_or(0, |at| at.min(end).0.saturating_sub(start.0));
-        match meter.progress().bytes {
-            0 => meter.skip(done),
-            before => meter.add(done.saturating_sub(before)),
-        }
-    };
-    crate::with_progress("Replaying WAL", &meter, recovery.run(bin_dir, &mut advance)).await?;
+    let meter = recovery.meter.clone();
+    crate::with_progress("Replaying WAL", &meter, recovery.run(bin_dir, &mut drop)).await?;
     let losses = plan.selection.losses(&plan.into)?;
     if !losses.is_empty() {
         recovery::stop(bin_dir, &plan.into, "fast").await?;
@@ -132,12 +107,9 @@ fn pg_ctl(flags: &Flags, major: u32) -> PathBuf {
 }
 
 fn position(recovery: &Recovery) -> String {
+    let end = recovery.stop.end;
     match recovery.stop.newest_commit_unix_ms {
-        Some(commit) => format!(
-            "{} (last commit {})",
-            recovery.stop.end,
-            format_time(commit)
-        ),
-        None => format!("{} (no commit since the backup)", recovery.stop.end),
+        Some(commit) => format!("{end} (last commit {})", format_time(commit)),
+        None => format!("{end} (no commit since the backup)"),
     }
 }

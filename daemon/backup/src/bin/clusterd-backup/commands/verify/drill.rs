@@ -74,13 +74,7 @@ pub async fn run(command: &DrillCommand) -> Result<()> {
 
 async fn promote_and_remove(flags: &PromoteFlags) -> Result<PromotedCopy> {
     let (directory, bin_dir) = (&flags.location.scratch, &flags.location.bin_dir);
-    ensure!(
-        directory.is_absolute(),
-        "--scratch {} must be an absolute path",
-        directory.display()
-    );
-    std::fs::create_dir_all(directory)
-        .with_context(|| format!("could not create {}", directory.display()))?;
+    scratch::create(directory)?;
     scratch::clear_leftovers(bin_dir, directory).await?;
     require_space(directory, flags.standby.bytes()?)?;
     let copy = scratch::copy_in(directory);

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use cluster_backup::verify::report::Findings;
 use cluster_host::clock::millis;
 use tokio::process::Command;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::commands::verify::digests;
 use crate::recovery::Recovery;
-use crate::tool::{lines, output};
+use crate::tool::{lines, output, require_success};
 
 /// The superuser that is created in the copy, and the one database that users cannot have changed.
 const ROLE: &str = "clusterd_verify";
@@ -65,11 +65,7 @@ impl<'a> Inspection<'a> {
             .kill_on_drop(true)
             .output()
             .await?;
-        ensure!(
-            result.status.success(),
-            "{}",
-            lines("postgres --single", &result).join("; ")
-        );
+        require_success("postgres --single", &result)?;
         recovery.run(bin_dir, &mut |_| {}).await?;
         let inspection = Inspection { bin_dir, copy };
         digests::roll_back_prepared(&inspection.login()).await?;

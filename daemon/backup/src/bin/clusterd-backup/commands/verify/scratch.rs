@@ -4,7 +4,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use cluster_backup::local::owner::PathOwner;
 use cluster_host::files;
 use cluster_host::pid_file::PidFile;
 use cluster_host::process::runs_in;
@@ -12,6 +13,19 @@ use cluster_host::process::runs_in;
 use crate::recovery;
 
 const PREFIX: &str = "verify-";
+
+pub fn create(scratch: &Path) -> Result<()> {
+    let path = scratch.display();
+    ensure!(
+        scratch.is_absolute(),
+        "--scratch {path} must be an absolute path"
+    );
+    ensure!(
+        PathOwner::of(scratch)?.is_none(),
+        "PostgreSQL cannot run as root: run this command as the user that owns {path}"
+    );
+    std::fs::create_dir_all(scratch).with_context(|| format!("could not create {path}"))
+}
 
 /// The data directory of this process's copy.
 pub fn copy_in(scratch: &Path) -> PathBuf {

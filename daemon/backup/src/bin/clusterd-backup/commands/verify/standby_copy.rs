@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use cluster_backup::format::limits::RecordedSettings;
 use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::format::names::WalName;
@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 
-use crate::tool::lines;
+use crate::tool::require_success;
 
 /// The standby to copy. It is only read.
 #[derive(clap::Args)]
@@ -73,25 +73,14 @@ impl Standby {
         let child = child.context("could not run pg_basebackup")?;
         let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
         let result = child.wait_with_output().await?;
-        group.disarm();
-        ensure!(
-            result.status.success(),
-            "{}",
-            lines("pg_basebackup", &result).join("; ")
-        );
-        Ok(())
+        group.0.take();
+        require_success("pg_basebackup", &result)
     }
 }
 
 /// Kills a process group when it is dropped. The WAL streamer of `pg_basebackup` would outlive its
 /// parent, and keep its replication slot.
 struct ProcessGroup(Option<Pid>);
-
-impl ProcessGroup {
-    fn disarm(&mut self) {
-        self.0 = None;
-    }
-}
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {

@@ -9,23 +9,20 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cluster_backup::format::tablespaces::TABLESPACES;
 use cluster_backup::restore::target::Route;
-use cluster_backup::restore::{self, RestoreRequest, Target};
+use cluster_backup::restore::{self, Target};
 use cluster_backup::unpack::tablespaces;
-use cluster_backup::unpack::tablespaces::TablespaceLayout;
-use cluster_backup::verify::report::{Findings, Level, Measurements};
-use cluster_backup::{Manifest, Repository};
-use cluster_core::model::TimelineId;
+use cluster_backup::verify::report::{Findings, Level, Report};
 use cluster_host::clock::millis;
 use cluster_host::executable;
 use tokio::process::Command;
 use tokio::time::Instant;
 
+use super::Subject;
 use crate::commands::verify::digests;
 use crate::commands::verify::digests::TableDigests;
 use crate::commands::verify::inspection::{self, Inspection};
 use crate::recovery::{self, AtTarget, Prepared};
 use crate::tool::{lines, output};
-use crate::{IdentityArgs, RepositoryArgs};
 
 /// The messages of `pg_verifybackup` that are about the backup. Its exit code does not tell.
 const WRONG_CONTENT: [&str; 4] = [
@@ -36,48 +33,29 @@ const WRONG_CONTENT: [&str; 4] = [
 ];
 
 /// A test restore.
-pub struct TestRestore<'a> {
-    /// The repository arguments, for child processes.
-    pub repository_args: &'a RepositoryArgs,
-    pub repository: &'a Repository,
-    /// From `--timeline`.
-    pub timeline: Option<TimelineId>,
-    /// From `--parameter`.
-    pub parameters: &'a [(String, String)],
-    /// The decryption arguments, for child processes.
-    pub unlock: &'a IdentityArgs,
-    /// The backup to restore.
-    pub backup: &'a Manifest,
-    /// The recovery target.
-    pub target: &'a Target,
+pub(super) struct TestRestore<'a> {
+    pub of: Subject<'a>,
     /// The directory of the PostgreSQL binaries.
     pub bin_dir: &'a Path,
     /// The data directory to create, below the scratch directory.
     pub copy: PathBuf,
-    /// The table digests of a running standby. Recovery stops just before their LSN.
-    pub digests: Option<&'a TableDigests>,
 }
 
 impl TestRestore<'_> {
-    /// Restores the backup, recovers to the target and runs the checks. `findings` keeps partial
+    /// Restores the backup, recovers to the target and runs the checks. `report` keeps partial
     /// results if the future is cancelled.
-    pub async fn run(
-        &self,
-        began_unix_ms: i64,
-        measured: &mut Measurements,
-        postgres: &mut Option<String>,
-        findings: &mut Findings,
-        compared: &mut Option<Findings>,
-    ) -> Result<()> {
-        recovery::require_startable(self.bin_dir, self.backup.major, &self.copy).await?;
+    pub async fn run(&self, report: &mut Report, compared: &mut Option<Findings>) -> Result<()> {
+        let (measured, began_unix_ms) = (&mut report.measured, report.began_unix_ms);
+        let findings = report.levels.last_mut().context("no level has begun")?;
+        recovery::require_startable(self.bin_dir, self.of.backup.major, &self.copy).await?;
         let began = Instant::now();
         let route = self.route().await?;
-        let limit = match self.digests {
+        let limit = match self.of.digests {
             Some(digests) => digests.at,
-            None => route.limit(self.repository, false).await?,
+            None => route.limit(self.of.repository, false).await?,
         };
         self.unpack(&route).await?;
-        let stop = route.stop(self.repository, limit, &self.copy).await?;
+        let stop = route.stop(self.of.repository, limit, &self.copy).await?;
         let unpacking = began.elapsed();
         findings
             .checked
@@ -86,13 +64,9 @@ impl TestRestore<'_> {
         self.verify_files(findings).await?;
         let began = Instant::now();
         let prepared = Prepared::new(&self.copy, &route, stop)?;
-        let mut recovery = prepared.recovery(
-            &self.copy,
-            self.repository_args,
-            self.unlock,
-            AtTarget::Promote,
-        )?;
-        recovery.parameters = self.parameters.to_vec();
+        let (source, unlock) = (&self.of.flags.repository, &self.of.flags.unlock);
+        let mut recovery = prepared.recovery(&self.copy, source, unlock, AtTarget::Promote)?;
+        recovery.parameters.clone_from(&self.of.flags.parameter);
         recovery.parameters.extend(inspection::parameters());
         recovery.run(self.bin_dir, &mut |_| {}).await?;
         let recovered = unpacking + began.elapsed();
@@ -104,17 +78,17 @@ impl TestRestore<'_> {
         measured.newest_commit_unix_ms = stop.newest_commit_unix_ms;
         let newest = stop
             .newest_commit_unix_ms
-            .filter(|_| *self.target == Target::Latest);
+            .filter(|_| *self.of.target == Target::Latest);
         measured.rpo_ms = newest.map(|commit| u64::try_from(began_unix_ms - commit).unwrap_or(0));
         let inspection = Inspection::open(self.bin_dir, &self.copy, &mut recovery).await?;
         measured.rto_ms = Some(millis(recovered + inspection.write().await?));
-        *postgres = Some(inspection.query_text("SHOW server_version").await?);
-        if let Some(digests) = self.digests {
+        report.postgres = Some(inspection.query_text("SHOW server_version").await?);
+        if let Some(digests) = self.of.digests {
             *compared = Some(self.compare(&inspection, digests).await);
         }
         if inspection.check_tables(findings).await? {
             findings.mark(
-                &self.backup.id,
+                &self.of.backup.id,
                 "pg_amcheck found corruption in the restored database",
             );
         }
@@ -122,32 +96,25 @@ impl TestRestore<'_> {
     }
 
     async fn route(&self) -> Result<Route> {
-        let request = RestoreRequest {
+        let mut request = self.of.flags.restore_of(self.of.target);
+        request.database = Some(self.of.backup.database);
+        request.backup = Some(&self.of.backup.id);
+        if self.of.digests.is_some() {
             // A running standby is on the newest timeline.
-            target: self
-                .digests
-                .map_or_else(|| self.target.clone(), |_| Target::Latest),
-            database: Some(self.backup.database),
-            backup: Some(&self.backup.id),
-            into: &self.copy,
-            timeline: self.timeline,
-            bin_dir: None,
-            tablespace_layout: TablespaceLayout::Standalone,
-        };
-        Ok(restore::route(self.repository, request).await?)
+            request.target = Target::Latest;
+        }
+        Ok(restore::route(self.of.repository, request).await?)
     }
 
     async fn unpack(&self, route: &Route) -> Result<()> {
         let binary = executable::path().context("could not find the clusterd-backup binary")?;
         let mut command = Command::new(binary);
         command.arg("restore");
-        command.args(crate::repository_arguments(
-            self.repository_args,
-            self.unlock,
-        )?);
+        let (source, unlock) = (&self.of.flags.repository, &self.of.flags.unlock);
+        command.args(crate::repository_arguments(source, unlock)?);
         command.arg("--into").arg(&self.copy);
-        command.args(["--backup", &self.backup.id, "--no-lease"]);
-        if !self.backup.builds_on().is_empty() {
+        command.args(["--backup", &self.of.backup.id, "--no-lease"]);
+        if !self.of.backup.builds_on().is_empty() {
             command.arg("--bin-dir").arg(self.bin_dir);
         }
         command.args(["--unpack-only", "--timeline", &route.timeline.0.to_string()]);
@@ -193,7 +160,7 @@ impl TestRestore<'_> {
         } else {
             for line in lines("pg_verifybackup", &result) {
                 if WRONG_CONTENT.iter().any(|words| line.contains(words)) {
-                    findings.blame(&self.backup.id, line);
+                    findings.blame(&self.of.backup.id, line);
                 } else {
                     findings.problems.push(line);
                 }
@@ -209,7 +176,10 @@ impl TestRestore<'_> {
             Ok(copy) => {
                 findings.problems.extend(digests.differences(&copy));
                 if !findings.problems.is_empty() {
-                    findings.mark(&self.backup.id, "its tables differ from those of a standby");
+                    findings.mark(
+                        &self.of.backup.id,
+                        "its tables differ from those of a standby",
+                    );
                 }
             }
             Err(error) => findings
