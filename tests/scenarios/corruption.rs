@@ -196,7 +196,7 @@ fn backups_avoid_corrupt_members_or_name_the_verified_backup() -> Result<()> {
     wait_event(&cluster, "backup-completed", primary)?;
     wait_text("SUCCESSFUL", || cluster.ctl(&["history"]))?;
     let unverified: Value =
-        serde_json::from_str(&cluster.ctl(&["backup", "create", "-o", "json"])?)?;
+        serde_json::from_str(&cluster.ctl(&["backup", "create", "--full", "-o", "json"])?)?;
     let unverified = unverified["id"].as_str().context("a backup id")?;
 
     damage_page(&cluster, primary)?;
@@ -209,6 +209,16 @@ fn backups_avoid_corrupt_members_or_name_the_verified_backup() -> Result<()> {
     };
     let report = wait_text("the newest verified backup is 2", doctor)?;
     ensure!(!report.contains(unverified), "{report}");
+    wait_text("no verified backup is on record", || {
+        cluster.ctl(&[
+            "backup",
+            "prune",
+            "--keep-window=1s",
+            "--keep-at-least=1",
+            "--yes",
+        ])?;
+        doctor()
+    })?;
 
     cluster.sql(primary, "DROP TABLE cold")?;
     cluster.ctl(&["scrub", "--no-wait"])?;

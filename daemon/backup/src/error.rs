@@ -268,6 +268,14 @@ impl Error {
         }
     }
 
+    /// Converts the error of encoding or parsing a JSON document.
+    pub(crate) fn document(name: &str) -> impl Fn(serde_json::Error) -> Error {
+        move |error| Error::BadDocument {
+            name: name.to_owned(),
+            reason: error.to_string(),
+        }
+    }
+
     /// Converts the error of a request for an object.
     pub(crate) fn store(
         verb: &'static str,

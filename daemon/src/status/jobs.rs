@@ -79,7 +79,7 @@ fn remedy(job: &Job) -> String {
     let run = |command: &str| format!("fix the cause, then run `clusterctl {command}`");
     match job.kind {
         JobKind::Archive => {
-            "make the repository reachable and writable from the primary".to_owned()
+            "make the repository reachable and writable from the primary; if it is full, run `clusterctl backup prune`".to_owned()
         }
         JobKind::ArchiveCommand => "configure a working archive_command on every member".to_owned(),
         JobKind::Backup => run("backup create"),
@@ -87,7 +87,7 @@ fn remedy(job: &Job) -> String {
             "fix the cause or take a new backup, then run `clusterctl backup verify`".to_owned()
         }
         JobKind::Pruning => run("backup prune"),
-        JobKind::Copy => "make the same copy reachable and writable from every database member; copying is retried".to_owned(),
+        JobKind::Copy => "make the same copy reachable and writable from every database member, and prune it if it is full; copying is retried".to_owned(),
         JobKind::Scrub => run("scrub"),
         JobKind::Snapshot => run("snapshot create"),
         JobKind::Drill => run(&format!("dr drill {}", job.target)),

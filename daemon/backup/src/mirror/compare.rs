@@ -37,6 +37,19 @@ impl Comparison<'_> {
         Ok(without(source, &self.to.list_sizes(&folder).await?))
     }
 
+    /// Whether both repositories have the same `size` bytes under this name.
+    pub async fn is_same(self, name: &str, size: u64) -> Result<bool, Error> {
+        const RANGE: u64 = 8 << 20;
+        let (mut is_same, mut at) = (self.to.size(name).await? == Some(size), 0);
+        while is_same && at < size {
+            let range = at..size.min(at + RANGE);
+            let source = self.from.get_range(name, range.clone()).await?;
+            is_same = source == self.to.get_range(name, range).await?;
+            at += RANGE;
+        }
+        Ok(is_same)
+    }
+
     /// The missing WAL, and the anchors that hold once it is copied.
     pub async fn wal(self, anchors: &Anchors) -> Result<(Objects, Anchors), Error> {
         let mut timelines = BTreeSet::new();

@@ -2,7 +2,7 @@
 //!
 //! Objects are copied unchanged, compressed and encrypted, under the same names; a name never
 //! refers to different content. Dependencies are copied first, so the mirror can be restored from
-//! even if copying is interrupted. Nothing is deleted: prune the mirror like any other repository.
+//! even if copying is interrupted. Only damaged objects are replaced: prune the mirror separately.
 
 mod compare;
 
@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio_util::io::SyncIoBridge;
 
-use crate::format::names::{self, MANIFEST};
+use crate::format::names::{self, MANIFEST, WalName};
 use crate::progress::Meter;
+use crate::storage::damage::{DamageLog, Kind, Record};
 use crate::storage::upload;
 use crate::{Error, Repository};
 use compare::{Anchors, Comparison, Objects};
@@ -77,7 +78,9 @@ pub async fn copy(
         records.extend(run.announce(compare.folder(folder).await?));
     }
     let backups = run.missing_backups(&mut position.backups).await?;
-    let mut damage = compare.folder("damage").await?;
+    let damage = compare.folder("damage").await?.into_iter();
+    let (repairs, mut damage): (Objects, Objects) =
+        damage.partition(|(name, _)| Record::repaired_by(name).is_some());
     damage.retain(|(record, _)| applies_to_mirror(record, &backups));
     run.transfer(run.announce(damage)).await?;
     Box::pin(run.archive(&mut position.wal)).await?;
@@ -98,6 +101,11 @@ pub async fn copy(
             // Pruning deletes the manifest first, so one that still exists has lost no file to it.
             if run.transfer(manifest).await? && is_whole {
                 position.backups.insert(id);
+            }
+        }
+        for (name, _) in &repairs {
+            if let Some(record) = Record::repaired_by(name) {
+                Box::pin(run.repair(&record)).await?;
             }
         }
         run.transfer(records).await
@@ -171,6 +179,45 @@ impl Run<'_> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Replaces what was copied while it was damaged, now that the source has passed a check.
+    async fn repair(&self, record: &Record) -> Result<(), Error> {
+        let Comparison { from, to, database } = self.compare;
+        let (log, id) = (DamageLog::of(to, database), &record.backup);
+        let standing = DamageLog::of(from, database).standing().await?;
+        if standing
+            .iter()
+            .any(|it| it.backup == *id && it.kind == Kind::Damaged)
+        {
+            return Ok(());
+        }
+        let folder = match WalName::parse(id) {
+            Ok(segment) => segment.folder(database),
+            Err(_) => names::of_backup(database, id, ""),
+        };
+        let mut objects = from.list_sizes(&folder).await?;
+        if let Some(key) = objects.iter().find_map(|(name, _)| names::data_key(name)) {
+            let keys = names::wrapped_keys(database, key);
+            objects.extend(from.list_sizes(&keys).await?);
+        }
+        for (name, size) in objects {
+            let deleted = match self.compare.is_same(&name, size).await {
+                Ok(true) => continue,
+                Ok(false) => to.delete(&name).await,
+                Err(error) => Err(error),
+            };
+            match deleted {
+                Err(error) if error.is_denied() => {
+                    let why = format!("{name} may be damaged, and replacing it is not permitted");
+                    log.add(id, record.level, Kind::Damaged, &why).await?;
+                    break;
+                }
+                deleted => deleted?,
+            }
+            self.transfer(self.announce(vec![(name, size)])).await?;
+        }
+        log.clear(record).await
     }
 
     /// Copies objects concurrently. Returns false if one has been deleted since it was listed.
@@ -345,5 +392,29 @@ mod tests {
         std::fs::remove_dir_all(far.path().join("7")).unwrap();
         run(from, to, position).await;
         assert_eq!(to.list("").await.unwrap(), from.list("").await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_repaired_source_repairs_the_mirror() {
+        let segment = "000000010000000000000003";
+        let wal = format!("7/wal/00000001/{segment}/00000001-ab.zst");
+        for (id, object) in [("x", "7/backup/x/pack.0.0000.zst"), (segment, wal.as_str())] {
+            let (near, far) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let (from, to) = (&repository(&near), &repository(&far));
+            let (position, record) = (
+                &mut Position::default(),
+                format!("7/damage/{id}.1.files.damaged"),
+            );
+            for name in [object, "7/backup/x/manifest.json", record.as_str()] {
+                put(from, name, 4).await;
+            }
+            run(from, to, position).await;
+            std::fs::write(near.path().join(object), "good").unwrap();
+            assert_eq!(run(from, to, position).await.objects, 0, "not verified");
+            put(from, &format!("{record}.cleared"), 0).await;
+            assert_eq!(run(from, to, position).await.objects, 1);
+            assert_eq!(to.get(object).await.unwrap().unwrap(), "good");
+            assert!(DamageLog::of(to, 7).standing().await.unwrap().is_empty());
+        }
     }
 }

@@ -177,18 +177,7 @@ struct Timelines {
 
 impl Timelines {
     fn of(inventory: &Inventory, since: i64) -> Timelines {
-        let histories = inventory.archive.histories.iter();
-        let real = histories
-            .filter(|(_, lines)| lineage::was_used(lines))
-            .map(|(timeline, _)| *timeline);
-        let archived = inventory
-            .archive
-            .objects
-            .keys()
-            .filter(|name| name.is_segment());
-        let mut all: BTreeSet<TimelineId> = archived.map(WalName::timeline).collect();
-        all.extend(real);
-        all.extend(inventory.backups.iter().map(|backup| backup.timeline));
+        let mut all = inventory.archive.timelines(&inventory.backups);
         let main = inventory.archive.newest_timeline(&inventory.backups);
         // Timeline IDs only increase, so a timeline had ended once a backup was taken on a higher
         // one.

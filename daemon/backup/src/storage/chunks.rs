@@ -200,13 +200,8 @@ pub(crate) async fn begin(repository: &Repository, template: Manifest) -> Result
 /// Stores the manifest, which makes the backup visible.
 pub(crate) async fn complete(repository: &Repository, backup: &Manifest) -> Result<(), Error> {
     let name = names::of_backup(backup.database, &backup.id, names::MANIFEST);
-    let text = serde_json::to_vec_pretty(backup).map_err(io::Error::from);
-    create(
-        repository,
-        &name,
-        text.map_err(Error::stream("store", &name))?,
-    )
-    .await
+    let text = serde_json::to_vec_pretty(backup).map_err(Error::document(&name))?;
+    create(repository, &name, text).await
 }
 
 /// Stores the files in a directory as a backup of format 1.

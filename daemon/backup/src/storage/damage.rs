@@ -16,7 +16,7 @@ use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
 use cluster_host::files::{self, if_exists};
 
-use crate::format::names;
+use crate::format::names::{self, WalName};
 use crate::{Error, Repository};
 
 /// The environment variable in which the daemon names its spool to `clusterd-backup`.
@@ -59,6 +59,12 @@ impl Record {
             backup: parts.nth(1)?.to_owned(),
             file: file.to_owned(),
         })
+    }
+
+    /// The record of damage that this object clears, if it clears one.
+    pub(crate) fn repaired_by(object: &str) -> Option<Record> {
+        let record = Record::parse(object.rsplit('/').next()?.strip_suffix(CLEARED)?)?;
+        (record.kind == Kind::Damaged).then_some(record)
     }
 
     fn standing(files: &BTreeSet<String>) -> Vec<Record> {
@@ -227,10 +233,15 @@ fn write_spooled(spool: &Path, file: &str, text: &str) -> std::io::Result<()> {
     files::sync(spool)
 }
 
-/// The database and the backup that an error shows to be damaged.
+/// The database and the backup or segment that an error shows to be damaged.
 pub fn blamed_by(error: &Error) -> Option<(u64, &str)> {
     match error.damaged_object()?.split('/').collect::<Vec<_>>()[..] {
         [database, "backup", id, _] => Some((database.parse().ok()?, id)),
+        // The audit finds missing segments and damaged history files itself.
+        [database, "wal", _, name, _] if !error.is_missing() => {
+            WalName::parse(name).ok().filter(WalName::is_segment)?;
+            Some((database.parse().ok()?, name))
+        }
         _ => None,
     }
 }
@@ -241,12 +252,15 @@ pub async fn note(repository: &Repository, error: &Error) {
         return;
     };
     let (log, reason) = (DamageLog::of(repository, database), error_chain(error));
-    if let Err(error) = Box::pin(log.add(backup, VerifyLevel::Files, Kind::Damaged, &reason)).await
+    let level = WalName::parse(backup).map_or(VerifyLevel::Files, |_| VerifyLevel::Archive);
+    // A standby asks for the same segment every few seconds.
+    let known = Box::pin(log.standing()).await.unwrap_or_default();
+    if !known
+        .iter()
+        .any(|it| it.backup == backup && it.level == level)
+        && let Err(error) = Box::pin(log.add(backup, level, Kind::Damaged, &reason)).await
     {
-        tracing::warn!(
-            backup,
-            error = error_chain(&error),
-            "could not record that a backup is damaged"
-        );
+        let error = error_chain(&error);
+        tracing::warn!(backup, error, "could not record damage");
     }
 }

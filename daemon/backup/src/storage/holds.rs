@@ -11,7 +11,6 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{Mode, OFlags};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::format::names;
@@ -77,10 +76,10 @@ fn lease_name(database: u64, id: &str) -> String {
 /// Fails on a store error, or if the backup is already pinned.
 pub async fn pin(repository: &Repository, database: u64, pin: &Pin) -> Result<(), Error> {
     let name = pin_name(database, &pin.backup);
-    match put(repository, &name, pin).await? {
+    match repository.put_json(&name, pin).await? {
         Put::Stored => Ok(()),
         Put::AlreadyExists => {
-            let existing: Option<Pin> = get(repository, &name).await?;
+            let existing: Option<Pin> = repository.get_json(&name).await?;
             let existing =
                 existing.map_or_else(String::new, |pin| format!(" by {}: {}", pin.by, pin.why));
             Err(Error::Refused(format!(
@@ -109,7 +108,7 @@ pub async fn unpin(repository: &Repository, database: u64, backup: &str) -> Resu
 /// Fails on a store error or an unreadable pin, because the backup that it protects is then
 /// unknown.
 pub async fn pins(repository: &Repository, database: u64) -> Result<Vec<Pin>, Error> {
-    read_all(repository, &format!("{database}/pin")).await
+    repository.documents(&format!("{database}/pin")).await
 }
 
 /// Lists the leases of a database, including expired ones.
@@ -117,7 +116,7 @@ pub async fn pins(repository: &Repository, database: u64) -> Result<Vec<Pin>, Er
 /// # Errors
 /// Fails on a store error or an unreadable lease.
 pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>, Error> {
-    let mut leases = read_all(repository, &format!("{database}/lease")).await?;
+    let mut leases = repository.documents(&format!("{database}/lease")).await?;
     if !repository.is_directory() {
         return Ok(leases);
     }
@@ -141,7 +140,7 @@ pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>
 /// # Errors
 /// Fails on a store error, such as read-only credentials, or if the backup has just been pruned.
 pub async fn take(repository: &Repository, database: u64, lease: &Lease) -> Result<(), Error> {
-    match put(repository, &lease_name(database, &lease.id), lease).await {
+    match add(repository, database, lease).await {
         Err(error) if error.is_full() && repository.is_directory() => {
             // This blocks only for the instant in which `leases` tests the lock.
             let folder = open_folder(repository, database, &lease.backup);
@@ -173,7 +172,9 @@ pub(crate) async fn add(
     database: u64,
     lease: &Lease,
 ) -> Result<Put, Error> {
-    put(repository, &lease_name(database, &lease.id), lease).await
+    repository
+        .put_json(&lease_name(database, &lease.id), lease)
+        .await
 }
 
 /// Releases a lease. One that cannot be deleted is left to expire.
@@ -184,40 +185,5 @@ pub async fn release(repository: &Repository, database: u64, id: &str) {
         .retain(|(lease, _)| lease != id);
     if let Err(error) = repository.delete(&lease_name(database, id)).await {
         tracing::debug!(%error, id, "could not release the backup lease; it will expire");
-    }
-}
-
-async fn put<T: Serialize>(
-    repository: &Repository,
-    name: &str,
-    document: &T,
-) -> Result<Put, Error> {
-    let text = serde_json::to_vec_pretty(document).map_err(|error| document_error(name)(error))?;
-    repository.put_new(name, text.into()).await
-}
-
-async fn get<T: DeserializeOwned>(repository: &Repository, name: &str) -> Result<Option<T>, Error> {
-    let text = repository.get(name).await?;
-    text.map(|text| serde_json::from_slice(&text).map_err(document_error(name)))
-        .transpose()
-}
-
-async fn read_all<T: DeserializeOwned>(
-    repository: &Repository,
-    folder: &str,
-) -> Result<Vec<T>, Error> {
-    let mut found = Vec::new();
-    for name in repository.list(folder).await? {
-        // A hold may have been removed since the listing.
-        found.extend(get(repository, &name).await?);
-    }
-    Ok(found)
-}
-
-fn document_error(name: &str) -> impl Fn(serde_json::Error) -> Error + use<> {
-    let name = name.to_owned();
-    move |error| Error::BadDocument {
-        name: name.clone(),
-        reason: error.to_string(),
     }
 }

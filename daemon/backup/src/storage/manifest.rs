@@ -31,12 +31,7 @@ pub async fn fetch(
     name: &str,
     to: &std::path::Path,
 ) -> Result<(), Error> {
-    let Some(file) = backup.files.iter().find(|file| file.name == name) else {
-        return Err(Error::Refused(format!(
-            "backup {} has no {name}",
-            backup.id
-        )));
-    };
+    let file = backup.file(name)?;
     let to = to.to_owned();
     let download = pipeline::read_file(repository, backup, file, move |content| {
         let created = std::fs::File::create(&to);

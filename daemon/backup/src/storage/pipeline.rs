@@ -16,6 +16,7 @@ use crate::codec::encrypt;
 use crate::codec::encrypt::EncryptingWriter;
 use crate::format::digest::HashingReader;
 use crate::format::manifest::{Manifest, StoredFile};
+use crate::storage::damage;
 use crate::storage::tasks::{Queue, blocking};
 use crate::{Error, Recipient, Repository};
 
@@ -177,7 +178,15 @@ pub async fn read_object<T: Send + 'static>(
             _ => Ok(result),
         }
     });
-    read.await
+    let error = match read.await {
+        Err(error) => error,
+        done => return done,
+    };
+    // The readers of WAL are many, and some can report only to PostgreSQL.
+    if name.split('/').nth(1) == Some("wal") {
+        Box::pin(damage::note(repository, &error)).await;
+    }
+    Err(error)
 }
 
 /// Passes the content of an object to `take`, which may stop early. The hash is not verified.

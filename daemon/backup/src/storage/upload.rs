@@ -96,10 +96,7 @@ pub(crate) async fn upload<T: Send + 'static>(
     // Report the store's error first: the writer would only see a closed channel.
     let stored = store(repository, name, steps).await?;
     let written = writing.await.map_err(|_| Error::Aborted("an upload"))??;
-    match stored {
-        Some(put) => Ok((put, written)),
-        None => Err(Error::Aborted("an upload")),
-    }
+    Ok((stored.ok_or(Error::Aborted("an upload"))?, written))
 }
 
 /// Returns `None` if the writer failed.

@@ -12,8 +12,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::format::manifest::{Manifest, parse};
 use crate::format::names;
-use crate::storage::damage::{DamageLog, Kind};
-use crate::storage::{chain, identity};
+use crate::storage::damage::{self, DamageLog, Kind};
+use crate::storage::repository::data_keys;
+use crate::storage::{chain, identity, old_verifications, pipeline};
 use crate::{Error, Repository};
 
 /// Whether a backup can be relied on, from best to worst, with the reason.
@@ -196,11 +197,14 @@ impl Survey {
             self.backups.push(manifest);
             self.leftovers.extend(folder.leftovers);
         }
+        for (id, why) in old_verifications::failed(repository, database, &self.backups).await? {
+            self.evidence.add(&id, Condition::Marked(why));
+        }
         Ok(())
     }
 }
 
-/// Examines the backups of one database, or of all. Needs no private key.
+/// Examines the backups of one database, or of all. With a private key, it also opens their data keys.
 ///
 /// # Errors
 /// Fails on a store error, which says nothing about any backup.
@@ -268,13 +272,24 @@ async fn check_objects(
     repository: &Repository,
     backup: &Manifest,
 ) -> Result<Result<Vec<String>, String>, Error> {
-    if let Some(key) = &backup.key
-        && repository
-            .list(&names::wrapped_keys(backup.database, key))
-            .await?
-            .is_empty()
-    {
-        return Ok(Err(format!("its data key {key} is missing")));
+    if let Some(key) = &backup.key {
+        match data_keys::open(repository, backup.database, key).await {
+            Ok(_) => {}
+            Err(error @ Error::BadKey { .. }) => {
+                // For the hosts that have no private key.
+                let folder = names::of_backup(backup.database, &backup.id, "");
+                let damage = pipeline::corrupt(&folder, &error);
+                damage::note(repository, &damage).await;
+                return Ok(Err(error.to_string()));
+            }
+            Err(Error::Locked { readers, .. }) if !readers.is_empty() => {}
+            Err(_) => {
+                let wrapped = names::wrapped_keys(backup.database, key);
+                if repository.list(&wrapped).await?.is_empty() {
+                    return Ok(Err(format!("its data key {key} is missing")));
+                }
+            }
+        }
     }
     let listed = repository
         .list_sizes(&names::of_backup(backup.database, &backup.id, ""))

@@ -3,7 +3,7 @@
 
 use cluster_core::model::Lsn;
 use cluster_host::error_chain;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use std::io::Read;
 use tokio::time::Instant;
 
@@ -65,18 +65,10 @@ async fn follow(
     findings: &mut Findings,
 ) -> Result<(), Error> {
     let archive = Archive::read(repository, backup.database).await?;
-    let size = match archive.segment_size(repository).await {
-        Ok(size) => size,
-        Err(error) => {
-            findings.problems.push(error_chain(&error));
-            None
-        }
-    };
+    let size = archive.segment_size(repository).await;
+    let size = size.inspect_err(|error| findings.fail(error));
     // Without segments, any size gives the same result.
-    let fallback = || SegmentSize::new(16 << 20);
-    let Some(size) = size.or_else(fallback) else {
-        return Ok(());
-    };
+    let size = size.ok().flatten().unwrap_or_default();
     let query = ContinuityQuery {
         backup,
         until,
@@ -96,11 +88,8 @@ async fn follow(
     let contents: Vec<_> = contents.collect();
     let objects = contents.len();
     let mut read = futures_util::stream::iter(contents)
-        .map(|(name, object)| async move {
-            (
-                name,
-                read(repository, backup.database, size, name, object).await,
-            )
+        .map(|(name, object)| {
+            read(repository, backup.database, size, name, object).map(move |read| (name, read))
         })
         .buffered(repository.requests());
     let mut bytes = 0;
@@ -108,11 +97,11 @@ async fn follow(
     while let Some((name, read)) = read.next().await {
         match read {
             Ok(read) => bytes += read,
-            // The audit finds a missing segment itself.
-            Err(error) if error.damaged_object().is_some() && !error.is_missing() => {
-                findings.blame(name.as_str(), error_chain(&error))
+            Err(error) => {
+                findings.fail(&error);
+                let begin = size.segment(name).map(|it| size.begin(it.number));
+                measured.last = measured.last.min(begin).filter(|last| *last >= found.first);
             }
-            Err(error) => findings.problems.push(error_chain(&error)),
         }
     }
     measured.bytes += bytes;
@@ -152,23 +141,18 @@ async fn read(
         .segment(name)
         .map(|segment| size.begin(segment.number).0);
     let reason = match header {
-        None => Some("has an invalid WAL segment header".to_owned()),
-        Some(header) if header.database != database => Some(format!(
-            "contains WAL of another database ({})",
-            header.database
-        )),
-        Some(header) if Some(header.begin) != begin => Some(format!(
-            "contains WAL of another position ({})",
-            Lsn(header.begin)
-        )),
-        Some(_) if bytes != size.bytes() => Some(format!(
+        None => "has an invalid WAL segment header".to_owned(),
+        Some(header) if header.database != database => {
+            format!("contains WAL of another database ({})", header.database)
+        }
+        Some(header) if Some(header.begin) != begin => {
+            format!("contains WAL of another position ({})", Lsn(header.begin))
+        }
+        Some(_) if bytes == size.bytes() => return Ok(bytes),
+        Some(_) => format!(
             "has {bytes} bytes, but the segment size is {}",
             size.bytes()
-        )),
-        Some(_) => None,
+        ),
     };
-    match reason {
-        Some(reason) => Err(Error::Refused(format!("{object} {reason}"))),
-        None => Ok(bytes),
-    }
+    Err(Error::Refused(format!("{object} {reason}")))
 }

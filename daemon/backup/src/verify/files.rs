@@ -13,8 +13,7 @@ use crate::blocks::{BASE, BLOCKS, LISTING};
 use crate::format::manifest::{Manifest, OWN_WAL, StoredFile, tablespace};
 use crate::format::packed::{FILE_LIST, SUMMARY, Summary};
 use crate::storage::chain::missing_ancestor;
-use crate::storage::manifest;
-use crate::storage::pipeline;
+use crate::storage::{identity, manifest, pipeline};
 use crate::{Error, Repository, blocks};
 
 /// The result of the `files` level.
@@ -58,6 +57,12 @@ pub async fn verify_files(repository: &Repository, backup: &Manifest) -> FilesRe
                 .push(format!("the index has every block of {files} files")),
             Err(error) => findings.fail(&error),
         }
+    }
+    if !findings.problems.is_empty()
+        && let Err(error @ Error::WrongRepository(_)) = identity::require_present(repository).await
+    {
+        findings = Findings::new(Level::Files);
+        findings.fail(&error);
     }
     FilesResult {
         findings: findings.end(began.elapsed()),

@@ -401,3 +401,57 @@ async fn undecodable_objects_are_blamed_on_their_backup_or_segment() {
     let audit = wal::gaps::audit_archive(repository, DATABASE, None).await;
     assert_eq!(audit.expect("audited").names, [segment]);
 }
+
+#[tokio::test]
+async fn a_failed_fetch_counts_until_the_segment_is_put_back() {
+    let fixture = Fixture::new().await;
+    let (repository, segment) = (&fixture.repository, "000000010000000000000004");
+    let (path, name) = (fixture.file(segment), WalName::parse(segment).unwrap());
+    let intact = std::fs::read(&path).unwrap();
+    fixture.overwrite(segment, b"not compressed");
+    let to = fixture.temp_dir.path().join("fetched");
+    wal::fetch(repository, DATABASE, &name, &to)
+        .await
+        .unwrap_err();
+    let audit = || Box::pin(wal::gaps::audit_archive(repository, DATABASE, None));
+    assert_eq!(audit().await.unwrap().names, [segment]);
+    let mut measured = Measurements::default();
+    archive::verify_archive(repository, &fixture.backup, None, &mut measured).await;
+    assert_eq!(measured.last, Some(Lsn(4 * MIB)));
+    assert_eq!(repository.list("7/damage").await.unwrap().len(), 1);
+    std::fs::write(path, intact).unwrap();
+    assert!(audit().await.unwrap().is_good());
+}
+
+#[tokio::test]
+async fn a_released_versions_failure_marks_the_backup_until_that_level_passes() {
+    let fixture = Fixture::new().await;
+    let (repository, id) = (&fixture.repository, &fixture.backup.id);
+    for (day, version, level, outcome, expected) in [
+        (1, "0.3.0", Level::Start, Outcome::Failed, "clean"),
+        (2, "0.2.0", Level::Start, Outcome::Failed, "marked"),
+        (3, "0.3.0", Level::Files, Outcome::Passed, "marked"),
+        (4, "0.3.0", Level::Start, Outcome::Passed, "clean"),
+    ] {
+        let levels = [Findings {
+            outcome,
+            ..Findings::new(level)
+        }];
+        let report = serde_json::json!({"backup": id, "version": version, "levels": levels});
+        let name = format!("7/verification/2026120{day}.json");
+        repository.put_json(&name, &report).await.unwrap();
+        let found = survey(repository, None).await.unwrap();
+        assert_eq!(found.condition(id).as_str(), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_unmounted_repository_is_not_damage() {
+    let fixture = Fixture::new().await;
+    let (repository, backup) = (&fixture.repository, &fixture.backup);
+    std::fs::remove_dir_all(repository.location()).unwrap();
+    let found = files::verify_files(repository, backup).await.findings;
+    assert!(found.blamed.is_empty() && found.problems[0].contains("unmounted"));
+    let read = repository.get_range(&backup.object("base.tar"), 0..1).await;
+    assert_eq!(read.unwrap_err().damaged_object(), None);
+}

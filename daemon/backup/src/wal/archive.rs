@@ -178,17 +178,26 @@ impl Archive {
         Ok(())
     }
 
-    /// The newest timeline that has been used.
-    pub fn newest_timeline(&self, backups: &[Manifest]) -> TimelineId {
-        let archived = self.objects.keys().filter(|name| name.is_segment());
+    /// The names of the archived segments, sorted.
+    pub(crate) fn segments(&self) -> impl DoubleEndedIterator<Item = &WalName> {
+        self.objects.keys().filter(|name| name.is_segment())
+    }
+
+    /// The timelines that have been used.
+    pub(crate) fn timelines(&self, backups: &[Manifest]) -> BTreeSet<TimelineId> {
         let real = self.histories.iter();
         let real = real.filter(|(_, lines)| lineage::was_used(lines));
-        archived
+        self.segments()
             .map(WalName::timeline)
             .chain(real.map(|(timeline, _)| *timeline))
             .chain(backups.iter().map(|backup| backup.timeline))
-            .max()
-            .unwrap_or(TimelineId::FIRST)
+            .collect()
+    }
+
+    /// The newest timeline that has been used.
+    pub fn newest_timeline(&self, backups: &[Manifest]) -> TimelineId {
+        let newest = self.timelines(backups).pop_last();
+        newest.unwrap_or(TimelineId::FIRST)
     }
 
     /// Whether another cluster wrote this segment, and thus archived it elsewhere, while the owner
@@ -202,8 +211,7 @@ impl Archive {
 
     /// The timelines that have segments but no readable history file, so their ancestry is unknown.
     pub fn without_history(&self) -> BTreeSet<TimelineId> {
-        let with_segments = self.objects.keys().filter(|name| name.is_segment());
-        with_segments
+        self.segments()
             .map(WalName::timeline)
             .filter(|timeline| {
                 *timeline > TimelineId::FIRST && !self.histories.contains_key(timeline)
@@ -285,15 +293,10 @@ pub(crate) async fn pruned_since(
 }
 
 pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<String, Error> {
-    let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
-    let failed = Error::stream("read", object);
-    let text = pipeline::read_object(repository, object, Some(&expected_hash), move |content| {
-        // A timeline history may name a restore point in any encoding.
-        let mut bytes = Vec::new();
-        content.read_to_end(&mut bytes).map_err(failed)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    });
-    text.await
+    let hash = names::hash_of(object).unwrap_or_default();
+    let bytes = pipeline::read_whole(repository, object, hash).await?;
+    // A timeline history may name a restore point in any encoding.
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 pub(crate) async fn read_header(

@@ -70,8 +70,8 @@ pub fn trace(archive: &Archive, query: ContinuityQuery) -> Continuity {
     let is_archived =
         |number| name_of(number).is_some_and(|name| archive.objects.contains_key(&name));
     let start = size.number(backup.needs_archive_from());
-    let newest = archive.objects.keys().filter(|name| name.is_segment());
-    let newest = newest
+    let newest = archive
+        .segments()
         .filter_map(|name| size.segment(name))
         .map(|segment| segment.number)
         .filter(|number| *number >= start && is_archived(*number))
@@ -117,19 +117,16 @@ pub fn trace(archive: &Archive, query: ContinuityQuery) -> Continuity {
             result.last = result.last.max(size.begin(number + 1));
         }
     }
-    let needed = result.segments.iter().filter_map(|name| {
+    for name in &result.segments {
         let contents = archive.contents(name).len();
-        let objects = archive.objects.get(name)?;
-        (contents > 1).then(|| {
-            format!(
+        if contents > 1 {
+            result.problems.push(format!(
                 "segment {} has {contents} different contents ({}): two servers have written it",
                 name.as_str(),
-                objects.join(", ")
-            )
-        })
-    });
-    let conflicts: Vec<String> = needed.collect();
-    result.problems.extend(conflicts);
+                archive.objects[name].join(", ")
+            ));
+        }
+    }
     result
 }
 

@@ -106,10 +106,7 @@ pub async fn fetch(
             return Ok(false);
         }
         match assemble(repository, system_id, name, target_timeline, destination).await {
-            Err(Error::Store {
-                source: object_store::Error::NotFound { .. },
-                ..
-            }) if attempts < MAX_ATTEMPTS => {}
+            Err(error) if error.is_missing() && attempts < MAX_ATTEMPTS => {}
             // The segment may have been archived, and its chunks deleted, between the two lookups.
             // A pgBackRest stanza has no chunks.
             Ok(false) if attempts == 1 && repository.stanza().is_none() => {}

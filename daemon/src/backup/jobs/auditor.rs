@@ -14,7 +14,9 @@ use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::usability::Condition;
 use cluster_core::decide::leader::backups;
 use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::{ArchiveAudit, AuditFindings, CataloguedBackup, MemberName};
+use cluster_core::model::{
+    ArchiveAudit, AuditFindings, BackupOutcome, CataloguedBackup, MemberName, RunKind,
+};
 use cluster_host::clock::now_unix_ms;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -167,8 +169,8 @@ impl Auditor {
     }
 
     /// The usable backups, if they differ from the catalog. Unless a survey `is_due`, it is enough
-    /// that the catalog's newest backup exists.
-    /// This normally takes one or two requests, but pgBackRest would need a process.
+    /// that the catalog's oldest, newest and newest verified backups exist.
+    /// This normally takes a few requests, but pgBackRest would need a process.
     async fn changed_backups(
         &self,
         status: &LocalStatus,
@@ -181,7 +183,19 @@ impl Auditor {
         let (repository, known) = (self.verifier.reader().await?, &status.state.catalogue);
         if !is_due && let Some(newest) = known.iter().max_by_key(|backup| backup.ended_unix_ms) {
             let mut exists = true;
-            for id in newest.builds_on.iter().take(1).chain([&newest.id]) {
+            let mut ids = BTreeSet::from([&newest.id, &known[0].id]);
+            ids.extend(newest.builds_on.first());
+            let runs = status.state.runs(RunKind::Verify);
+            let verified = runs.filter_map(|run| match run.ended()? {
+                (_, BackupOutcome::Verified(found)) if run.is_success() => found.backup.as_ref(),
+                _ => None,
+            });
+            ids.extend(
+                verified
+                    .filter(|id| known.iter().any(|it| it.id == **id))
+                    .max(),
+            );
+            for id in ids {
                 let manifest = names::of_backup(database, id, names::MANIFEST);
                 exists &= repository.size(&manifest).await?.is_some();
             }

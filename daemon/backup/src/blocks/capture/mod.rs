@@ -11,6 +11,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use cluster_host::atomic_file::Options;
+use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -25,7 +26,7 @@ use crate::progress::Meter;
 use crate::storage::chunks::{self, FileWriter, Uploaded};
 use crate::storage::tasks::{ABORTED, Queue, blocking};
 use crate::unpack::tablespaces;
-use crate::{Error, Manifest, Repository, StoredFile};
+use crate::{Error, Manifest, Put, Repository, StoredFile};
 use archives::{Archiver, Archives};
 use packs::{Documents, Packer};
 use pages::Pages;
@@ -95,7 +96,7 @@ impl Capture {
         interrupted: Manifest,
         known: &[Manifest],
     ) -> Result<Capture, Error> {
-        require_objects(&to.reader, &interrupted).await?;
+        require_objects(to, &interrupted).await?;
         Box::pin(Capture::add_layer(to, interrupted, known)).await
     }
 
@@ -283,7 +284,7 @@ impl Capture {
         let Documents { to, copies, .. } = &self.documents;
         if backup.layers().len() > 1 {
             // A prune may have been under way when this attempt began.
-            require_objects(&to.reader, backup).await?;
+            require_objects(to, backup).await?;
         }
         if let Some(dir) = copies {
             cache::save_manifest(dir.join(names::MANIFEST), backup, Options::private()).await?;
@@ -383,8 +384,9 @@ async fn can_read(reader: &Repository, backup: &Manifest) -> bool {
     }
 }
 
-/// Checks that the objects and the data key of an unfinished backup exist, if the credentials allow it.
-async fn require_objects(reader: &Repository, backup: &Manifest) -> Result<(), Error> {
+/// Checks that the objects and the data key of an unfinished backup exist.
+async fn require_objects(to: &Destination, backup: &Manifest) -> Result<(), Error> {
+    let reader = &to.reader;
     let refuse = |reason: String| {
         Err(Error::Refused(format!(
             "unfinished backup {} {reason}",
@@ -395,7 +397,7 @@ async fn require_objects(reader: &Repository, backup: &Manifest) -> Result<(), E
         .list_sizes(&names::of_backup(backup.database, &backup.id, ""))
         .await
     {
-        Err(error) if error.is_denied() => return Ok(()),
+        Err(error) if error.is_denied() => return Box::pin(probe_objects(to, backup)).await,
         listed => listed?.into_iter().collect(),
     };
     for (name, bytes) in backup.stored_objects() {
@@ -410,6 +412,25 @@ async fn require_objects(reader: &Repository, backup: &Manifest) -> Result<(), E
             .is_empty()
     {
         return refuse("has lost its data key".to_owned());
+    }
+    Ok(())
+}
+
+/// The same check for put-only credentials: an object exists if it cannot be created.
+pub(super) async fn probe_objects(to: &Destination, backup: &Manifest) -> Result<(), Error> {
+    // A later attempt would take an empty object that this leaves for the real one.
+    removed(&to.journal(), std::fs::remove_file(to.journal()))?;
+    let objects = Vec::from_iter(backup.stored_objects().into_iter().map(|(name, _)| name));
+    let key = backup.key.as_ref().zip(to.writer.recipients().first());
+    let key = key.map(|(key, reader)| names::wrapped_key(backup.database, key, reader.as_str()));
+    for batch in objects.chunks(to.writer.requests()).chain([key.as_slice()]) {
+        let puts = batch
+            .iter()
+            .map(|name| to.writer.put_new(name, bytes::Bytes::new()));
+        if try_join_all(puts).await?.contains(&Put::Stored) {
+            let reason = format!("unfinished backup {} has been pruned", backup.id);
+            return Err(Error::Refused(reason));
+        }
     }
     Ok(())
 }

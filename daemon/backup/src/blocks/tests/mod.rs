@@ -401,3 +401,15 @@ fn an_accepted_index_line_has_a_bounded_size() {
         }
     });
 }
+
+#[tokio::test]
+async fn a_pruned_object_is_noticed_without_reading() {
+    let mut server = Server::new(true);
+    server.write(TABLE, &blocks(&[1]));
+    server.back_up().await;
+    let (to, backup) = (&server.to, &server.chain[0]);
+    capture::probe_objects(to, backup).await.unwrap();
+    assert_eq!(server.problems().await, "");
+    to.writer.delete(&backup.pack_object(0, 0)).await.unwrap();
+    capture::probe_objects(to, backup).await.unwrap_err();
+}

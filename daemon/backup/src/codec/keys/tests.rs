@@ -281,7 +281,7 @@ async fn detects_corrupt_and_truncated_encrypted_objects() {
     content[last] ^= 1;
     std::fs::write(key, &content).expect("written");
     let error = fixture.fetch(&fixture.reader()).await.expect_err("found");
-    assert!(matches!(error, Error::BadKey { .. }), "{error}");
+    assert!(error.damaged_object().is_some(), "{error}");
 }
 
 #[tokio::test]
@@ -400,4 +400,16 @@ fn an_identity_must_match_one_recipient() {
     assert!(require_match(identity, &recipients[..1]).is_err());
     assert!(require_match(identity, &[]).is_ok());
     assert!(require_match(None, &recipients).is_ok());
+}
+
+#[tokio::test]
+async fn a_damaged_data_key_makes_its_backup_unusable_on_every_host() {
+    let fixture = Fixture::new();
+    let key = fixture.backup(&fixture.writer()).await.key.unwrap();
+    let name = names::wrapped_key(7, &key, fixture.recipient.as_str());
+    std::fs::write(fixture.temp_dir.path().join("repository").join(name), "X").unwrap();
+    for repository in [fixture.reader(), fixture.writer()] {
+        let found = crate::storage::usability::survey(&repository, None).await;
+        assert_eq!(found.unwrap().condition("one").as_str(), "damaged");
+    }
 }

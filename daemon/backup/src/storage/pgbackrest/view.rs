@@ -19,7 +19,6 @@ use object_store::{
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::info::Entry;
 use super::{FILE_LIMIT, LIST_LIMIT, Stanza, require_success, run};
 use crate::codec::compress::compress;
 use crate::format::names;
@@ -29,7 +28,7 @@ use crate::format::names::{CHECKED_ELSEWHERE, WalName};
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// A read-only view of a stanza.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct StanzaView(Stanza);
 
 /// The cached listing, shared between clones.
@@ -67,12 +66,6 @@ enum Content {
     CachedListing(Bytes),
     /// A path in the pgBackRest repository.
     Stored(String),
-}
-
-impl fmt::Debug for StanzaView {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
-    }
 }
 
 impl fmt::Display for StanzaView {
@@ -142,15 +135,7 @@ impl StanzaView {
         found: &mut Objects,
     ) -> Result<(), crate::Error> {
         let folder = format!("archive/{}/{archive}", self.0.name);
-        let mut list = self.0.command();
-        list.args(["--recurse", "--output=json", "repo-ls", &folder]);
-        let entries: BTreeMap<String, Entry> = serde_json::from_slice(&require_success(
-            run(list, LIST_LIMIT).await?,
-        )?)
-        .map_err(|error| crate::Error::BadDocument {
-            name: folder.clone(),
-            reason: error.to_string(),
-        })?;
+        let entries = self.0.list(&folder, LIST_LIMIT).await?;
         for (path, entry) in entries
             .into_iter()
             .filter(|(_, entry)| entry.kind == "file")

@@ -68,21 +68,13 @@ pub(crate) async fn open(
         };
     }
     // Only needed for the error message.
-    let readers = match repository
-        .list(&names::wrapped_keys(database, data_key))
-        .await
-    {
-        Ok(objects) => objects
-            .iter()
-            .filter_map(|object| names::reader_of(object))
-            .map(str::to_owned)
-            .collect(),
-        Err(_) => Vec::new(),
-    };
+    let folder = names::wrapped_keys(database, data_key);
+    let objects = repository.list(&folder).await.unwrap_or_default();
+    let readers = objects.iter().filter_map(|object| names::reader_of(object));
     Err(Error::Locked {
         database,
         data: data_key.to_owned(),
-        readers,
+        readers: readers.map(str::to_owned).collect(),
         given: repository
             .identities()
             .public()
@@ -146,10 +138,7 @@ pub async fn add(
 
 async fn data_keys(repository: &Repository) -> Result<Vec<(u64, String)>, Error> {
     let mut found = Vec::new();
-    for database in repository.folders("").await? {
-        let Ok(database) = database.parse() else {
-            continue;
-        };
+    for database in super::identity::databases(repository).await? {
         let keys = repository.folders(&names::keys(database)).await?;
         found.extend(keys.into_iter().map(|data_key| (database, data_key)));
     }

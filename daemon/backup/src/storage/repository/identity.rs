@@ -23,16 +23,8 @@ pub async fn read(repository: &Repository) -> Result<Option<String>, Error> {
             .await?
             .then(|| repository.location().to_owned()));
     }
-    let Some(text) = repository.get(MARKER).await? else {
-        return Ok(None);
-    };
-    match serde_json::from_slice::<Marker>(&text) {
-        Ok(marker) => Ok(Some(marker.id)),
-        Err(error) => Err(Error::BadDocument {
-            name: MARKER.to_owned(),
-            reason: error.to_string(),
-        }),
-    }
+    let marker = repository.get_json::<Marker>(MARKER).await?;
+    Ok(marker.map(|marker| marker.id))
 }
 
 /// Gives the repository a marker unless it has one, and returns its identifier. This also migrates a

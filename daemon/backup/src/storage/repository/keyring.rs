@@ -63,7 +63,13 @@ impl Repository {
         let (Some(data), Some(database)) = (names::data_key(name), names::database_of(name)) else {
             return Ok(None);
         };
-        self.open_key(database, data).await.map(Some)
+        match self.open_key(database, data).await {
+            Err(error @ Error::BadKey { .. }) => Err(Error::Corrupt {
+                name: name.to_owned(),
+                reason: error.to_string(),
+            }),
+            opened => opened.map(Some),
+        }
     }
 
     /// The private half of a data key.

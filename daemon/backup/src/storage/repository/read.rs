@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{GetResultPayload, ObjectStoreExt};
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::io::{ReaderStream, StreamReader};
 
@@ -38,6 +39,27 @@ impl Repository {
         }
     }
 
+    /// Reads a JSON document. Returns `None` if it does not exist.
+    pub(crate) async fn get_json<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, Error> {
+        let parse = |text: Bytes| serde_json::from_slice(&text).map_err(Error::document(name));
+        self.get(name).await?.map(parse).transpose()
+    }
+
+    /// Reads the JSON documents in a folder, except those that are removed meanwhile.
+    pub(crate) async fn documents<T: DeserializeOwned>(
+        &self,
+        folder: &str,
+    ) -> Result<Vec<T>, Error> {
+        let mut found = Vec::new();
+        for name in self.list(folder).await? {
+            found.extend(self.get_json::<T>(&name).await?);
+        }
+        Ok(found)
+    }
+
     /// Reads part of an object in one request.
     ///
     /// # Errors
@@ -56,7 +78,7 @@ impl Repository {
             Err(error) => match self.size(name).await? {
                 Some(size) if size < range.end => size,
                 Some(_) if self.is_read_only => return Box::pin(self.skip_to(name, range)).await,
-                Some(_) | None => return Err(error),
+                Some(_) | None => return Err(self.unless_unmounted(error).await),
             },
         };
         Err(Error::Damaged {
@@ -64,6 +86,15 @@ impl Repository {
             wanted: format!("at least {} bytes", range.end),
             found: format!("that of {size} bytes"),
         })
+    }
+
+    /// An object is not missing if the whole repository is.
+    async fn unless_unmounted(&self, error: Error) -> Error {
+        if !error.is_missing() || !self.is_directory() {
+            return error;
+        }
+        let present = Box::pin(super::identity::require_present(self)).await;
+        present.err().unwrap_or(error)
     }
 
     /// Reads a range from a web server that does not support range requests.
@@ -88,11 +119,15 @@ impl Repository {
         name: &str,
     ) -> Result<Box<dyn AsyncRead + Send + Unpin>, Error> {
         let path = self.path(name);
-        let found = self
+        let found = match self
             .store
             .get(&path)
             .await
-            .map_err(Error::store("read", name))?;
+            .map_err(Error::store("read", name))
+        {
+            Ok(found) => found,
+            Err(error) => return Err(self.unless_unmounted(error).await),
+        };
         let size = found.meta.size;
         let parts = match found.payload {
             // The library would read 8 KiB at a time, each on another thread.

@@ -17,7 +17,7 @@ use crate::format::names;
 use crate::format::names::WalName;
 use crate::storage::damage::DamageLog;
 use crate::storage::usability::{Conditions, Evidence, survey};
-use crate::storage::{chain, holds};
+use crate::storage::{chain, holds, pipeline};
 use crate::wal::archive;
 use crate::wal::archive::{Archive, IN_FLIGHT};
 use crate::wal::continuity;
@@ -151,12 +151,7 @@ pub async fn audit_archive(
             .ignore_orphans(&contents.backups, contents.size);
         exempt_pruned_bases(repository, &mut contents).await?;
         // Without the server's progress, only waiting distinguishes a gap from a running upload.
-        let newest = contents
-            .archive
-            .objects
-            .keys()
-            .rfind(|name| name.is_segment())
-            .cloned();
+        let newest = contents.archive.segments().next_back().cloned();
         if archived.is_none() {
             let (_, missing) = evaluate(&contents, newest.as_ref());
             contents
@@ -166,15 +161,9 @@ pub async fn audit_archive(
         }
         let archived = archived.or(newest.as_ref());
         let (mut found, missing) = evaluate(&contents, archived);
-        let any_found =
-            recheck_missing(repository, database, &missing, &mut contents.archive).await?;
-        let records = DamageLog::of(repository, database).standing().await?;
-        let mut damaged: Vec<_> = records
-            .iter()
-            .flat_map(|record| WalName::parse(&record.backup))
-            .collect();
-        damaged.retain(|name| contents.archive.objects.remove(name).is_some());
-        if any_found || !damaged.is_empty() {
+        recheck_missing(repository, database, &missing, &mut contents.archive).await?;
+        let damaged = Box::pin(remove_damaged(repository, database, &mut contents.archive)).await?;
+        if !missing.is_empty() || !damaged.is_empty() {
             (found, _) = evaluate(&contents, archived);
         }
         let describe = |name: &WalName| {
@@ -202,6 +191,36 @@ pub async fn audit_archive(
     Err(Error::Refused(
         "could not audit the WAL archive: backups were pruned during every attempt".to_owned(),
     ))
+}
+
+/// Takes the segments with a record of damage out of the listing, unless they have been put back.
+async fn remove_damaged(
+    repository: &Repository,
+    database: u64,
+    archive: &mut Archive,
+) -> Result<Vec<WalName>, Error> {
+    let (log, mut damaged) = (DamageLog::of(repository, database), Vec::new());
+    for record in log.standing().await? {
+        let name = WalName::parse(&record.backup).ok();
+        let Some(name) = name.filter(|name| archive.objects.contains_key(name)) else {
+            continue;
+        };
+        // Audits are frequent, so each reads at most one damaged segment.
+        let mut is_intact = damaged.is_empty();
+        for object in &archive.objects[&name] {
+            let read =
+                pipeline::read_object(repository, object, names::hash_of(object), |_| Ok(()));
+            is_intact = is_intact && read.await.is_ok();
+        }
+        if is_intact {
+            // With read-only credentials, the next audit reads it again.
+            let _ = log.clear(&record).await;
+        } else {
+            archive.objects.remove(&name);
+            damaged.push(name);
+        }
+    }
+    Ok(damaged)
 }
 
 /// Retention keeps the ancestors of a backup, but not the WAL between them.
@@ -243,22 +262,20 @@ fn ids(backups: &[Manifest]) -> BTreeSet<&str> {
     backups.iter().map(|backup| backup.id.as_str()).collect()
 }
 
-/// Looks up missing segments individually and adds those that exist. Returns whether any did.
+/// Looks up missing segments individually and adds those that exist.
 async fn recheck_missing(
     repository: &Repository,
     database: u64,
     missing: &[WalName],
     archive: &mut Archive,
-) -> Result<bool, Error> {
-    let mut any_found = false;
+) -> Result<(), Error> {
     for name in missing.iter().take(MAX_RECHECKS) {
         let objects = repository.list(&name.folder(database)).await?;
         if !objects.is_empty() {
             archive.objects.insert(name.clone(), objects);
-            any_found = true;
         }
     }
-    Ok(any_found)
+    Ok(())
 }
 
 /// Evaluates a listing, and returns the report and every missing segment.
@@ -274,9 +291,7 @@ pub fn evaluate(
     let conditions = contents.evidence.judge(&contents.backups);
     found.add_conditions(&contents.backups, &conditions);
     // Without segments, any size gives the same result.
-    let Some(size) = contents.size.or_else(|| SegmentSize::new(16 << 20)) else {
-        return (found, Vec::new());
-    };
+    let size = contents.size.unwrap_or_default();
     let archived = archived.filter(|name| name.is_segment());
     let archived = archived.and_then(|name| size.segment(name));
     let main = contents.archive.newest_timeline(&contents.backups);
@@ -361,12 +376,9 @@ pub fn evaluate(
 /// The highest segment number whose upload must have finished, judging by the newest archived
 /// segment.
 fn settled(contents: &RepositoryContents, size: SegmentSize) -> Option<u64> {
-    let names = contents
+    let newest = contents
         .archive
-        .objects
-        .keys()
-        .filter(|name| name.is_segment());
-    let newest = names
+        .segments()
         .filter_map(|name| size.segment(name))
         .map(|segment| segment.number);
     newest.max()?.checked_sub(IN_FLIGHT)
