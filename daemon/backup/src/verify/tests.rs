@@ -1,6 +1,7 @@
 //! Verifies an intact repository, and every kind of damage to it.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
@@ -454,4 +455,35 @@ async fn an_unmounted_repository_is_not_damage() {
     assert!(found.blamed.is_empty() && found.problems[0].contains("unmounted"));
     let read = repository.get_range(&backup.object("base.tar"), 0..1).await;
     assert_eq!(read.unwrap_err().damaged_object(), None);
+}
+
+#[tokio::test]
+async fn a_read_waits_for_an_unmounted_repository() {
+    let fixture = Fixture::new().await;
+    let (location, away) = (
+        fixture.repository.location(),
+        fixture.temp_dir.path().join("away"),
+    );
+    let options = crate::Options {
+        retry_for: Duration::from_secs(60),
+        ..Default::default()
+    };
+    let repository = Repository::open_with(location, options).unwrap();
+    let name = fixture.backup.object("base.tar");
+    std::fs::rename(location, &away).unwrap();
+    let mut read = Box::pin(repository.get_range(&name, 0..1));
+    assert!(
+        tokio::time::timeout(Duration::from_millis(300), &mut read)
+            .await
+            .is_err()
+    );
+    std::fs::rename(&away, location).unwrap();
+    assert_eq!(read.await.unwrap().len(), 1);
+    assert!(
+        repository
+            .get_range("absent", 0..1)
+            .await
+            .unwrap_err()
+            .is_missing()
+    );
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -20,6 +21,7 @@ const CONCURRENT_RANGES: usize = 2;
 
 /// The read buffer size for a directory repository.
 const FILE_BUFFER: usize = 1 << 20;
+const MOUNT_POLL: Duration = Duration::from_millis(250);
 
 impl Repository {
     /// Reads a whole object. Returns `None` if it does not exist.
@@ -70,15 +72,16 @@ impl Repository {
         }
         let wanted = range.end - range.start;
         self.throttle(name, wanted).await;
-        let read = self.store.get_range(&self.path(name), range.clone()).await;
-        let size = match read.map_err(Error::store("read", name)) {
+        let path = self.path(name);
+        let read = self.while_mounted(name, || self.store.get_range(&path, range.clone()));
+        let size = match read.await {
             Ok(content) if content.len() as u64 == wanted => return Ok(content),
             Ok(content) => range.start + content.len() as u64,
             Err(error) if error.is_outage() || error.is_denied() => return Err(error),
             Err(error) => match self.size(name).await? {
                 Some(size) if size < range.end => size,
                 Some(_) if self.is_read_only => return Box::pin(self.skip_to(name, range)).await,
-                Some(_) | None => return Err(self.unless_unmounted(error).await),
+                Some(_) | None => return Err(error),
             },
         };
         Err(Error::Damaged {
@@ -88,13 +91,33 @@ impl Repository {
         })
     }
 
-    /// An object is not missing if the whole repository is.
-    async fn unless_unmounted(&self, error: Error) -> Error {
-        if !error.is_missing() || !self.is_directory() {
-            return error;
+    /// Reads an object that should exist. It is not missing if the whole directory is: that is an outage.
+    async fn while_mounted<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        name: &str,
+        read: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let mut was_mounted = false;
+        loop {
+            let error = match read().await.map_err(Error::store("read", name)) {
+                Err(error) if error.is_missing() && self.is_directory() => error,
+                other => return other.inspect(|_| self.absence.end()),
+            };
+            match Box::pin(super::identity::require_present(self)).await {
+                Ok(()) if was_mounted => return Err(error),
+                // It may have returned just after the read.
+                Ok(()) => was_mounted = true,
+                Err(absent)
+                    if self.retry_for.is_zero() || !self.absence.failed(&absent.to_string()) =>
+                {
+                    return Err(absent);
+                }
+                Err(_) => {
+                    was_mounted = false;
+                    tokio::time::sleep(MOUNT_POLL).await;
+                }
+            }
         }
-        let present = Box::pin(super::identity::require_present(self)).await;
-        present.err().unwrap_or(error)
     }
 
     /// Reads a range from a web server that does not support range requests.
@@ -119,15 +142,7 @@ impl Repository {
         name: &str,
     ) -> Result<Box<dyn AsyncRead + Send + Unpin>, Error> {
         let path = self.path(name);
-        let found = match self
-            .store
-            .get(&path)
-            .await
-            .map_err(Error::store("read", name))
-        {
-            Ok(found) => found,
-            Err(error) => return Err(self.unless_unmounted(error).await),
-        };
+        let found = self.while_mounted(name, || self.store.get(&path)).await?;
         let size = found.meta.size;
         let parts = match found.payload {
             // The library would read 8 KiB at a time, each on another thread.

@@ -94,7 +94,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     operator::release().await;
     if outcome.is_err() && !flags.unpack_only {
         println!(
-            "The copy in {} is unfinished. Repeating the command continues it.",
+            "The copy in {} is unfinished. Once the cause is removed, repeating the command continues it.",
             flags.into.display()
         );
     }
