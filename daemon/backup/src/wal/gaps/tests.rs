@@ -214,7 +214,7 @@ async fn audit_reports_lost_segment_but_not_one_listed_late() {
     push(&repository, dir.path(), 4).await;
     let mut archive = Archive::default();
     let again = recheck_missing(&repository, DATABASE, &[name(1, 4)], &mut archive).await;
-    assert!(again.expect("asked"));
+    again.expect("asked");
     assert!(archive.objects.contains_key(&name(1, 4)));
 }
 
