@@ -294,7 +294,7 @@ fn ransomed_repository_is_replaced_and_its_damage_reported() -> Result<()> {
     fs::write(base, was)?;
     fs::write(&deleted, deleted_was)?;
     chown_to_postgres(&deleted)?;
-run_tool(&cluster, &verify)?;
+    run_tool(&cluster, &verify)?;
     let audited = run_tool(&cluster, &["audit", "--repository", &old_name])?;
     ensure!(
         audited.starts_with("Point-in-time recovery is possible"),

@@ -82,13 +82,21 @@ impl Hold {
         }
     }
 
+    /// Stores the current period's lease.
+    pub async fn extend(&self) -> Result<(), Error> {
+        match self.lease(now_signed_ms() / self.period_ms) {
+            Some(lease) => holds::add(&self.repository, self.database, &lease)
+                .await
+                .map(drop),
+            None => Ok(()),
+        }
+    }
+
     /// Stores a lease in each period.
     pub async fn renew(&self) -> Infallible {
         loop {
-            if let Some(lease) = self.lease(now_signed_ms() / self.period_ms) {
-                // The credentials need not allow leases, and the work fails if it loses an object.
-                let _ = holds::add(&self.repository, self.database, &lease).await;
-            }
+            // The credentials need not allow leases, and the work fails if it loses an object.
+            let _ = self.extend().await;
             tokio::time::sleep(Duration::from_millis(self.period_ms.unsigned_abs())).await;
         }
     }

@@ -50,7 +50,7 @@ pub async fn lease(
 /// Keeps the backup for a day, even after [`release`].
 pub async fn extend_by_a_day() {
     if let Some((hold, _)) = &*HELD.lock().await
-        && let Err(error) = hold.clone().lasting(DAY_MS).take().await
+        && let Err(error) = hold.clone().lasting(DAY_MS).extend().await
     {
         eprintln!("Could not extend the lease: {}.", error_chain(&error));
     }

@@ -13,12 +13,12 @@ use tokio::sync::OnceCell;
 use crate::Repository;
 use crate::format::lineage::SegmentSize;
 use crate::format::names::WalName;
-use crate::wal::partial;
+use crate::wal::{self, partial};
 
 /// The space that the cache takes in the temporary directory, unless one segment is larger.
 const CACHE_BYTES: u64 = 96 << 20;
 
-/// A segment and, if it is incomplete, the timeline whose fork ends its content.
+/// A segment and, if it has partial WAL, the timeline whose fork ends its content.
 pub(super) type Key = (WalName, Option<TimelineId>);
 
 /// `None` if the archive has no part of the segment. The file is unlinked, so a killed restore
@@ -64,6 +64,15 @@ impl Downloads {
         Ok(true)
     }
 
+    /// Forgets what a later look at the archive could find otherwise: absent and partial segments.
+    pub fn retain_complete(&self) {
+        let mut cached = self
+            .newest_first
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        cached.retain(|((_, along), file)| along.is_none() && matches!(file.get(), Some(Some(_))));
+    }
+
     fn entry(&self, key: &Key) -> Download {
         let mut cached = self
             .newest_first
@@ -81,8 +90,12 @@ impl Downloads {
     async fn fetch(&self, (name, along): &Key) -> io::Result<Option<File>> {
         let directory = tempfile::tempdir()?;
         let path = directory.path().join(name.as_str());
-        let fetching = partial::fetch(&self.repository, self.database, name, *along, &path);
-        let is_found = Box::pin(fetching).await.map_err(io::Error::other)?;
+        let (repository, database) = (&self.repository, self.database);
+        let found = match along {
+            Some(_) => Box::pin(partial::fetch(repository, database, name, *along, &path)).await,
+            None => Box::pin(wal::fetch(repository, database, name, &path)).await,
+        };
+        let is_found = found.map_err(io::Error::other)?;
         is_found.then(|| File::open(&path)).transpose()
     }
 }

@@ -42,11 +42,12 @@ impl Route {
     /// [`Error::NotArchived`] if waiting may help, and [`Error::Gap`] unless `stops_at_gap`.
     pub async fn limit(&self, repository: &Repository, stops_at_gap: bool) -> Result<Lsn, Error> {
         let (mut shared, database) = (self.source.lock().await, self.backup.database);
-        let archive = match shared.take() {
+        let earlier = shared.take();
+        let archive = match &earlier {
             Some(_) => Arc::new(Archive::read(repository, database).await?),
             None => Arc::clone(&self.archive),
         };
-        let mut source = Source::new(repository, archive, &self.backup).await?;
+        let mut source = Source::after(earlier, repository, archive, &self.backup).await?;
         let missing = {
             let wal = source.timeline_wal(self.timeline)?;
             let needed = wal.number(self.backup.needs_archive_from())..wal.end();
@@ -60,7 +61,8 @@ impl Route {
             archive
                 .await_uploads(repository, database, &missing)
                 .await?;
-            source = Source::new(repository, Arc::new(archive), &self.backup).await?;
+            source =
+                Source::after(Some(source), repository, Arc::new(archive), &self.backup).await?;
         }
         *shared = Some(source.clone());
         let route = self.clone();

@@ -50,8 +50,26 @@ impl Source {
         archive: Arc<Archive>,
         backup: &Manifest,
     ) -> Result<Source, Error> {
+        Source::after(None, repository, archive, backup).await
+    }
+
+    /// Reuses the complete segments that an `earlier` listing of the same archive has fetched.
+    pub async fn after(
+        earlier: Option<Source>,
+        repository: &Repository,
+        archive: Arc<Archive>,
+        backup: &Manifest,
+    ) -> Result<Source, Error> {
+        // Without a complete segment, the size may have been a guess.
+        let earlier = earlier.filter(|earlier| !earlier.complete.is_empty());
+        let size = async {
+            match &earlier {
+                Some(earlier) => Ok(Some(earlier.size)),
+                None => archive.segment_size(repository).await,
+            }
+        };
         let (size, mut pruned, chunks, ()) = tokio::try_join!(
-            Box::pin(archive.segment_size(repository)),
+            Box::pin(size),
             Box::pin(archive::pruned_since(repository, backup)),
             Box::pin(partial::list(repository, backup.database)),
             // The listing of an unmounted repository is empty.
@@ -69,6 +87,11 @@ impl Source {
         for Segment { timeline, number } in names.filter_map(|name| size.segment(name)) {
             complete.entry(timeline).or_default().push(number);
         }
+        let downloads = earlier.map_or_else(
+            || Downloads::new(repository, backup.database, size),
+            |earlier| earlier.downloads,
+        );
+        downloads.retain_complete();
         Ok(Source {
             pruned: Arc::new(pruned),
             complete: Arc::new(complete),
@@ -77,7 +100,7 @@ impl Source {
                 .filter_map(|chunk| partial::segment_of(chunk))
                 .collect(),
             current: lineage::path(&archive.histories, archive.newest_timeline(&[])),
-            downloads: Downloads::new(repository, backup.database, size),
+            downloads,
             archive,
             size,
             major: backup.major,
@@ -369,8 +392,9 @@ impl TimelineWal<'_> {
         let name = size.name(segment);
         let parsed = WalName::parse(&name).map_err(io::Error::other)?;
         let is_complete = archive.objects.contains_key(&parsed);
+        let is_partial = !is_complete && self.source.streamed.contains(&parsed);
         if (is_complete || self.source.may_have(&parsed, segment.number))
-            && downloads.copy(&(parsed, (!is_complete).then_some(self.timeline)), to)?
+            && downloads.copy(&(parsed, is_partial.then_some(self.timeline)), to)?
         {
             return Ok(true);
         }
