@@ -435,6 +435,18 @@ pub fn release_large_allocations() {
     }
 }
 
+/// Makes all threads allocate from one arena. Call it before starting any.
+///
+/// When buffers pass through a thread pool, each of glibc's arenas otherwise grows to the peak of
+/// the whole process.
+pub fn share_one_arena() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: sets an allocator parameter, under the allocator's own lock.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     const SEGMENT_KIB: usize = 16 << 10;

@@ -307,6 +307,7 @@ fn main() -> ExitCode {
     if let Some(code) = manual::write_if_requested(|| vec![Flags::command()]) {
         return code;
     }
+    clusterd_guard::sys::share_one_arena();
     let flags = Flags::parse();
     let result = match flags.command {
         Command::Push { socket, name, .. } => {
