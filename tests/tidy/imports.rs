@@ -187,7 +187,9 @@ fn forbidden_dependencies_are_not_used() {
             }
         }
     }
-    assert!(violations.is_empty(), "{violations:#?}");
+    // Setting an allocator parameter needs unsafe code, which only the guard's `sys` module has.
+    let allowed = ["daemon/backup/src/bin/clusterd-backup/main.rs uses clusterd_guard"];
+    assert_eq!(violations, allowed);
 }
 
 #[test]

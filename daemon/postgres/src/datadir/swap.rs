@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use cluster_backup::local::layout::nested_path;
+use cluster_backup::local::layout::{self, nested_path};
 use cluster_core::model::backup::tablespace::{tablespace_of, work_dir};
 
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
@@ -192,8 +192,10 @@ impl DataDir {
     pub fn abandon_staged(&self) {
         // The copy may have tablespaces that the current data lacks.
         let staging = SwapDir::of(&self.options.data_dir).staging;
-        let linked = super::tablespaces::linked(&staging).unwrap_or_default();
-        let homes = linked.iter().filter_map(|path| tablespace_of(path, CLONE));
+        let linked = layout::tablespaces(&staging).unwrap_or_default();
+        let homes = linked
+            .values()
+            .filter_map(|path| tablespace_of(path, CLONE));
         let own = homes.map(|home| SwapDir::inside(home.to_owned()));
         for dir in own.chain(self.replaced_dirs().unwrap_or_default()) {
             let trash = numbered(&dir.old, TRASH_OFFSET + 1);
