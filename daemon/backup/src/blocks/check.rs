@@ -52,11 +52,12 @@ async fn check_pack(
     frames: Vec<Frame>,
 ) -> Result<(), Error> {
     let key = repository.key_of(&name).await?;
-    let pack = repository
-        .get(&name)
-        .await?
-        .ok_or_else(|| corrupt(&name, "it is missing"))?;
     let expected = frames.last().map_or(0, |frame| frame.at.end());
+    let pack = match repository.get(&name).await? {
+        Some(pack) => pack,
+        // This waits for an unmounted repository, and fails for a missing object.
+        None => repository.get_range(&name, 0..expected).await?,
+    };
     if pack.len() as u64 != expected {
         return Err(corrupt(
             &name,

@@ -65,6 +65,8 @@ async fn follow(
     findings: &mut Findings,
 ) -> Result<(), Error> {
     let archive = Archive::read(repository, backup.database).await?;
+    // The listing of an unmounted repository is empty.
+    crate::storage::identity::require_present(repository).await?;
     let size = archive.segment_size(repository).await;
     let size = size.inspect_err(|error| findings.fail(error));
     // Without segments, any size gives the same result.

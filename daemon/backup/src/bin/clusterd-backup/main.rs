@@ -402,7 +402,8 @@ fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         .enable_all()
         .build()?;
     let outcome = runtime.block_on(Box::pin(work));
-    // A cancelled search may still be waiting for the repository.
+    // A cancelled search may still be waiting for the repository. Its timers panic from here on.
+    std::panic::set_hook(Box::new(|_| {}));
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
 }
