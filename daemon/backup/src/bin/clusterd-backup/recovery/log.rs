@@ -20,6 +20,8 @@ pub struct Log {
     pub stopped_after: Option<Lsn>,
     /// The last segment fetched from the archive.
     pub segment: Option<String>,
+    /// The file for which `restore_command` stopped recovery.
+    pub unreadable: Option<String>,
     /// The last time at which recovery was known not to be consistent yet.
     inconsistent_at: Option<Instant>,
     is_consistent: bool,
@@ -66,6 +68,9 @@ impl Log {
             self.errors.push(line.to_owned());
             self.errors
                 .drain(..self.errors.len().saturating_sub(ERROR_LINES));
+        }
+        if let Some((_, rest)) = line.split_once("FATAL:  could not restore file \"") {
+            self.unreadable = rest.split('"').next().map(str::to_owned);
         }
         let Some((_, message)) = line.split_once("LOG:  ") else {
             return;
