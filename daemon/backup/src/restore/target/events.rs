@@ -2,7 +2,10 @@
 //!
 //! The layouts are those of `xlogrecord.h`, `xact.h` and `pg_control.h` in PostgreSQL 13 to 18.
 
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 
 use cluster_core::model::Lsn;
 use jiff::Timestamp;
@@ -53,8 +56,8 @@ pub(super) enum Kind {
     /// A shutdown or the end of recovery: no transaction is running.
     Restart,
     Limits(Limits),
-    /// The creation of a tablespace outside the data directory.
-    Tablespace,
+    /// The creation of a tablespace outside the data directory, with its location.
+    Tablespace(PathBuf),
     /// An in-place update in a shared catalog, which can only be `pg_database`.
     SharedUpdate(Block),
     /// This transaction deleted a row of a shared catalog.
@@ -83,6 +86,7 @@ pub(super) fn needs_body(manager: u8, info: u8) -> bool {
 /// `None` for a record of no interest.
 pub(super) fn decode(record: &Record, major: u32) -> io::Result<Option<Event>> {
     let start = Lsn(record.start);
+    let invalid = || io::Error::other(format!("could not decode the record at {start}"));
     let (time, kind) = match record.kind() {
         (manager, info) if !needs_body(manager, info) => return Ok(None),
         HEAP_INPLACE | HEAP_DELETE => match shared_block(&record.body) {
@@ -93,10 +97,12 @@ pub(super) fn decode(record: &Record, major: u32) -> io::Result<Option<Event>> {
         CREATE_TABLESPACE => match main_data(&record.body) {
             // The OID, and the empty location of an in-place tablespace.
             Some([_, _, _, _, 0]) => return Ok(None),
-            _ => (None, Kind::Tablespace),
+            Some([_, _, _, _, path @ .., 0]) => {
+                (None, Kind::Tablespace(OsStr::from_bytes(path).into()))
+            }
+            _ => return Err(invalid()),
         },
-        _ => content(record, major)
-            .ok_or_else(|| io::Error::other(format!("could not decode the record at {start}")))?,
+        _ => content(record, major).ok_or_else(invalid)?,
     };
     Ok(Some(Event {
         start,

@@ -124,13 +124,14 @@ impl Route {
         .await
     }
 
-    /// Fails if replay up to `end` creates a tablespace. A second call, with the `unpacked` backup
-    /// and the first call's `end`, reads what the first could not.
+    /// Fails if replay up to `end` creates a tablespace where `is_forbidden`. A second call, with
+    /// the `unpacked` backup and the first call's `end`, reads what the first could not.
     pub async fn reject_tablespaces(
         &self,
         repository: &Repository,
         end: Lsn,
         unpacked: Option<(&Path, Lsn)>,
+        is_forbidden: fn(&Path) -> bool,
     ) -> Result<(), Error> {
         let (data, checked) = unpacked.unzip();
         let checked = checked.unwrap_or(Lsn::ZERO);
@@ -145,7 +146,10 @@ impl Route {
             let last = last.min(wal.number(Lsn(end.0.saturating_sub(1))));
             let numbers = (wal.number(backup.start)..=last).filter(|it| !was_read(*it));
             let replayed = backup.start..end;
-            let creates = |it: &Event| it.kind == Kind::Tablespace && replayed.contains(&it.start);
+            let creates = |it: &Event| {
+                replayed.contains(&it.start)
+                    && matches!(&it.kind, Kind::Tablespace(path) if is_forbidden(path))
+            };
             wal.find(numbers, creates)?.map_or(Ok(()), |event| {
                 Err(Error::Refused(format!(
                     "a tablespace was created after the backup, at {}, and recovery would write \

@@ -92,9 +92,11 @@ impl MemberFlags {
         replaced.is_some_and(|dir| !tablespaces::linked(dir).is_ok_and(|found| found.is_empty()))
     }
 
-    /// Whether only reading the WAL can show that recovery leaves those tablespaces alone.
+    /// Whether only reading the WAL can show that recovery leaves those tablespaces alone. A sandbox
+    /// replaces nothing, and so does not know them.
     pub fn needs_wal_check(&self, into: &Path) -> bool {
-        self.has_live_tablespaces(into) && !crate::commands::confined::is_enforced()
+        (self.replaces.is_none() || self.has_live_tablespaces(into))
+            && !crate::commands::confined::is_enforced()
     }
 
     /// Creates the directory of a tablespace that is newer than the backup, after recovery failed

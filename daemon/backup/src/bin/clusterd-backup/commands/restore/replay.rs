@@ -7,6 +7,7 @@ use cluster_backup::Repository;
 use cluster_backup::format::time::format_time;
 use cluster_backup::progress::Meter;
 use cluster_backup::restore::{Plan, Target};
+use cluster_core::model::Lsn;
 use cluster_host::installation;
 
 use super::destination::{Destination, Replay, is_recovering};
@@ -21,6 +22,12 @@ pub async fn recover(
     prepared: Prepared,
 ) -> Result<()> {
     let data = &destination.data;
+    if !crate::commands::confined::is_enforced() {
+        let unpacked = Some((&**data, Lsn::ZERO));
+        plan.route
+            .reject_tablespaces(repository, prepared.stop.end, unpacked, is_occupied)
+            .await?;
+    }
     let at_target = match plan.route.target {
         Target::Latest if flags.start || flags.stop_at_gap => AtTarget::Promote,
         Target::Latest => AtTarget::Continue,
@@ -111,5 +118,16 @@ fn position(recovery: &Recovery) -> String {
     match recovery.stop.newest_commit_unix_ms {
         Some(commit) => format!("{end} (last commit {})", format_time(commit)),
         None => format!("{end} (no commit since the backup)"),
+    }
+}
+
+/// Whether a server may have a tablespace here. On a new host, replay may create one.
+fn is_occupied(location: &Path) -> bool {
+    match cluster_host::files::if_exists(cluster_host::files::list(location)) {
+        Ok(entries) => entries
+            .iter()
+            .flatten()
+            .any(|entry| !entry.ends_with("lost+found")),
+        Err(_) => true,
     }
 }

@@ -56,6 +56,12 @@ impl TestRestore<'_> {
         };
         self.unpack(&route).await?;
         let stop = route.stop(self.of.repository, limit, &self.copy).await?;
+        if !crate::commands::confined::is_enforced() {
+            let unpacked = Some((&*self.copy, cluster_core::model::Lsn::ZERO));
+            route
+                .reject_tablespaces(self.of.repository, stop.end, unpacked, |_| true)
+                .await?;
+        }
         let unpacking = began.elapsed();
         findings
             .checked
