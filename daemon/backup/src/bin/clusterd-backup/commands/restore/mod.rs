@@ -255,7 +255,7 @@ async fn resumable(
     else {
         return Ok(None);
     };
-    let mut prepared = replay.prepared;
+    let mut prepared = replay.prepared.clone();
     if !is_recovering(data)? {
         return Ok(Some(prepared));
     }
