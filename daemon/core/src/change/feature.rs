@@ -12,7 +12,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 9;
+pub const FEATURE_VERSION: u32 = 10;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -44,6 +44,10 @@ pub const SHARED_BACKUP: u32 = 8;
 
 /// From this version on, members read backups with manifest version 3, and compare relation files.
 pub const STREAMED_BACKUPS: u32 = 9;
+
+/// From this version on, paired sites keep each other current, and every promotion of a site ends
+/// with the same steps.
+pub const SITE_CONTINUITY: u32 = 10;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {

@@ -79,16 +79,20 @@ pub fn advance_handoff(view: &ClusterView) -> Verdict {
     }
 }
 
-/// Lets a standby cluster accept `handoff database` later, when some members may be unreachable.
+/// Lets a standby cluster or a paired site use newer commands later, when some members may be
+/// unreachable.
 fn record_feature_version(view: &ClusterView) -> Verdict {
-    let (state, version) = (view.state, feature::DRILLS);
-    let is_due = state.settings.standby_cluster.is_some()
-        && state.standby_leader.is_some()
-        && state.site.feature_version < Some(version)
-        && feature::check(version, state, view.reports).is_ok();
-    if !is_due {
+    let state = view.state;
+    let is_site = state.current_standby_leader().is_some() || state.site.pairing.is_some();
+    let is_due = |version: &u32| {
+        is_site
+            && state.site.feature_version < Some(*version)
+            && feature::check(*version, state, view.reports).is_ok()
+    };
+    let versions = [feature::SITE_CONTINUITY, feature::DRILLS];
+    let Some(version) = versions.into_iter().find(is_due) else {
         return Verdict::Pass;
-    }
+    };
     let text = format!("every member supports feature version {version}");
     let record = SiteCommand::RecordFeatureVersion { version };
     propose_site(record, Reason::SiteUpdated(text))
