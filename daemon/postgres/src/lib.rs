@@ -65,7 +65,8 @@ pub use logging::ServerLog;
 pub use marker::Marker;
 pub use options::{
     AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate,
-    MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, StopMode, Upstream,
+    MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, SourceAuthority, StopMode,
+    Upstream,
 };
 pub use postmaster::Postmaster;
 pub use prewarm::{PrewarmError, PrewarmOutcome, Prewarmer};

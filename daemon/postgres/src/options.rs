@@ -51,6 +51,17 @@ pub struct ReplicationTls {
     pub extra: BTreeMap<String, String>,
     /// Which files of the built-in CA are in use. This changes at run time.
     pub builtin: Arc<BuiltInUse>,
+    /// `standby_cluster.ssl_ca`.
+    pub source: Option<SourceAuthority>,
+}
+
+/// How the servers of another cluster are verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceAuthority {
+    /// The PEM file with its CAs.
+    pub file: PathBuf,
+    /// Whether a certificate must also name the host.
+    pub checks_names: bool,
 }
 
 /// Which files of the built-in CA the generated configuration may name.

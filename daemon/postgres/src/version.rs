@@ -28,6 +28,11 @@ impl Major {
         .filter_map(move |(since, name, value)| (self.0 >= since).then_some((name, value)))
     }
 
+    /// `idle_session_timeout` exists.
+    pub fn has_idle_session_timeout(self) -> bool {
+        self.0 >= 14
+    }
+
     /// `allow_alter_system` exists.
     pub fn has_allow_alter_system(self) -> bool {
         self.0 >= 17

@@ -14,6 +14,7 @@ use ring::digest::{SHA256, digest};
 use time::OffsetDateTime;
 
 use crate::sys::secret::ClusterSecret;
+use crate::sys::tls::BUILTIN_CA_NAME;
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(3650);
@@ -201,7 +202,7 @@ impl PublicKeyData for P256Point<'_> {
 /// Signing rebuilds the issuer from these parameters, so the subject must never change.
 fn authority_params(id: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = common_name(&format!("Matriarch CA {id}"));
+    params.distinguished_name = common_name(&format!("{BUILTIN_CA_NAME} {id}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

@@ -45,7 +45,7 @@ tables! {
         pub guard: GuardTable,
         /// Base backups and WAL archiving. The cluster settings override it.
         pub backup: Option<BackupTable>,
-        /// The repository of the upstream cluster; if absent, a standby cluster relies on streaming
+        /// The upstream cluster. Without its repository, a standby cluster relies on streaming
         /// alone.
         pub standby_cluster: Option<StandbyClusterTable>,
         /// Commands run when the state of the local PostgreSQL changes.

@@ -143,8 +143,11 @@ tables! {
         pub interval: String = "1min".into(),
     }
 
-    /// `[standby_cluster]`: the repository of the upstream cluster, which is only read.
+    /// `[standby_cluster]`: the upstream cluster's CAs and its repository, which is only read.
     pub struct StandbyClusterTable {
+        /// A PEM file with the CAs of the upstream cluster's servers.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub ssl_ca: Option<PathBuf>,
         /// An absolute directory path or an object store URL.
         pub repository: String,
         /// A file with the object store's options and credentials.

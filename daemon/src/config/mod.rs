@@ -45,7 +45,7 @@ pub use integrations::{
 };
 
 use crate::raft::ListedMember;
-use crate::sys::tls::Tls;
+use crate::sys::tls::{SourceCas, Tls};
 
 /// Looks up an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -156,6 +156,8 @@ pub struct Security {
     pub require_viewer: bool,
     /// The certificates of an external PKI, for both listeners.
     pub tls: Option<Tls>,
+    /// The CAs in `standby_cluster.ssl_ca`.
+    pub source_cas: SourceCas,
     /// Whether the cluster enables built-in TLS by itself.
     pub builtin_tls: bool,
     /// Whether a host that runs `clusterctl join` may receive the shared secrets.

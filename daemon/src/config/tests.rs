@@ -654,6 +654,30 @@ fn remote_cluster_archive_must_differ_from_own() {
     assert_eq!(followed.repository, "/srv/a");
 }
 
+#[test]
+fn the_ca_of_the_source_needs_no_repository() {
+    let fixture = Fixture::new();
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("source.crt");
+    let text = format!("{}\n[standby_cluster]\nssl_ca = {path:?}\n", fixture.good());
+    let key = "standby_cluster.ssl_ca";
+    assert_has(&fixture.problems(&text), key, "could not read");
+    std::fs::write(&path, "text").expect("written");
+    assert_has(&fixture.problems(&text), key, "no PEM certificate");
+    for (name, checks_names) in [("Matriarch CA 4000abcd", false), ("Example CA", true)] {
+        let mut parameters = rcgen::CertificateParams::default();
+        let subject = &mut parameters.distinguished_name;
+        subject.push(rcgen::DnType::CommonName, name);
+        let ca = parameters.self_signed(&rcgen::KeyPair::generate().expect("a key"));
+        std::fs::write(&path, ca.expect("a certificate").pem()).expect("written");
+        let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid");
+        assert!(config.upstream_repository.is_none());
+        let authority = config.postgres.and_then(|it| it.source_authority());
+        let authority = authority.map(|it| (it.file, it.checks_names));
+        assert_eq!(authority, Some((path.clone(), checks_names)));
+    }
+}
+
 /// The output of `clusterctl import-patroni` is a valid configuration.
 #[test]
 fn a_config_made_from_a_patroni_file_loads() {

@@ -70,6 +70,7 @@ impl<'a> Components<'a> {
         let secret = ClusterSecret::new(config.security.cluster_secret.expose().trim().as_bytes())
             .with_alternate(alternate.map(|secret| secret.expose().trim().as_bytes()));
         let tls = config.security.tls.clone().unwrap_or_default();
+        let tls = tls.with_source_cas(config.security.source_cas.clone());
         let tls = tls.for_member(config.name.as_str(), &secret, config.security.builtin_tls)?;
         let status = watch::Sender::new(Arc::new(initial_status(&config, &durable, &prepared)));
         let backup_lock = Arc::new(tokio::sync::Mutex::new(()));

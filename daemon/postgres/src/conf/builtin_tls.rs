@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::conf_file;
 use super::conninfo::TRUSTED_FILE;
 use crate::datadir::state::AUTO_CONF;
-use crate::options::{BuiltInUse, ConfigInputs};
+use crate::options::{BuiltInUse, ConfigInputs, SourceAuthority};
 use crate::supervisor::ServerProcess;
 use crate::{ConfigFiles, Error, Postgres, durable_file};
 
@@ -81,6 +81,11 @@ impl ConfigFiles {
 }
 
 impl crate::PostgresOptions {
+    /// The CAs of the other cluster, if any are known.
+    pub fn source_authority(&self) -> Option<SourceAuthority> {
+        self.replication_tls.source.clone()
+    }
+
     /// The `ssl_cert_file` and `ssl_ca_file` that the server would load, if `pending` were added to
     /// the generated configuration. Neither is set if `ssl` is off.
     pub fn server_tls_files(

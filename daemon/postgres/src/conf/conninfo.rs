@@ -9,6 +9,7 @@ pub use postgres_protocol::escape::{
     escape_identifier as quote_identifier, escape_literal as quote_literal,
 };
 
+use crate::Major;
 use crate::options::{PostgresOptions, Upstream};
 use crate::session::USER_OPTIONS;
 
@@ -27,6 +28,20 @@ const STREAMING_OPTIONS: &str = "-c tcp_user_timeout=5s -c wal_sender_timeout=5s
 /// Makes the server drop an idle probe whose link is lost, which would keep a WAL sender for hours.
 const PROBE_OPTIONS: &str = "-c tcp_keepalives_idle=5 -c tcp_keepalives_interval=1 -c tcp_keepalives_count=5 \
      -c tcp_user_timeout=10000";
+
+/// Makes a session read-only exactly if its server is in recovery, which is how libpq and the probe
+/// find another cluster's primary. `target_session_attrs=primary` would need PostgreSQL 14.
+const READ_WRITE: &str = "-c default_transaction_read_only=off";
+
+/// Keeps a replication connection open between its commands. The role's own settings do not apply to
+/// such a connection.
+fn idle_options(major: Major) -> &'static str {
+    if major.has_idle_session_timeout() {
+        "-c idle_session_timeout=0"
+    } else {
+        ""
+    }
+}
 
 /// Quotes a value of a libpq connection string.
 pub fn quote_value(value: &str) -> String {
@@ -50,15 +65,39 @@ fn base<'a>(
     settings: &str,
 ) -> Vec<(&'a str, String)> {
     let mut pairs = Vec::new();
+    let address = (upstream.host.as_str(), upstream.port);
     if upstream.member.as_str() == standby_cluster::REMOTE {
         pairs.push(("target_session_attrs", "read-write".to_owned()));
-    } else if verifies_with_builtin_ca(options) {
+        pairs.extend(to_other_cluster(options, address, user, settings));
+        return pairs;
+    }
+    if verifies_with_builtin_ca(options) {
         let trusted = options.state_dir.join(TRUSTED_FILE);
         pairs.push(("sslmode", "verify-ca".to_owned()));
         pairs.push(("sslrootcert", trusted.display().to_string()));
     }
-    let address = (upstream.host.as_str(), upstream.port);
     pairs.extend(connection(options, address, user, settings));
+    pairs
+}
+
+/// The options common to all connections to another cluster. Its CAs replace those for members.
+fn to_other_cluster<'a>(
+    options: &'a PostgresOptions,
+    address: (&str, u16),
+    user: &str,
+    settings: &str,
+) -> Vec<(&'a str, String)> {
+    let mut pairs = connection(options, address, user, &format!("{READ_WRITE} {settings}"));
+    if let Some(authority) = options.source_authority() {
+        let mode = if authority.checks_names {
+            "verify-full"
+        } else {
+            "verify-ca"
+        };
+        pairs.retain(|(key, _)| !["sslmode", "sslrootcert"].contains(key));
+        pairs.push(("sslmode", mode.to_owned()));
+        pairs.push(("sslrootcert", authority.file.display().to_string()));
+    }
     pairs
 }
 
@@ -136,8 +175,9 @@ pub fn streaming(options: &PostgresOptions, upstream: &Upstream) -> String {
 }
 
 /// The connection string of pg_basebackup.
-pub fn basebackup(options: &PostgresOptions, upstream: &Upstream) -> String {
-    let mut pairs = base(options, upstream, &options.replication.name, "");
+pub fn basebackup(options: &PostgresOptions, major: Major, upstream: &Upstream) -> String {
+    let role = &options.replication.name;
+    let mut pairs = base(options, upstream, role, idle_options(major));
     pairs.push(("application_name", format!("clone~{}", options.member)));
     join(&pairs)
 }
@@ -152,9 +192,10 @@ pub fn replication_command(options: &PostgresOptions, upstream: &Upstream) -> St
 
 /// The connection string of a lasting replication connection to a primary or standby of another
 /// cluster.
-pub fn probe(options: &PostgresOptions, host: &str, port: u16) -> String {
+pub fn probe(options: &PostgresOptions, major: Major, host: &str, port: u16) -> String {
     let role = &options.replication.name;
-    let mut pairs = connection(options, (host, port), role, PROBE_OPTIONS);
+    let settings = format!("{PROBE_OPTIONS} {}", idle_options(major));
+    let mut pairs = to_other_cluster(options, (host, port), role, &settings);
     pairs.push(("replication", "true".to_owned()));
     pairs.push(("application_name", format!("_probe~{}", options.member)));
     join(&pairs)
@@ -268,6 +309,39 @@ mod tests {
     }
 
     #[test]
+    fn only_connections_to_another_cluster_trust_its_ca() {
+        let mut options = options();
+        let tls = &mut options.replication_tls;
+        tls.sslmode = Some("prefer".into());
+        tls.root_certificate = Some("/own.crt".into());
+        tls.source = Some(crate::SourceAuthority {
+            file: "/source.crt".into(),
+            checks_names: true,
+        });
+        let all = |upstream: &Upstream| {
+            [
+                streaming(&options, upstream),
+                basebackup(&options, Major(13), upstream),
+                replication_command(&options, upstream),
+                rewind(&options, upstream, "postgres"),
+            ]
+        };
+        let remote = Upstream {
+            member: standby_cluster::RemotePrimary::name(),
+            ..upstream()
+        };
+        let probe = probe(&options, Major(13), "db1", 5432);
+        for text in all(&remote).into_iter().chain([probe]) {
+            assert!(text.contains("sslmode='verify-full' sslrootcert='/source.crt'"));
+            assert!(!text.contains("prefer") && !text.contains("own.crt"));
+            assert!(text.contains(READ_WRITE) && !text.contains("idle_session"));
+        }
+        for text in all(&upstream()) {
+            assert!(text.contains("/own.crt") && !text.contains("/source.crt"));
+        }
+    }
+
+    #[test]
     fn ipv6_hosts_have_no_brackets() {
         let mut upstream = upstream();
         upstream.host = "[fd00::2],::1".into();
@@ -279,7 +353,7 @@ mod tests {
         let options = options();
         for text in [
             streaming(&options, &upstream()),
-            basebackup(&options, &upstream()),
+            basebackup(&options, Major(15), &upstream()),
             rewind(&options, &upstream(), "postgres"),
         ] {
             assert!(!text.contains("ss'") && !text.contains("p:a"), "{text}");

@@ -152,7 +152,10 @@ impl Tools {
 
     fn basebackup_arguments(&self, upstream: &Upstream, dirs: &SwapDirs) -> Vec<String> {
         let mut args = vec![
-            format!("--dbname={}", conninfo::basebackup(&self.options, upstream)),
+            format!(
+                "--dbname={}",
+                conninfo::basebackup(&self.options, self.major, upstream)
+            ),
             format!("--pgdata={}", dirs.data.staging.display()),
             "--wal-method=stream".to_owned(),
             "--checkpoint=fast".to_owned(),

@@ -84,7 +84,10 @@ impl Postgres {
             format!("--scope={}", options.bootstrap.cluster),
             "--role=replica".to_owned(),
             format!("--datadir={}", staging.display()),
-            format!("--connstring={}", conninfo::basebackup(options, upstream)),
+            format!(
+                "--connstring={}",
+                conninfo::basebackup(options, self.major(), upstream)
+            ),
         ];
         let arguments = leading_args.iter().cloned().chain(extra_args).collect();
         tracing::info!(program, "running postgres.clone_command");

@@ -52,7 +52,7 @@ impl Remote {
     /// # Errors
     /// psql could not be started.
     pub fn open_session(&self, host: &str, port: u16) -> Result<RemoteSession, Error> {
-        let connection = conninfo::probe(&self.options, host, port);
+        let connection = conninfo::probe(&self.options, self.major, host, port);
         let mut command = tool::command(&self.tools.program("psql"), self.owner);
         command
             .args(["-XAtqw", "-v", "ON_ERROR_STOP=1", "-d", &connection])

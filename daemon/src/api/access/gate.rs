@@ -249,7 +249,7 @@ impl Rules {
                 && !self.require_viewer
                 && self.tls.wants_builtin()
                 && !self.tls.has_external();
-            // The other site has another secret, so built-in TLS gives it no certificate.
+            // The other site may have no TLS or an older release, and its calls are signed.
             let is_exempt = is_public
                 || evidence.rule == Rule::PairedSite
                 || (evidence.rule == Rule::Probe && self.tls.allows_plain_probes());

@@ -22,6 +22,7 @@ const MIN_CHUNK_BYTES: u64 = 1 << 20;
 impl Validator<'_> {
     pub(super) fn archives(&mut self, file: &ConfigFile) -> Archives {
         let upstream = file.standby_cluster.iter().map(|table| &table.repository);
+        let upstream = upstream.filter(|location| !location.is_empty());
         let origin = file.bootstrap.restore.iter().map(|table| &table.repository);
         let mut sources = BackupSources {
             own: self.backup(&file.backup.clone().unwrap_or_default(), &file.state_dir),
@@ -156,6 +157,10 @@ impl Validator<'_> {
     fn upstream_repository(&mut self, file: &ConfigFile) -> Option<ReadRepository> {
         let table = file.standby_cluster.as_ref()?;
         let location = &table.repository;
+        let has_keys = table.credentials.is_some() || table.identity.is_some();
+        if table.ssl_ca.is_some() && location.is_empty() && !has_keys {
+            return None;
+        }
         self.repository("standby_cluster", location, table.credentials.as_deref());
         let backup = file.backup.as_ref();
         if backup.is_some_and(|backup| is_same_location(&backup.repository, location)) {

@@ -15,6 +15,7 @@ pub(super) mod postgres;
 mod prewarm;
 mod security;
 pub(super) mod settings;
+mod source_authority;
 mod webhooks;
 
 use std::collections::BTreeMap;
@@ -61,10 +62,11 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         http: validator.listen("listen.http", &file.listen.http),
     };
     let http_headers = validator.headers(&file.listen.headers);
-    let security = validator.security(&mut file.security);
+    let mut security = validator.security(&mut file.security);
     let archives = validator.archives(&file);
     let bootstrap = validator.bootstrap(&file, kind);
-    let postgres = validator.postgres(&mut file, kind, &name, bootstrap, &archives);
+    let mut postgres = validator.postgres(&mut file, kind, &name, bootstrap, &archives);
+    security.source_cas = validator.source_authority(&file, postgres.as_mut());
     let reconcile = file
         .postgres
         .as_ref()

@@ -416,6 +416,7 @@ impl Validator<'_> {
         }
         ReplicationTls {
             builtin: std::sync::Arc::default(),
+            source: None,
             extra: table.conninfo.clone(),
             sslmode: table.sslmode.clone(),
             certificate: table.ssl_cert.clone(),

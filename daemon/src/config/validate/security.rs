@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::super::file::SecurityTable;
 use super::super::{Secret, Security};
 use super::Validator;
-use crate::sys::tls::{HttpClientAuth, Tls, TlsFiles, TlsMode};
+use crate::sys::tls::{HttpClientAuth, SourceCas, Tls, TlsFiles, TlsMode};
 
 /// Minimum length of the cluster secret and the admin token. 16 random bytes are 24 characters in
 /// base64.
@@ -142,6 +142,7 @@ impl Validator<'_> {
             alternate_cluster_secret: alternate,
             admin_token,
             tls: self.tls(table, tls_key_password.as_ref()),
+            source_cas: SourceCas::default(),
             builtin_tls: table.builtin_tls,
             allow_join: table.allow_join,
             alternate_admin_token: alternate_token,

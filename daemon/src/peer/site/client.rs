@@ -50,7 +50,7 @@ impl SiteClient {
     pub fn new(peers: &Peers, pairing: Pairing) -> SiteClient {
         SiteClient {
             key: SiteKey::new(&peers.secret),
-            tls: peers.tls.as_ref().map(Connector::for_paired_site),
+            tls: peers.tls.as_ref().map(|tls| tls.for_paired_site(&[])),
             pairing,
             preferred: None,
         }

@@ -4,6 +4,7 @@
 //! The primary restores privileges at any time. It sets passwords only on a reload or when every
 //! standby is locked out, so that it does not undo an operator's `ALTER ROLE`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::{CheckResult, REPLICATION_LOGIN};
@@ -20,6 +21,9 @@ use super::BackgroundTasks;
 const REWIND_LOGIN: &str = "rewind-login";
 const REMEDY: &str = "make sure that the upstream is reachable and that all members have the same \
                       password in their configuration, then run `clusterctl reload`";
+const SITE_REMEDY: &str = "make sure that the upstream is reachable, that its certificate is trusted \
+                           and that the members of both sites have the same password in their \
+                           configuration, then run `clusterctl reload` at the active site and here";
 
 const TICK: Duration = Duration::from_secs(1);
 /// How often the roles are read from the catalogs while nothing fails.
@@ -122,11 +126,17 @@ impl BackgroundTasks {
             .remote()
             .check_replication_login(upstream)
             .await;
+        let is_reachable = replication.is_ok();
         let mut results = vec![(REPLICATION_LOGIN, "replication", replication)];
-        // Members of a standby cluster are cloned, never rewound.
-        if self.state.borrow().state.settings.standby_cluster.is_none()
-            && logins.rewind_due <= Instant::now()
-        {
+        let state = Arc::clone(&self.state.borrow().state);
+        let is_passive = state.settings.standby_cluster.is_some();
+        let remedy = if is_passive { SITE_REMEDY } else { REMEDY };
+        // Only a paired source is known to admit the rewind role. After a site switchover, this
+        // site's password would replace the other's.
+        if is_passive && (state.site.pairing.is_none() || !is_reachable) {
+            self.findings.set_check(REWIND_LOGIN, None);
+            logins.rewind_due = Instant::now();
+        } else if logins.rewind_due <= Instant::now() {
             logins.rewind_due = Instant::now() + REWIND_RECHECK;
             let rewind = self.postgres.remote().check_rewind_login(upstream).await;
             results.push((REWIND_LOGIN, "pg_rewind", rewind.map(drop)));
@@ -148,7 +158,7 @@ impl BackgroundTasks {
                 upstream.member
             );
             self.findings
-                .set_check(name, Some(CheckResult::failed(message, REMEDY)));
+                .set_check(name, Some(CheckResult::failed(message, remedy)));
         }
         logins.due = Instant::now()
             + match (has_failed, logins.has_failed) {

@@ -1,5 +1,6 @@
 //! Outgoing gRPC connections. Whether and how to use TLS is decided at every reconnection.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::without_brackets;
@@ -14,8 +15,9 @@ use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
 use super::failures;
-use super::handle::Tls;
+use super::handle::{Outgoing, Tls};
 use super::member::MEMBER_SERVER_NAME;
+use super::site::{SiteLink, Weakness};
 
 /// The response header with which a member that requires built-in TLS marks its answers to other
 /// members' plain-text calls.
@@ -35,7 +37,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 #[derive(Clone, Debug)]
 pub struct Connector {
     tls: Tls,
-    is_for_paired_site: bool,
+    /// Set if the calls go to the paired site.
+    site: Option<Arc<SiteLink>>,
 }
 
 impl Tls {
@@ -43,7 +46,7 @@ impl Tls {
     pub fn client(&self) -> Connector {
         Connector {
             tls: self.clone(),
-            is_for_paired_site: false,
+            site: None,
         }
     }
 }
@@ -71,19 +74,44 @@ pub fn channel(endpoint: Endpoint, connect_timeout: Duration, tls: Option<&Conne
 }
 
 impl Connector {
-    /// The connector for calls to the paired site, which uses only external certificates.
+    /// The connector for one channel to a paired site with these built-in CAs.
     #[must_use]
-    pub fn for_paired_site(&self) -> Connector {
+    pub fn for_paired_site(&self, other_cas: &[String]) -> Connector {
         Connector {
             tls: self.tls.clone(),
-            is_for_paired_site: true,
+            site: Some(Arc::new(self.tls.site_link(other_cas))),
         }
+    }
+
+    /// What the latest connection to the paired site lacks, if either site has TLS.
+    pub fn weakness(&self) -> Option<Weakness> {
+        self.site_with_tls()?.weakness()
+    }
+
+    fn site_with_tls(&self) -> Option<&Arc<SiteLink>> {
+        let site = self.site.as_ref();
+        site.filter(|site| site.knows_cas() || self.tls.calls_over_tls())
+    }
+
+    /// `None` for plain text.
+    fn plan(&self) -> Result<Option<Outgoing>, rustls::Error> {
+        if self.site.is_none() {
+            return Ok(self.tls.outgoing_to_member());
+        }
+        let Some(site) = self.site_with_tls() else {
+            return Ok(None);
+        };
+        Ok(Some(Outgoing {
+            config: site.begin_handshake()?,
+            is_member: false,
+            may_fall_back: !self.tls.requires_external(),
+        }))
     }
 
     /// Switches to TLS if `status` comes from a member that requires it. A new member has no other
     /// way to learn the mode, because it has no cluster state yet.
     pub fn note_refusal(&self, status: &tonic::Status) {
-        if !self.is_for_paired_site && status.metadata().contains_key(TLS_REQUIRED_HEADER) {
+        if self.site.is_none() && status.metadata().contains_key(TLS_REQUIRED_HEADER) {
             self.tls.note_refusal();
         }
     }
@@ -95,12 +123,7 @@ impl Connector {
         handshake_timeout: Duration,
     ) -> Result<TokioIo<Box<dyn Stream>>, BoxError> {
         let socket = tcp.clone().oneshot(uri.clone()).await?.into_inner();
-        let plan = if self.is_for_paired_site {
-            self.tls.outgoing_to_site()
-        } else {
-            self.tls.outgoing_to_member()
-        };
-        let Some(plan) = plan else {
+        let Some(plan) = self.plan()? else {
             return Ok(boxed(socket));
         };
         let host = without_brackets(uri.host().unwrap_or_default()).to_owned();
@@ -128,6 +151,7 @@ impl Connector {
         // A plain-text server answers with an HTTP/2 frame or closes the connection, so the fallback
         // waits for no timeout.
         if plan.may_fall_back {
+            self.site.iter().for_each(|site| site.note_plain_text());
             return Ok(boxed(tcp.oneshot(uri).await?.into_inner()));
         }
         Err(error.into())

@@ -53,7 +53,7 @@ pub(super) struct External {
     pub(super) paths: [PathBuf; 2],
     /// [`Chain::expiries`], which every status request reads.
     pub(super) expiries: [Option<i64>; 2],
-    /// For calls to other members and to the paired site.
+    /// For calls to other members.
     pub(super) client: Arc<ClientConfig>,
     pub(super) client_auth: bool,
     pub(super) http_client_auth: HttpClientAuth,
@@ -111,7 +111,7 @@ impl External {
     }
 }
 
-fn read(key: &str, path: &Path, problems: &mut Vec<String>) -> Vec<u8> {
+pub(super) fn read(key: &str, path: &Path, problems: &mut Vec<String>) -> Vec<u8> {
     std::fs::read(path).unwrap_or_else(|error| {
         problems.push(format!("{key}: could not read {}: {error}", path.display()));
         Vec::new()
@@ -150,7 +150,7 @@ fn decrypted(pem: Vec<u8>, files: &TlsFiles, problems: &mut Vec<String>) -> Vec<
     }
 }
 
-fn certificates(
+pub(super) fn certificates(
     key: &str,
     path: &Path,
     pem: &[u8],

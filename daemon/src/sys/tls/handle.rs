@@ -15,6 +15,7 @@ use super::files::{External, HttpClientAuth, TlsFiles};
 use super::material::{self, ALPN_H2, Authority, Error, Issuer};
 use super::member::{MEMBER_SERVER_NAME, Member};
 use super::server::{ClientPolicy, Server};
+use super::site::{SiteLink, SourceCas};
 use crate::sys::secret::ClusterSecret;
 
 /// How far TLS with external certificates is in force: `security.tls_mode`.
@@ -186,6 +187,7 @@ pub struct Tls {
     plain_probes: bool,
     member: Option<Arc<Member>>,
     wants_builtin: bool,
+    source_cas: SourceCas,
     shared: Arc<Shared>,
 }
 
@@ -197,6 +199,7 @@ impl Default for Tls {
             plain_probes: false,
             member: None,
             wants_builtin: false,
+            source_cas: SourceCas::default(),
             shared: Shared::new(Current::default()),
         }
     }
@@ -232,6 +235,12 @@ impl Tls {
             plain_probes,
             ..self
         }
+    }
+
+    /// Sets `standby_cluster.ssl_ca`.
+    #[must_use]
+    pub fn with_source_cas(self, source_cas: SourceCas) -> Tls {
+        Tls { source_cas, ..self }
     }
 
     /// Adds the member certificate of `name`. `wants_builtin` is `security.builtin_tls`.
@@ -301,7 +310,7 @@ impl Tls {
 
     /// Whether members verify each other's external certificates.
     pub fn members_use_external(&self) -> bool {
-        self.outgoing_to_site().is_some() && self.builtin_mode() == BuiltInMode::Off
+        self.outgoing_with_external().is_some() && self.builtin_mode() == BuiltInMode::Off
     }
 
     /// Whether `security.tls_mode` requires TLS.
@@ -377,8 +386,19 @@ impl Tls {
         }
     }
 
-    /// How to call the paired site, which shares no cluster secret; `None` for plain text.
-    pub(super) fn outgoing_to_site(&self) -> Option<Outgoing> {
+    /// The trust for one connection to a paired site with these built-in CAs.
+    pub(super) fn site_link(&self, other_cas: &[String]) -> SiteLink {
+        let (external, is_required) = (self.external.clone(), self.requires_external());
+        SiteLink::new(other_cas, &self.source_cas, external, is_required)
+    }
+
+    /// Whether this member calls anyone over TLS.
+    pub(super) fn calls_over_tls(&self) -> bool {
+        self.builtin_mode() != BuiltInMode::Off || self.outgoing_with_external().is_some()
+    }
+
+    /// How to call a member with the external certificates; `None` for plain text.
+    fn outgoing_with_external(&self) -> Option<Outgoing> {
         let external = self.external.as_deref()?;
         (self.mode != TlsMode::Accept).then(|| Outgoing {
             config: Arc::clone(&external.client),
@@ -389,7 +409,7 @@ impl Tls {
 
     /// How to call another member; `None` for plain text.
     pub(super) fn outgoing_to_member(&self) -> Option<Outgoing> {
-        let external = self.outgoing_to_site();
+        let external = self.outgoing_with_external();
         // Until the cluster state enables built-in TLS, some members may support only external TLS.
         let uses_member = self.builtin_mode() != BuiltInMode::Off
             || self.shared.was_refused.load(Ordering::Relaxed)
@@ -444,7 +464,7 @@ mod tests {
             assert_eq!(clone.refuses_plain_text(), refuses, "{mode:?}");
             assert_eq!(clone.expiries().is_empty(), mode == BuiltInMode::Off);
             assert!(clone.allows_plain_probes());
-            assert!(clone.outgoing_to_site().is_none());
+            assert!(clone.outgoing_with_external().is_none());
             assert!(clone.server(Port::Grpc, Some(MEMBER_SERVER_NAME)).is_some());
         }
     }

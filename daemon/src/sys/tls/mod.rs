@@ -12,6 +12,7 @@ mod material;
 mod member;
 mod offer;
 mod server;
+mod site;
 
 pub use chain::{Chain, Defect, Usage};
 pub use connector::{Connector, Stream, TLS_REQUIRED_HEADER, channel};
@@ -21,3 +22,4 @@ pub use handle::{BuiltInMode, BuiltInTls, Changes, Port, Tls, TlsMode};
 pub use material::{ClientCertificate, Error, Issuer};
 pub use offer::Offer;
 pub use server::Server;
+pub use site::{BUILTIN_CA_NAME, SourceCas, Weakness};
