@@ -125,9 +125,11 @@ async fn describe(
         .change_on(None, v1::DescribeSiteRequest {}, call);
     let mut site = site.await.map_err(|error| of_site(label, error))?;
     let lists = [&mut site.peers, &mut site.postgres, &mut site.networks];
-    for (list, given) in lists.into_iter().zip(overrides) {
+    let names = ["peers", "postgres", "networks"];
+    for ((list, name), given) in lists.into_iter().zip(names).zip(overrides) {
         if !given.is_empty() {
             list.clone_from(given);
+            site.overridden.push(name.to_owned());
         }
     }
     Ok(site)

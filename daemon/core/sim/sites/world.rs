@@ -122,6 +122,8 @@ impl World {
                 other_peers: Vec::new(),
                 other_postgres: other_postgres(own),
                 other_networks: Vec::new(),
+                other_cas: Vec::new(),
+                tracking: None,
             },
             term: SiteTerm::default(),
             highest_timeline: TimelineId::FIRST,

@@ -209,6 +209,7 @@ fn site_texts(command: &mut SiteCommand) -> Vec<&mut String> {
         | SiteCommand::RestartHandoff { cause: text, .. }
         | SiteCommand::EndStep { detail: text, .. } => vec![text],
         SiteCommand::ReserveTimelines { .. }
+        | SiteCommand::UpdatePairing { .. }
         | SiteCommand::RecordBackupSettings { .. }
         | SiteCommand::StopPrimary { .. }
         | SiteCommand::RecordFinalPosition { .. }

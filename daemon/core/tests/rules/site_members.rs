@@ -277,6 +277,8 @@ fn superseded_primary_is_killed_even_during_a_clean_shutdown() {
         other_peers: Vec::new(),
         other_postgres: source(),
         other_networks: Vec::new(),
+        other_cas: Vec::new(),
+        tracking: None,
     });
     assert_eq!(a.acts(&serves), Action::StopForDemotion { epoch: EPOCH });
     a.busy = Some(LongOperation {

@@ -48,6 +48,8 @@ fn paired() -> Fixture {
         other_peers: vec!["db1:8009".to_owned()],
         other_postgres: address(OTHER),
         other_networks: Vec::new(),
+        other_cas: Vec::new(),
+        tracking: None,
     });
     fixture
 }

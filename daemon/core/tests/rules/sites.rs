@@ -53,15 +53,15 @@ fn offer(term: SiteTerm, end: WalEnd) -> Offer {
 }
 
 /// The leader of one site, and what it knows about the other.
-struct Site {
-    fixture: Fixture,
+pub struct Site {
+    pub fixture: Fixture,
     other: Option<SiteReport>,
     unchanged_for: Duration,
     without_primary_for: Option<Duration>,
 }
 
 impl Site {
-    fn unpaired(state: ClusterState) -> Site {
+    pub fn unpaired(state: ClusterState) -> Site {
         Site {
             fixture: Fixture::at(state),
             other: None,
@@ -71,7 +71,7 @@ impl Site {
     }
 
     /// A standby cluster with a as its standby leader.
-    fn passive(mode: Mode) -> Site {
+    pub fn passive(mode: Mode) -> Site {
         let mut state = formed(mode);
         state.settings.standby_cluster = Some(remote());
         let (member, why) = (name("a"), String::new());
@@ -82,7 +82,7 @@ impl Site {
     }
 
     /// Pairs the site as the second side, in term 1. The other site is unreachable.
-    fn paired(mut self) -> Site {
+    pub fn paired(mut self) -> Site {
         let is_passive = self.state().settings.standby_cluster.is_some();
         self.must(SiteCommand::Pair {
             pairing: Pairing {
@@ -94,6 +94,8 @@ impl Site {
                 other_peers: Vec::new(),
                 other_postgres: remote(),
                 other_networks: Vec::new(),
+                other_cas: Vec::new(),
+                tracking: None,
             },
             term: term(
                 1,
@@ -109,12 +111,12 @@ impl Site {
         self
     }
 
-    fn state(&mut self) -> &mut ClusterState {
+    pub fn state(&mut self) -> &mut ClusterState {
         &mut self.fixture.state
     }
 
     /// The report of the other site, which becomes reachable in the same term.
-    fn other(&mut self) -> &mut SiteReport {
+    pub fn other(&mut self) -> &mut SiteReport {
         let term = self.fixture.state.site.term.clone();
         self.other.get_or_insert_with(|| SiteReport {
             pairing: "pair".to_owned(),
@@ -155,7 +157,7 @@ impl Site {
         self.seal_all(end(2, 210));
     }
 
-    fn begin_demotion(&mut self, is_switchover: bool) {
+    pub fn begin_demotion(&mut self, is_switchover: bool) {
         self.must(SiteCommand::BeginDemotion {
             id: id(),
             to: remote(),
@@ -164,31 +166,36 @@ impl Site {
         });
     }
 
-    fn stage(&mut self) -> DemotionStage {
+    pub fn stage(&mut self) -> DemotionStage {
         let demotion = self.state().site.demotion.clone();
         demotion.expect("a demotion").stage
+    }
+
+    /// Evaluates a query of the leader's view.
+    pub fn ask<T>(&self, query: impl Fn(&ClusterView) -> T) -> T {
+        let site = SiteView {
+            contact: self
+                .other
+                .as_ref()
+                .map_or(Contact::Unreachable, Contact::Report),
+            unchanged_for: self.unchanged_for,
+            without_primary_for: self.without_primary_for,
+        };
+        self.fixture.with_view(&[], |view| {
+            query(&ClusterView {
+                leading_for: LONG,
+                ended_age: Duration::from_secs(5),
+                site,
+                ..view.clone()
+            })
+        })
     }
 
     /// Applies the leader's commands until it waits or has granted an epoch. Returns the grant, or
     /// the code of the last reason.
     fn run(&mut self) -> Result<Grant, &'static str> {
         for _ in 0..20 {
-            let site = SiteView {
-                contact: self
-                    .other
-                    .as_ref()
-                    .map_or(Contact::Unreachable, Contact::Report),
-                unchanged_for: self.unchanged_for,
-                without_primary_for: self.without_primary_for,
-            };
-            let decided = self.fixture.with_view(&[], |view| {
-                decide_cluster(&ClusterView {
-                    leading_for: LONG,
-                    ended_age: Duration::from_secs(5),
-                    site,
-                    ..view.clone()
-                })
-            });
+            let decided = self.ask(decide_cluster);
             let code = decided.reason().code();
             let Verdict::Propose(command, _) = decided.verdict else {
                 return Err(code);
@@ -201,7 +208,7 @@ impl Site {
         panic!("the leader never stops proposing");
     }
 
-    fn waits(&mut self) -> &'static str {
+    pub fn waits(&mut self) -> &'static str {
         self.run().expect_err("no epoch is granted")
     }
 

@@ -1,6 +1,7 @@
 //! The gRPC service that pairs sites and serves this site's report to the paired one.
 
 use cluster_core::decide::leader::site::site_report;
+use cluster_core::model::site::{ReportVersion, SiteReport};
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -55,7 +56,10 @@ impl v1::sites_server::Sites for SiteService {
             return Err(Status::not_found("this cluster is not paired"));
         };
         let report = || {
-            let report = status.with_view(now, site_report);
+            let report = status.with_view(now, site_report).map(|report| SiteReport {
+                version: ReportVersion::of(&status.state, status.applied_index),
+                ..report
+            });
             serde_json::to_vec(&report).expect("a report has only string keys")
         };
         let (key, is_leader) = (&self.pairing.key, status.raft.is_ready_leader);

@@ -1,14 +1,8 @@
 //! What admits the paired site's servers: the networks in the pairing or, in a pairing of feature
 //! version 4, marked `hba` settings.
 
-use std::net::IpAddr;
-
-use cluster_core::model::cluster::address::Address;
 use cluster_core::model::settings::access::{AccessChange, AccessList};
 use cluster_core::model::{ClusterState, Settings};
-use ipnet::IpNet;
-
-use crate::ops::OpError;
 
 /// The comment that ends each `hba` setting of a pairing of feature version 4.
 const MARKER: &str = " # paired site";
@@ -20,22 +14,6 @@ pub struct ReplicationRoles {
     pub replication: String,
     /// The role for `pg_rewind`.
     pub rewind: String,
-}
-
-/// Validates an entry of the other site's networks, and returns it in CIDR notation or as a host name.
-pub(super) fn network(text: &str) -> Result<String, OpError> {
-    if let Ok(network) = text.parse::<IpNet>() {
-        return Ok(network.trunc().to_string());
-    }
-    if let Ok(address) = text.parse::<IpAddr>() {
-        return Ok(IpNet::from(address).to_string());
-    }
-    match Address::new(text, 1) {
-        Ok(address) if !text.contains(':') => Ok(address.host().to_owned()),
-        Ok(_) | Err(_) => Err(OpError::invalid(format!(
-            "networks: `{text}` is not a network, an address or a host name"
-        ))),
-    }
 }
 
 fn marked_lines(settings: &Settings) -> impl Iterator<Item = (&u32, &String)> {
@@ -74,20 +52,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_networks_addresses_and_host_names_are_admitted() {
-        for (text, expected) in [
-            ("fd00::1", "fd00::1/128"),
-            ("10.2.0.7/16", "10.2.0.0/16"),
-            ("db1.example", "db1.example"),
-        ] {
-            assert_eq!(network(text).expect(text), expected);
-        }
-        for text in ["", "10.0.0.0/33", "all trust #", "db1:5432"] {
-            assert!(network(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
     fn marked_lines_are_protected_until_the_pairing_has_networks() {
         let mut state = ClusterState::default();
         let own = (1, "host all all 10.0.0.0/8 scram-sha-256".to_owned());
@@ -103,6 +67,8 @@ mod tests {
             other_peers: Vec::new(),
             other_postgres: "db1:5432".parse().expect("valid address"),
             other_networks: Vec::new(),
+            other_cas: Vec::new(),
+            tracking: None,
         };
         state.site.pairing = Some(pairing.clone());
         let removal = SettingsChange {

@@ -6,15 +6,14 @@
 mod access;
 mod plan;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Command, feature};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::site::{Contact, Pairing, Side};
-use cluster_core::model::{ClusterState, MemberKind, SettingsChange, TimelineId};
+use cluster_core::model::site::{Contact, Location, Pairing, ReportVersion, Side};
+use cluster_core::model::{ClusterState, MemberName, SettingsChange, TimelineId};
 use cluster_proto::v1;
 
 use super::OpError;
@@ -41,6 +40,9 @@ pub(crate) struct SitePairing {
 impl SitePairing {
     /// What another cluster needs to pair with this one.
     pub(crate) async fn describe(&self) -> Result<v1::SiteDescription, OpError> {
+        // A member that has just started announces its addresses with its first report.
+        self.wait_for(|status| unannounced(&status.state).is_none())
+            .await;
         let status = self.current_status().await?;
         self.description(&status)
     }
@@ -54,7 +56,7 @@ impl SitePairing {
         let status = self.current_status().await?;
         let (state, now) = (&status.state, self.lease.now());
         let own = self.description(&status)?;
-        let (pairing, term) = plan::pairing(&own, &other, &request.pairing_id)?;
+        let (mut pairing, term) = plan::pairing(&own, &other, &request.pairing_id)?;
         let current = state.site.pairing.as_ref();
         if other.pairing.is_none()
             && current.is_some_and(|current| current.other_key != pairing.other_key)
@@ -66,10 +68,15 @@ impl SitePairing {
                 own.cluster, other.cluster
             )));
         }
-        let is_supported = status.with_view(now, |view| {
-            feature::check(feature::DRILLS, state, view.reports)
-        });
-        is_supported.map_err(ProposeError::Rejected)?;
+        let supports =
+            |version| status.with_view(now, |view| feature::check(version, state, view.reports));
+        supports(feature::DRILLS).map_err(ProposeError::Rejected)?;
+        if supports(feature::SITE_CONTINUITY).is_err() {
+            (pairing.other_cas, pairing.tracking) = (Vec::new(), None);
+        }
+        if let Some(current) = current.filter(|current| is_repeated(current, &pairing)) {
+            pairing = current.clone();
+        }
 
         let mut changes = Vec::new();
         if current != Some(&pairing) {
@@ -132,10 +139,16 @@ impl SitePairing {
             checked.map_err(ProposeError::Rejected)?;
         }
         if !dry_run {
+            let before = self.cluster.local_status().state.site.revision;
             for command in commands {
                 self.cluster.propose(command).await?;
             }
-            let applied = self.wait_for(|status| status.state.site.pairing.as_ref() == wanted);
+            // The leader may update a new pairing at once.
+            let applied = self.wait_for(|status| {
+                let site = &status.state.site;
+                site.pairing.as_ref() == wanted
+                    || site.revision > before && site.pairing.is_some() == wanted.is_some()
+            });
             applied.await.ok_or(ProposeError::Unknown)?;
         }
         Ok(v1::SitePairingReply {
@@ -170,23 +183,14 @@ impl SitePairing {
             let text = "the cluster has not formed yet".to_owned();
             return Err(OpError::Unavailable(text));
         };
-        let (mut peers, mut postgres, mut networks) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for facts in topology::members(status, self.lease.now()) {
-            let stored = &facts.member.addresses;
-            let addresses = facts.report.map_or(stored, |report| &report.addresses);
-            peers.push(addresses.peer.clone());
-            if facts.member.kind == MemberKind::Witness {
-                continue;
-            }
-            let Some((host, _)) = topology::host_and_port(&addresses.postgres) else {
-                return Err(OpError::Refused(format!(
-                    "the address of {} in {} is unknown; start or remove that member",
-                    facts.name, identity.name
-                )));
-            };
-            postgres.push(addresses.postgres.clone());
-            networks.insert(host);
+        if let Some(name) = unannounced(state) {
+            return Err(OpError::Refused(format!(
+                "the address of {name} in {} is unknown; start or remove that member",
+                identity.name
+            )));
         }
+        let location = Location::of(state);
+        let version = ReportVersion::of(state, status.applied_index);
         let (pairing, source) = (site.pairing.as_ref(), &state.settings.standby_cluster);
         let highest = state.ledger.highest();
         Ok(v1::SiteDescription {
@@ -195,9 +199,18 @@ impl SitePairing {
             system_identifier: state.system_identifier,
             is_passive: source.is_some(),
             public_key: self.key.public(),
-            peers,
-            postgres,
-            networks: networks.into_iter().collect(),
+            advertised: Some(v1::site_description::Advertised {
+                peers: location.peers.clone(),
+                postgres: location.postgres.clone(),
+                networks: location.networks.clone(),
+                raft_generation: version.generation,
+                applied_index: version.index,
+            }),
+            peers: location.peers,
+            postgres: location.postgres,
+            networks: location.networks,
+            cas: location.cas,
+            overridden: Vec::new(),
             replication_role: roles.replication.clone(),
             rewind_role: roles.rewind.clone(),
             highest_timeline: highest.max(site.reserved_timeline.unwrap_or(highest)).0,
@@ -215,6 +228,28 @@ impl SitePairing {
             }),
         })
     }
+}
+
+/// A database member whose PostgreSQL address is unknown.
+fn unannounced(state: &ClusterState) -> Option<&MemberName> {
+    let mut members = state.databases();
+    let found = members.find(|(_, member)| member.addresses.postgres.is_empty());
+    found.map(|(name, _)| name)
+}
+
+/// Whether `next` differs from `current` only by a later version. A rebuilt site has an earlier one.
+fn is_repeated(current: &Pairing, next: &Pairing) -> bool {
+    let mut next = next.clone();
+    if let (Some(current), Some(next)) = (&current.tracking, &mut next.tracking)
+        && current.version.is_some()
+    {
+        next.version = next.version.min(current.version);
+        // Only an earlier release depends on them.
+        if next.version.is_some() {
+            next.own_endpoints.clone_from(&current.own_endpoints);
+        }
+    }
+    next == *current
 }
 
 /// The command that removes the `hba` settings of an older pairing and switches to `source`, if there

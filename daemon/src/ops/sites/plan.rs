@@ -1,18 +1,14 @@
 //! Derives a site's pairing from the descriptions of both sites. Both sites reach the same result.
 
 use cluster_core::model::ClusterName;
-use cluster_core::model::cluster::address::Address;
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::site::{Pairing, Side, SiteTerm};
+use cluster_core::model::site::{AddressList, Pairing, ReportVersion, Side, SiteTerm, Tracking};
 use cluster_proto::v1::SiteDescription;
 
-use super::access;
 use crate::ops::OpError;
 
 /// The slot for the passive site, unless that already streams through one.
 const DEFAULT_SLOT: &str = "paired_site";
-/// The maximum length of each list of addresses.
-const MAX_ADDRESSES: usize = 64;
 
 /// The pairing of `own`, and the pair's term. `new_id` is used if neither site is paired.
 pub(super) fn pairing(
@@ -40,18 +36,57 @@ pub(super) fn pairing(
         active: side(known.is_none_or(|known| known.is_first_active)),
     };
     let name = other.cluster.parse::<ClusterName>();
-    let networks = other.networks.iter().map(|text| access::network(text));
-    let pairing = Pairing {
+    let mut pairing = Pairing {
         id: id.to_owned(),
         side: side(is_first),
         slot: slot.to_owned(),
         other_name: name.map_err(|error| OpError::invalid(format!("cluster: {error}")))?,
         other_key: other.public_key.clone(),
-        other_peers: other.peers.clone(),
-        other_postgres: servers(&other.postgres, slot)?,
-        other_networks: networks.collect::<Result<_, _>>()?,
+        other_peers: Vec::new(),
+        other_postgres: RemotePrimary {
+            hosts: Vec::new(),
+            port: 0,
+            slot: None,
+        },
+        other_networks: Vec::new(),
+        other_cas: Vec::new(),
+        tracking: Some(tracking(own, other)),
     };
-    Ok((pairing, term))
+    let mut problems = Vec::from_iter(pairing.set_cas(&other.cas).err());
+    let given = [&other.peers, &other.postgres, &other.networks];
+    for (list, addresses) in AddressList::ALL.into_iter().zip(given) {
+        problems.extend(pairing.set_addresses(list, addresses).err());
+    }
+    if problems.is_empty() {
+        Ok((pairing, term))
+    } else {
+        Err(OpError::Invalid(problems))
+    }
+}
+
+fn tracking(own: &SiteDescription, other: &SiteDescription) -> Tracking {
+    let mut tracking = Tracking {
+        own_endpoints: [own.peers.as_slice(), &own.postgres].concat(),
+        ..Tracking::default()
+    };
+    let Some(advertised) = &other.advertised else {
+        return tracking;
+    };
+    tracking.version = Some(ReportVersion {
+        generation: advertised.raft_generation,
+        index: advertised.applied_index,
+    });
+    let lists = [
+        (&other.peers, &advertised.peers),
+        (&other.postgres, &advertised.postgres),
+        (&other.networks, &advertised.networks),
+    ];
+    for (list, (given, advertised)) in AddressList::ALL.into_iter().zip(lists) {
+        if given != advertised || other.overridden.contains(&list.to_string()) {
+            tracking.overridden.insert(list, advertised.clone());
+        }
+    }
+    tracking
 }
 
 fn check_input(other: &SiteDescription, new_id: &str) -> Result<(), OpError> {
@@ -66,19 +101,6 @@ fn check_input(other: &SiteDescription, new_id: &str) -> Result<(), OpError> {
     }
     if i32::try_from(other.highest_timeline).is_err() {
         problems.push("highest_timeline: out of range".to_owned());
-    }
-    for (name, list) in [
-        ("peers", &other.peers),
-        ("postgres", &other.postgres),
-        ("networks", &other.networks),
-    ] {
-        if list.is_empty() || list.len() > MAX_ADDRESSES {
-            problems.push(format!("{name}: expected 1 to {MAX_ADDRESSES} addresses"));
-        }
-    }
-    for peer in &other.peers {
-        let error = peer.parse::<Address>().err();
-        problems.extend(error.map(|error| format!("peers: {error}")));
     }
     if problems.is_empty() {
         Ok(())
@@ -127,20 +149,6 @@ fn conflict(one: &SiteDescription, other: &SiteDescription) -> Option<String> {
         )),
         _ => None,
     }
-}
-
-fn servers(addresses: &[String], slot: &str) -> Result<RemotePrimary, OpError> {
-    let invalid = |text: String| OpError::invalid(format!("postgres: {text}"));
-    let parsed: Result<Vec<Address>, _> = addresses.iter().map(|text| text.parse()).collect();
-    let parsed = parsed.map_err(|error| invalid(error.to_string()))?;
-    let port = parsed.first().map_or(0, Address::port);
-    if parsed.iter().any(|address| address.port() != port) {
-        let text = format!("all servers must use one port: {}", addresses.join(", "));
-        return Err(invalid(text));
-    }
-    let hosts: Vec<&str> = parsed.iter().map(Address::host).collect();
-    let servers = format!("{}:{port} slot={slot}", hosts.join(",")).parse::<RemotePrimary>();
-    servers.map_err(|error| invalid(error.to_string()))
 }
 
 #[cfg(test)]
@@ -202,6 +210,24 @@ mod tests {
     }
 
     #[test]
+    fn replaced_lists_are_recorded_as_overridden() {
+        let mut other = site("b", true);
+        other.advertised = Some(site_description::Advertised {
+            peers: other.peers.clone(),
+            postgres: other.postgres.clone(),
+            networks: vec!["b1".to_owned()],
+            ..Default::default()
+        });
+        other.overridden = vec!["peers".to_owned()];
+        other.networks = ["fd00::1", "10.2.0.7/16", "db1"].map(String::from).into();
+        let (pairing, _) = pairing(&site("a", false), &other, "new").expect("accepted");
+        let networks = ["fd00::1/128", "10.2.0.0/16", "db1"];
+        assert_eq!(pairing.other_networks, networks);
+        let overridden = pairing.tracking.expect("tracked").overridden.into_keys();
+        assert!(overridden.eq([AddressList::Peers, AddressList::Networks]));
+    }
+
+    #[test]
     fn unsuitable_clusters_are_refused() {
         let with = |edit: fn(&mut SiteDescription)| {
             let mut other = site("b", true);
@@ -223,6 +249,10 @@ mod tests {
             (with(|b| b.postgres.push("b3:1".to_owned())), "one port"),
             (with(|b| b.peers.clear()), "peers"),
             (with(|b| b.public_key.clear()), "public_key"),
+            (with(|b| b.networks[0] = "10.0.0.0/33".into()), "networks"),
+            (with(|b| b.networks[0] = "all trust #".into()), "networks"),
+            (with(|b| b.networks[0] = "db1:5432".into()), "networks"),
+            (with(|b| b.cas.push("text".to_owned())), "cas"),
         ] {
             let error = pairing(&site("a", false), &other, "new").expect_err(expected);
             assert!(error.to_string().contains(expected), "{error}");

@@ -19,6 +19,8 @@ pub(crate) fn pair(first: &[u8], second: &[u8]) -> [(SiteKey, Pairing); 2] {
         other_peers: vec!["db1.example:8009".to_owned()],
         other_postgres: "db1.example:5432".parse().expect("a valid address"),
         other_networks: Vec::new(),
+        other_cas: Vec::new(),
+        tracking: None,
     };
     [
         (key(first), pairing(Side::First, second)),

@@ -23,6 +23,9 @@ pub enum SiteCommand {
         highest_timeline: TimelineId,
         by: String,
     },
+    /// Replaces the addresses and CAs of the other site, unless the site's state has changed since
+    /// `revision`.
+    UpdatePairing { revision: u64, pairing: Pairing },
     /// Forgets the other site. The role of this one does not change.
     Unpair { by: String },
     /// Keeps timeline ids up to `highest` from being allocated again.
@@ -111,6 +114,13 @@ impl SiteCommand {
         matches!(self, SiteCommand::Pair { pairing, .. } if !pairing.other_networks.is_empty())
     }
 
+    /// Whether this stores what sites exchange from feature version 10 on.
+    pub(in crate::change) fn stores_exchange(&self) -> bool {
+        matches!(self, SiteCommand::UpdatePairing { .. })
+            || matches!(self, SiteCommand::Pair { pairing, .. }
+                if pairing.tracking.is_some() || !pairing.other_cas.is_empty())
+    }
+
     /// Whether any member may submit the command, as opposed to only the leader's rules.
     pub fn is_request(&self) -> bool {
         match self {
@@ -130,6 +140,7 @@ impl SiteCommand {
                 matches!(step, HandoffStep::Migration | HandoffStep::Protection)
             }
             SiteCommand::ReserveTimelines { .. }
+            | SiteCommand::UpdatePairing { .. }
             | SiteCommand::RecordBackupSettings { .. }
             | SiteCommand::RecordFeatureVersion { .. }
             | SiteCommand::StopPrimary { .. }

@@ -5,6 +5,7 @@
 
 mod demotion;
 mod handoff;
+mod location;
 mod report;
 mod surviving;
 
@@ -20,7 +21,10 @@ use super::wal::timeline::TimelineId;
 
 pub use demotion::{Demotion, DemotionStage, Offer};
 pub use handoff::{Confirmation, Handoff, HandoffStep, StepState};
-pub use report::{Contact, DivergedCopy, Lag, RemoteProbe, RemoteServer, SiteReport, SiteView};
+pub use location::{AddressList, Location, Tracking};
+pub use report::{
+    Contact, DivergedCopy, Lag, RemoteProbe, RemoteServer, ReportVersion, SiteReport, SiteView,
+};
 pub use surviving::{InvalidToken, SurvivingWal};
 
 /// One of the two sites of a pair. It also selects the timeline ids that the site may allocate.
@@ -109,6 +113,12 @@ pub struct Pairing {
     /// Empty in a pairing of feature version 4, which has `hba` settings instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_networks: Vec<String>,
+    /// The certificates of the built-in CAs that the other site trusts, as PEM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_cas: Vec<String>,
+    /// `None` before feature version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tracking: Option<Tracking>,
 }
 
 /// What the next primary of a promoted site must satisfy. Kept until a primary is activated.

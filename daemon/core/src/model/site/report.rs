@@ -1,11 +1,12 @@
-//! What a site observes about the other one. None of it is stored in the Raft log.
+//! What a site observes about the other one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Offer, SiteTerm, WalEnd};
+use super::{Location, Offer, SiteTerm, WalEnd};
+use crate::model::ClusterState;
 use crate::model::ids::MemberName;
 
 /// What a site publishes to its paired site. Only a member with a quorum publishes it.
@@ -41,6 +42,35 @@ pub struct SiteReport {
     /// The lowest feature version that its members report. Absent before version 9.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feature_version: Option<u32>,
+    /// The state that the report was made from.
+    #[serde(skip_serializing_if = "ReportVersion::is_unknown")]
+    pub version: ReportVersion,
+    /// Where the site is. Absent before version 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<Location>,
+}
+
+/// Orders the reports of one site, which arrive late and out of order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReportVersion {
+    /// The Raft generation of the latest quorum recovery, which can lower the index; 0 without one.
+    pub generation: u64,
+    /// The applied log index.
+    pub index: u64,
+}
+
+impl ReportVersion {
+    /// The version of `state`, which was applied up to `index`.
+    pub fn of(state: &ClusterState, index: u64) -> ReportVersion {
+        let recovery = state.quorum_recovery.as_ref();
+        let generation = recovery.map_or(0, |recovery| recovery.generation.0);
+        ReportVersion { generation, index }
+    }
+
+    fn is_unknown(&self) -> bool {
+        *self == ReportVersion::default()
+    }
 }
 
 /// The result of the latest attempts to get the paired site's report.

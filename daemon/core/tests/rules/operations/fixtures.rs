@@ -58,6 +58,8 @@ fn pairing(key: u8) -> Pairing {
         other_peers: Vec::new(),
         other_postgres: remote(),
         other_networks: Vec::new(),
+        other_cas: Vec::new(),
+        tracking: None,
     }
 }
 

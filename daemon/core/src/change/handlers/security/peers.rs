@@ -97,6 +97,8 @@ mod tests {
                 other_peers: vec!["db1.example:8009".to_owned()],
                 other_postgres: "db1.example:5432".parse().expect("a valid address"),
                 other_networks: Vec::new(),
+                other_cas: Vec::new(),
+                tracking: None,
             });
             state
         };

@@ -35,6 +35,9 @@ fn dispatch(
             highest_timeline,
             by,
         } => pairing::pair(state, at, pairing, (term, *highest_timeline), by),
+        SiteCommand::UpdatePairing { revision, pairing } => {
+            pairing::update(state, at, *revision, pairing)
+        }
         SiteCommand::Unpair { by } => pairing::unpair(state, at, by),
         SiteCommand::ReserveTimelines { highest } => Ok(pairing::reserve(state, *highest)),
         SiteCommand::RecordBackupSettings { settings } => {

@@ -1,6 +1,6 @@
 //! Commands that create, update and remove the pairing of two sites.
 
-use super::role::{refused, require_pairing, set_source, set_term};
+use super::role::{BY_CLUSTER, refused, require_pairing, set_source, set_term, stale};
 use crate::change::command::Rejected;
 use crate::change::context::{Applied, EntryContext, changed, record_action};
 use crate::model::replication::slots;
@@ -49,6 +49,40 @@ pub(super) fn pair(
     let text = format!("paired with {}", pairing.other_name);
     record_action(state, at, EventKind::SitePaired, Some(by), text);
     Ok(Applied::Changed)
+}
+
+pub(super) fn update(
+    state: &mut ClusterState,
+    at: EntryContext,
+    revision: u64,
+    pairing: &Pairing,
+) -> Result<Applied, Rejected> {
+    let old = require_pairing(state)?;
+    if state.site.revision != revision {
+        return stale();
+    }
+    // A key rotation does not change the revision.
+    let new = Pairing {
+        other_key: old.other_key.clone(),
+        ..pairing.clone()
+    };
+    let changes = [
+        (old.other_peers != new.other_peers, "peers"),
+        (old.other_postgres != new.other_postgres, "servers"),
+        (old.other_networks != new.other_networks, "networks"),
+        (old.other_cas != new.other_cas, "CAs"),
+    ];
+    let changes: Vec<&str> = changes.iter().filter(|it| it.0).map(|it| it.1).collect();
+    if !changes.is_empty() {
+        let text = format!("{} has changed its {}", old.other_name, changes.join(", "));
+        record_action(state, at, EventKind::SitePaired, None, text);
+    }
+    if state.settings.standby_cluster.as_ref() == Some(&old.other_postgres) {
+        let source = Some(new.other_postgres.clone());
+        set_source(state, at, source, false, BY_CLUSTER);
+    }
+    state.site.pairing = Some(new);
+    Ok(changed(state.site.pairing != Some(old)))
 }
 
 pub(super) fn unpair(

@@ -3,6 +3,7 @@
 mod demotion;
 pub(super) mod gate;
 mod handoff;
+mod location;
 mod report;
 mod survival;
 mod term;
@@ -15,6 +16,7 @@ use crate::decide::verdict::{Verdict, propose};
 pub use demotion::{advance_demotion, probed_obstacle};
 pub use gate::RETURNING_AFTER;
 pub use handoff::advance_handoff;
+pub use location::stale_pairing;
 pub use report::{remote_probe, site_report};
 pub use survival::{
     EstimatedLoss, MemberWal, Survival, UnusableMember, is_source_primary, member_wal, survival,

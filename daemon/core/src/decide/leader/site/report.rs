@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::model::cluster::view::ClusterView;
-use crate::model::site::{DemotionStage, Offer, RemoteProbe, SiteReport, WalEnd};
+use crate::model::site::{
+    DemotionStage, Location, Offer, RemoteProbe, ReportVersion, SiteReport, WalEnd,
+};
 use crate::model::{ClusterState, MemberReport, PostgresStatus};
 
-/// The settings that a handoff copies to a site that has not set them.
-const BACKUP_SETTINGS: [&str; 8] = [
+/// The settings that a promoted site copies unless it has set them. The repository, its copies and
+/// keys belong to one site, and so do drills that interrupt service.
+const BACKUP_SETTINGS: [&str; 17] = [
     "backup_schedule",
     "full_backup_schedule",
     "differential_backup_schedule",
@@ -16,9 +19,18 @@ const BACKUP_SETTINGS: [&str; 8] = [
     "incrementals",
     "keep_window",
     "keep_at_least",
+    "verify_level",
+    "verify_timeout",
+    "rto",
+    "rpo",
+    "backup_age",
+    "verification_age",
+    "restore_drill_schedule",
+    "scrub_schedule",
+    "scrub_rate",
 ];
 
-/// This site's report, or `None` if it is not paired.
+/// This site's report, or `None` if it is not paired. The caller knows its `version`.
 pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
     let (state, site) = (view.state, &view.state.site);
     let is_passive = state.settings.standby_cluster.is_some();
@@ -43,7 +55,17 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
         final_end: final_end(state).filter(|_| is_passive && site.owns_term()),
         backup_settings: backup_settings(state, is_passive),
         feature_version: versions.min().flatten(),
+        version: ReportVersion::default(),
+        location: Some(Location::of(state)),
     })
+}
+
+/// The report of the site that this one is paired with now.
+pub(super) fn other<'a>(view: &ClusterView<'a>) -> Option<&'a SiteReport> {
+    let pairing = view.state.site.pairing.as_ref()?;
+    view.site
+        .other()
+        .filter(|other| other.pairing == pairing.id)
 }
 
 /// The latest probe of the other cluster: of its source by a standby leader, and of the target of a

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use super::location::follow_location;
 use super::propose_site;
+pub(super) use super::report::other;
 use super::report::{most_wal, takeover_obstacle};
 use crate::change::command::SiteCommand;
 use crate::decide::reason::Reason;
@@ -13,14 +15,6 @@ use crate::model::site::{Offer, SiteReport};
 
 /// A new leader waits this long for its members' reports before it refuses an offer.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The report of the site that this one is paired with now.
-pub(super) fn other<'a>(view: &ClusterView<'a>) -> Option<&'a SiteReport> {
-    let pairing = view.state.site.pairing.as_ref()?;
-    view.site
-        .other()
-        .filter(|other| other.pairing == pairing.id)
-}
 
 /// Whether the other site knows this site's term and has no primary left.
 pub(super) fn is_fenced(view: &ClusterView, other: &SiteReport) -> bool {
@@ -84,8 +78,11 @@ fn answer(view: &ClusterView, offer: &Offer) -> Verdict {
     propose_site(refuse, Reason::SiteOfferRefused(obstacle))
 }
 
-/// Records that a lost site has rejoined, and the backup settings of an active one.
+/// Records where the other site is, that a lost one has rejoined, and the settings of an active one.
 pub fn record_other_site(view: &ClusterView) -> Verdict {
+    if let Some(verdict) = follow_location(view) {
+        return verdict;
+    }
     let (state, site) = (view.state, &view.state.site);
     let Some(other) = other(view).filter(|other| other.term == site.term) else {
         return Verdict::Pass;
