@@ -408,6 +408,7 @@ fn first_grant() -> Grant {
         live: Vec::new(),
         reason: Cause::FirstPrimary,
         loss: None,
+        last_write_unix_ms: None,
     }
 }
 

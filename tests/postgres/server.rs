@@ -341,6 +341,12 @@ fn clients_connect_only_while_the_gate_is_open() {
         let (client, connection) = try_app().await?;
         tokio::spawn(connection);
         client.batch_execute("CREATE TABLE mine (i int)").await?;
+        // The first primary of restored or adopted data finds the role.
+        a.run("ALTER ROLE app PASSWORD 'changed'").await?;
+        let verifier = "SELECT rolpassword FROM pg_authid WHERE rolname = 'app'";
+        let changed = a.text(verifier).await?;
+        a.postgres.roles().create().await?;
+        assert_eq!(a.text(verifier).await?, changed, "the password was reset");
         a.postgres.close_gate().await?;
         assert!(try_app().await.is_err());
         client.batch_execute("INSERT INTO mine VALUES (1)").await?;

@@ -84,7 +84,10 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
         "{:#}",
         refused.expect_err("a standby cluster has no primary")
     );
-    ensure!(refused.contains("promote-cluster"), "{refused}");
+    ensure!(
+        refused.contains("site switchover") && !refused.contains("promote-cluster"),
+        "{refused}"
+    );
 
     let put = passive.send(leader, "PUT", "/config", "{}")?;
     ensure!(put.status == 400, "PUT /config promotes: {}", put.body);

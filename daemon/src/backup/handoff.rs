@@ -58,7 +58,7 @@ impl BackupCli {
     }
 }
 
-/// Takes and verifies the first backup after a handoff.
+/// Takes and verifies the first backup of a promoted site.
 #[derive(Clone)]
 pub struct Protector {
     /// Takes backups.
@@ -68,16 +68,16 @@ pub struct Protector {
 }
 
 impl Protector {
-    /// Takes a full backup, verifies it by a test restore, and returns its id and the restore time
+    /// Verifies a backup and the archive after it by a test restore, and returns the restore time
     /// in milliseconds.
     ///
     /// # Errors
-    /// The backup or the test restore failed.
-    pub async fn protect(
+    /// The test restore failed.
+    pub async fn verify(
         &self,
+        stored: Stored,
         settings: &RecoverySettings,
-    ) -> Result<(String, Option<u64>), ProtectionError> {
-        let stored = self.full_backup().await?;
+    ) -> Result<Option<u64>, ProtectionError> {
         let (id, database) = (stored.entry.id, stored.database);
         let settings = RecoverySettings {
             verify_level: VerifyLevel::Start,
@@ -92,18 +92,21 @@ impl Protector {
         let outcome = cli.verify_with(database, &settings, &arguments).await;
         match (outcome.failure(), outcome) {
             (Some(cause), _) => Err(ProtectionError::Verification { id, cause }),
-            (None, BackupOutcome::Verified(verification)) => Ok((id, verification.rto_ms)),
-            (None, _) => Ok((id, None)),
+            (None, BackupOutcome::Verified(verification)) => Ok(verification.rto_ms),
+            (None, _) => Ok(None),
         }
     }
 
-    /// Waits for its turn, because the migration may just have started a scheduled backup.
-    async fn full_backup(&self) -> Result<Stored, BackupError> {
+    /// Takes a full backup, after any other that this member is taking.
+    ///
+    /// # Errors
+    /// The backup failed.
+    pub async fn full_backup(&self) -> Result<Stored, ProtectionError> {
         let deadline = Instant::now() + BUSY_TIMEOUT;
         loop {
             match self.backups.create(ACTOR, RequestedBackupType::Full).await {
                 Err(BackupError::Busy(_)) if Instant::now() < deadline => {}
-                result => return result,
+                result => return Ok(result?),
             }
             tokio::time::sleep(BUSY_RETRY_DELAY).await;
         }

@@ -160,7 +160,7 @@ pub async fn plan(
     notes.extend(ambiguities.iter().map(|text| format!("warning: {text}")));
     let mut durability_reductions = before.durability_warnings(&next);
     if is_promotion {
-        durability_reductions.extend(local_status.with_view(now, site_role::promotion_warning));
+        durability_reductions.extend(local_status.with_view(now, site_role::promotion_warnings));
     }
     Ok(SettingsPlan {
         proposal: Proposal::Settings(command),

@@ -112,7 +112,7 @@ pub(crate) fn switchover(view: &ClusterView, id: RequestId, by: &str) -> Result<
     let mut plan = begin(view, id, to, true, by)?;
     let text =
         "writes stop at this site and resume at the other one; all clients must reconnect there";
-    plan.warnings.push(text.to_owned());
+    plan.warnings.insert(0, text.to_owned());
     Ok(plan)
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn demotion(
             "; if that is already a primary, local commits that never reached it are lost",
         );
     }
-    plan.warnings.push(warning);
+    plan.warnings.insert(0, warning);
     Ok(plan)
 }
 
@@ -239,6 +239,7 @@ fn begin(
     Ok(RolePlan {
         demotion: Some(id),
         changes,
+        warnings: site_role::slot_warning(view).into_iter().collect(),
         notes,
         obstacle,
         target: Some(to),
@@ -252,7 +253,7 @@ pub(crate) fn promotion(view: &ClusterView, id: RequestId, by: &str) -> RolePlan
     let note = required.map(|end| format!("the new primary must have all WAL up to {end}"));
     let by = by.to_owned();
     RolePlan {
-        warnings: site_role::promotion_warning(view).into_iter().collect(),
+        warnings: site_role::promotion_warnings(view),
         notes: note.into_iter().collect(),
         ..RolePlan::new(SiteCommand::Promote { id, required, by })
     }

@@ -3,7 +3,7 @@
 use cluster_core::decide::leader::site::remote_probe;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::site::{Contact, Lag, Pairing, RemoteProbe, SiteState};
+use cluster_core::model::site::{Contact, HandoffStep, Lag, Pairing, RemoteProbe, SiteState};
 use cluster_core::model::{ClusterState, MemberReport, PostgresStatus};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
@@ -26,6 +26,7 @@ pub fn build(local_status: &LocalStatus, now: BootTime) -> v1::SiteStatus {
     let (site, polls) = (&state.site, local_status.other_site.of(state));
     let is_passive = state.settings.standby_cluster.is_some();
     let pairing = site.pairing.as_ref();
+    let failure = |step| Some(state.current_handoff()?.failure(step)?.to_owned());
     local_status.with_view(now, |view| v1::SiteStatus {
         role: role(is_passive),
         term: pairing.map(|_| site.term.number),
@@ -37,7 +38,9 @@ pub fn build(local_status: &LocalStatus, now: BootTime) -> v1::SiteStatus {
         },
         change: change(site),
         diverged_copies: diverged_copies(view),
-        is_unprotected: site.is_unprotected(),
+        is_unprotected: !is_passive && site.is_unprotected(),
+        protection_error: failure(HandoffStep::Protection),
+        migration_error: failure(HandoffStep::Migration),
     })
 }
 
@@ -182,7 +185,12 @@ fn change(site: &SiteState) -> Option<v1::SiteChange> {
     if let Some(handoff) = &site.handoff
         && let Some(step) = handoff.next_step()
     {
-        return Some(of("handoff", Some(step.to_string()), Some(&handoff.by)));
+        let kind = if handoff.is_completion() {
+            "promotion"
+        } else {
+            "handoff"
+        };
+        return Some(of(kind, Some(step.to_string()), Some(&handoff.by)));
     }
     site.promotion.as_ref().map(|_| of("promotion", None, None))
 }

@@ -153,6 +153,7 @@ pub fn formed_state(primary: &str) -> (ClusterState, u64) {
         live: Vec::new(),
         reason: Cause::FirstPrimary,
         loss: None,
+        last_write_unix_ms: None,
     };
     step(&mut state, &mut index, Command::Grant(Box::new(grant)));
     let promoted = Command::Promoted {

@@ -214,9 +214,6 @@ fn every_commit_up_to_the_reported_time_survives_the_seven_steps() -> Result<()>
     let settings = second.get(0, "/config")?.json().to_string();
     ensure!(settings.contains("daily 03:00"), "{settings}");
 
-    for shown in [run_documented(second, "status")?, second.status()?] {
-        ensure!(shown.contains("unprotected"), "{shown}");
-    }
     let shown = run_documented(second, "protect")?;
     ensure!(shown.contains("passed a test restore"), "{shown}");
     for shown in [shown, second.status()?] {

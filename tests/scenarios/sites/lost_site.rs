@@ -102,7 +102,7 @@ fn the_runbook_moves_clients_and_schedules_and_adds_a_passive_site() -> Result<(
     let shown = book.run(second, "clusterctl handoff status", &[])?;
     ensure!(!shown.contains("unprotected"), "{shown}");
     let shown = book.run(second, "clusterctl dr status", &[])?;
-    for words in ["by the handoff", "test restore of the handoff"] {
+    for words in ["after the promotion of this site", "test restore after"] {
         ensure!(shown.contains(words), "{shown}");
     }
 

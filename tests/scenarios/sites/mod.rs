@@ -1,6 +1,7 @@
 //! Two sites: pairing, switchover, handoff and rejoin. Also the recovery of a lost Raft majority.
 
 mod adopted;
+mod continuity;
 mod handoff;
 mod handoff_kills;
 mod history;

@@ -68,7 +68,7 @@ fn lines(status: &v1::Status, site: &v1::SiteStatus) -> Vec<Line> {
         lines.push(("Diverged", text, true));
     }
     if site.is_unprotected {
-        let text = "unprotected: no backup has been verified since the handoff";
+        let text = "unprotected: no backup has been verified since the promotion";
         lines.push(("Protection", text.to_owned(), true));
     }
     lines

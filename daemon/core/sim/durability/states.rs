@@ -482,5 +482,6 @@ fn grant(
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::PrimarySilent,
         loss: None,
+        last_write_unix_ms: None,
     }))
 }

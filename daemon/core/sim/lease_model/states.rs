@@ -216,5 +216,6 @@ fn grant(state: &ClusterState, member: usize) -> Command {
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::PrimarySilent,
         loss: None,
+        last_write_unix_ms: None,
     }))
 }

@@ -105,7 +105,10 @@ fn dispatch(
             by,
         } => {
             site::check_settings(state, change)?;
-            settings::change(state, at, change, *expected, by)
+            let source = state.settings.standby_cluster.clone();
+            let applied = settings::change(state, at, change, *expected, by)?;
+            site::on_settings_change(state, at, source);
+            Ok(applied)
         }
         Command::SetPreset { preset } => settings::set_preset(state, at, *preset),
         Command::SettleLease => Ok(changed(state.previous_lease.take().is_some())),

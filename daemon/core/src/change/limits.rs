@@ -211,6 +211,7 @@ fn site_texts(command: &mut SiteCommand) -> Vec<&mut String> {
         SiteCommand::ReserveTimelines { .. }
         | SiteCommand::UpdatePairing { .. }
         | SiteCommand::RecordBackupSettings { .. }
+        | SiteCommand::RecordSiteOutage { .. }
         | SiteCommand::StopPrimary { .. }
         | SiteCommand::RecordFinalPosition { .. }
         | SiteCommand::Demote { .. }

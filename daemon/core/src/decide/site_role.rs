@@ -1,9 +1,12 @@
 //! Checks an operator's request to change the role of this site, and describes its progress.
 
+use std::collections::BTreeSet;
+
 use super::leader::site::{advance_demotion, remote_probe};
 use super::reason::Reason;
 use super::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
+use crate::model::replication::slots::PermanentSlot;
 use crate::model::replication::standby_cluster::{REMOTE, RemotePrimary};
 use crate::model::site::{Demotion, DemotionStage, SiteReport, WalEnd};
 use crate::model::{ClusterState, MemberName, PostgresStatus, RequestId};
@@ -105,9 +108,14 @@ pub fn omission_problem(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// What an operator must know about the other cluster before promoting this standby cluster. An
-/// unpaired cluster also has the warning of [`crate::model::Settings::durability_warnings`].
-pub fn promotion_warning(view: &ClusterView) -> Option<String> {
+/// What an operator must know before promoting this standby cluster. An unpaired cluster also has
+/// the warning of [`crate::model::Settings::durability_warnings`].
+pub fn promotion_warnings(view: &ClusterView) -> Vec<String> {
+    let warnings = source_warning(view).into_iter();
+    warnings.chain(slot_warning(view)).collect()
+}
+
+fn source_warning(view: &ClusterView) -> Option<String> {
     let remote = view.state.settings.standby_cluster.as_ref()?;
     let Some(pairing) = &view.state.site.pairing else {
         return (source(view) == Source::Primary).then(|| {
@@ -132,6 +140,28 @@ pub fn promotion_warning(view: &ClusterView) -> Option<String> {
     Some(format!(
         "standby_cluster: a member is promoted; {consequence}"
     ))
+}
+
+/// What the operator must know about the logical slots before the other site, or this one, is
+/// promoted.
+pub fn slot_warning(view: &ClusterView) -> Option<String> {
+    let state = view.state;
+    let declared = state.settings.slots.iter();
+    let declared = declared.filter(|(_, slot)| **slot != PermanentSlot::Physical);
+    let primary = state.granted().and_then(|epoch| view.fresh(&epoch.holder));
+    let found = primary.into_iter().flat_map(|report| &report.health.slots);
+    let found = found.filter(|slot| slot.confirmed.is_some());
+    let names: BTreeSet<&str> = declared
+        .map(|(name, _)| name.as_str())
+        .chain(found.map(|slot| slot.name.as_str()))
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "logical slots do not move between sites: {}; unless PostgreSQL has synchronized a \
+             slot to the new primary, its consumer must resynchronize",
+            Vec::from_iter(names).join(", ")
+        )
+    })
 }
 
 /// The paired site's report, if both sites are in the same term.

@@ -85,6 +85,7 @@ pub fn grant(
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::FirstPrimary,
         loss: None,
+        last_write_unix_ms: None,
     }
 }
 

@@ -31,6 +31,7 @@ mod settings;
 mod settings_page;
 mod site_location;
 mod site_members;
+mod site_promotion;
 mod site_role;
 mod sites;
 mod slot_checks;

@@ -21,27 +21,27 @@ use crate::decisions::{Fixture, standby};
 
 const LONG: Duration = Duration::from_secs(100);
 
-fn remote() -> RemotePrimary {
+pub fn remote() -> RemotePrimary {
     "db1:5432".parse().expect("valid address")
 }
 
-fn id() -> RequestId {
+pub fn id() -> RequestId {
     RequestId("r".to_owned())
 }
 
-fn end(timeline: u32, lsn: u64) -> WalEnd {
+pub fn end(timeline: u32, lsn: u64) -> WalEnd {
     WalEnd {
         timeline: TimelineId(timeline),
         lsn: Lsn(lsn),
     }
 }
 
-fn term(number: u64, active: Side) -> SiteTerm {
+pub fn term(number: u64, active: Side) -> SiteTerm {
     let id = format!("t{number}");
     SiteTerm { number, id, active }
 }
 
-fn offer(term: SiteTerm, end: WalEnd) -> Offer {
+pub fn offer(term: SiteTerm, end: WalEnd) -> Offer {
     Offer {
         id: id(),
         sequence: 1,
@@ -125,16 +125,16 @@ impl Site {
         })
     }
 
-    fn accepts(&mut self, command: SiteCommand) -> bool {
+    pub fn accepts(&mut self, command: SiteCommand) -> bool {
         commit(self.state(), Command::Site(Box::new(command))).is_ok()
     }
 
-    fn must(&mut self, command: SiteCommand) {
+    pub fn must(&mut self, command: SiteCommand) {
         must_apply(self.state(), Command::Site(Box::new(command)));
     }
 
     /// Makes a member a standby that has sealed for the next epoch.
-    fn seal(&mut self, member: &str, end: WalEnd) {
+    pub fn seal(&mut self, member: &str, end: WalEnd) {
         let mut own = seal(member, self.state().epoch().next().0, end.lsn.0);
         own.timeline = end.timeline;
         let report = self.fixture.report(member);
@@ -144,14 +144,14 @@ impl Site {
         }
     }
 
-    fn seal_all(&mut self, end: WalEnd) {
+    pub fn seal_all(&mut self, end: WalEnd) {
         for member in ["a", "b", "c"] {
             self.seal(member, end);
         }
     }
 
     /// The primary, a, has stopped, and every member has sealed at 0/D2.
-    fn release(&mut self) {
+    pub fn release(&mut self) {
         let (epoch, member, why) = (Epoch(1), name("a"), Cause::DemoteCluster);
         must_apply(self.state(), Command::Release { epoch, member, why });
         self.seal_all(end(2, 210));
@@ -193,7 +193,7 @@ impl Site {
 
     /// Applies the leader's commands until it waits or has granted an epoch. Returns the grant, or
     /// the code of the last reason.
-    fn run(&mut self) -> Result<Grant, &'static str> {
+    pub fn run(&mut self) -> Result<Grant, &'static str> {
         for _ in 0..20 {
             let decided = self.ask(decide_cluster);
             let code = decided.reason().code();
@@ -212,7 +212,7 @@ impl Site {
         self.run().expect_err("no epoch is granted")
     }
 
-    fn grants(&mut self) -> Grant {
+    pub fn grants(&mut self) -> Grant {
         self.run().expect("an epoch is granted")
     }
 }

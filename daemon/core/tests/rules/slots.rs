@@ -60,7 +60,7 @@ pub fn cdc(is_copy: bool) -> ObservedSlot {
 }
 
 /// Plans the slots once and updates `known`.
-fn plan_slots(
+pub fn plan_slots(
     state: &ClusterState,
     role: Role,
     found: &[ObservedSlot],

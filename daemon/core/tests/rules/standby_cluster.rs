@@ -132,7 +132,8 @@ fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
         by: String::new(),
     };
     let result = commit(&mut state, ask).expect_err("a standby cluster rejects a failover");
-    assert!(result.to_string().contains("promote-cluster"), "{result}");
+    let advice = result.to_string();
+    assert!(advice.contains("site switchover") && !advice.contains("promote-cluster"));
 
     must_apply(&mut state, set(""));
     assert_eq!(state.settings.standby_cluster, None);

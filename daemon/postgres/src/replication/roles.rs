@@ -71,7 +71,8 @@ impl Roles {
         }
     }
 
-    /// Creates or updates the replication and rewind roles, and creates the application's database.
+    /// Creates or updates the replication and rewind roles, and creates the application's role and
+    /// database. In restored or adopted data, an existing application role keeps its password.
     /// Idempotent.
     pub async fn create(&self) -> Result<(), Error> {
         let limit = limits::STATEMENT;
@@ -81,12 +82,10 @@ impl Roles {
         let Some(app) = &self.options.app else {
             return Ok(());
         };
-        session
-            .batch(
-                limit,
-                &self.role_statement(&session, &app.owner, "LOGIN").await?,
-            )
-            .await?;
+        if !role_exists(&session, &app.owner).await? {
+            let statement = self.role_statement(&session, &app.owner, "LOGIN").await?;
+            session.batch(limit, &statement).await?;
+        }
         let existing = session
             .query(
                 limit,
@@ -222,11 +221,8 @@ impl Roles {
         role: &Role,
         attributes: &str,
     ) -> Result<String, Error> {
-        let exists = "SELECT FROM pg_roles WHERE rolname = $1::text::name";
-        let rows = session
-            .query(limits::STATEMENT, exists, &[&role.name])
-            .await?;
-        let verb = if rows.is_empty() { "CREATE" } else { "ALTER" };
+        let exists = role_exists(session, role).await?;
+        let verb = if exists { "ALTER" } else { "CREATE" };
         let name = quote_identifier(&role.name);
         let verifier = quote_literal(&scram_sha_256(role.password.expose().as_bytes()));
         Ok(format!(
@@ -234,4 +230,12 @@ impl Roles {
              {verb} ROLE {name} {attributes} PASSWORD {verifier};"
         ))
     }
+}
+
+async fn role_exists(session: &Session, role: &Role) -> Result<bool, Error> {
+    let query = "SELECT FROM pg_roles WHERE rolname = $1::text::name";
+    let rows = session
+        .query(limits::STATEMENT, query, &[&role.name])
+        .await?;
+    Ok(!rows.is_empty())
 }

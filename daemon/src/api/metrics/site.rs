@@ -20,7 +20,7 @@ pub(super) fn sites(scrape: &mut Scrape, local_status: &LocalStatus, now: BootTi
     );
     scrape.flag(
         "clusterd_site_unprotected",
-        "1 if no backup has been verified since a handoff promoted this site.",
+        "1 if no backup has been verified since the promotion of this site.",
         status.is_unprotected,
     );
     let contact = status.other.as_ref().map(|other| other.contact.as_str());

@@ -1,4 +1,4 @@
-//! Runs the migration and the protection of a handoff on the primary's member.
+//! Runs the migration and the protection of a promoted site on the primary's member.
 //!
 //! Only the outcome is recorded, so after a restart or a failover the step runs again.
 
@@ -9,7 +9,8 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::change::command::SiteCommand;
 use cluster_core::model::backup::restore_time;
-use cluster_core::model::site::HandoffStep;
+use cluster_core::model::cluster::history::stored_text::NOT_TESTED;
+use cluster_core::model::site::{Handoff, HandoffStep};
 use cluster_core::model::{Assignment, ClusterState, Epoch, Settings, SettingsChange, TimelineId};
 use cluster_host::error_chain;
 use tokio::runtime::Handle;
@@ -113,12 +114,12 @@ impl StepRunner {
     async fn complete(&self, step: HandoffStep, job: Job, state: &ClusterState) {
         let result = match step {
             HandoffStep::Migration => self.migrate(job).await,
-            _ => self.protect(&state.settings).await,
+            _ => self.protect(state).await,
         };
         let is_success = result.is_ok();
         let detail = result.unwrap_or_else(|error| error_chain(&error));
         if !is_success {
-            tracing::warn!(%step, cause = detail, "a step of the handoff failed");
+            tracing::warn!(%step, cause = detail, "a step after the promotion of this site failed");
         }
         let end = Command::Site(Box::new(SiteCommand::EndStep {
             step,
@@ -148,6 +149,7 @@ impl StepRunner {
         Ok(format!("{settings}; {hook}"))
     }
 
+    /// Only sets keys that have their default, so a concurrent change of others does not matter.
     async fn copy_backup_settings(&self) -> Result<String, StepError> {
         let state = Arc::clone(&self.cluster.local_status().state);
         let missing = missing_settings(&state.settings, &state.site.other_backup_settings);
@@ -160,7 +162,7 @@ impl StepRunner {
         }
         let command = Command::ChangeSettings {
             change: Box::new(change),
-            expected: Some(state.settings_revision()),
+            expected: None,
             by: "handoff".to_owned(),
         };
         self.cluster.propose(command).await?;
@@ -168,13 +170,34 @@ impl StepRunner {
         Ok(format!("copied {}", keys.join(", ")))
     }
 
-    async fn protect(&self, settings: &Settings) -> Result<String, StepError> {
-        let protector = self.protector.as_ref().ok_or(StepError::NoRepository)?;
-        let (id, rto_ms) = protector.protect(&settings.recovery).await?;
+    async fn protect(&self, state: &ClusterState) -> Result<String, StepError> {
+        let Some(protector) = &self.protector else {
+            if expects_backups(state) {
+                return Err(StepError::NoRepository);
+            }
+            return Ok(format!("{NOT_TESTED}, because backups are not enabled"));
+        };
+        let stored = protector.full_backup().await?;
+        let id = stored.entry.id.clone();
+        if !self.cluster.local_status().own.health.reads_repository {
+            return Ok(format!(
+                "took backup {id}; {NOT_TESTED}, because the primary has no private key"
+            ));
+        }
+        let rto_ms = protector.verify(stored, &state.settings.recovery).await?;
         // `dr status` reads the restore time from this text.
         let restore_time = restore_time::suffix(rto_ms);
         Ok(format!("backup {id} passed a test restore{restore_time}"))
     }
+}
+
+/// Whether the site is unprotected without a repository: after a disaster, or if the other site
+/// took backups. A pair that never had any stays as healthy as it was.
+fn expects_backups(state: &ClusterState) -> bool {
+    let site = &state.site;
+    let copied = missing_settings(&Settings::default(), &site.other_backup_settings);
+    !site.handoff.as_ref().is_some_and(Handoff::is_completion)
+        || copied.iter().any(|it| it.key.ends_with("backup_schedule"))
 }
 
 /// The other site's settings for which this site still has the default.

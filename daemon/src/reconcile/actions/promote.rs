@@ -8,8 +8,9 @@ use cluster_core::change::Command;
 use cluster_core::decide::Reason;
 use cluster_core::decide::sync::standby_names::first_value;
 use cluster_core::model::cluster::view::DurableState;
+use cluster_core::model::site::RoleSetup;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
-use cluster_postgres::ConfigInputs;
+use cluster_postgres::{ConfigInputs, WantedSlot};
 use tokio::time::{sleep, timeout};
 
 use crate::fencing::lease::now;
@@ -46,7 +47,7 @@ impl ActionExecutor {
         start: Lsn,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
-        if replaces_other_member(&self.me, &context.state, epoch)
+        if context.state.replaces_other_primary(&self.me, epoch)
             && !context.cancellable(self.callbacks.pre_promote()).await?
         {
             return self.refuse(epoch).await;
@@ -63,7 +64,7 @@ impl ActionExecutor {
             sync_names,
             ..self.sealed_config(&context.state)
         };
-        let wanted = wanted_slots(&self.me, &context.state, &[], &BTreeMap::new());
+        let wanted = slots_of_new_primary(&self.me, &context.state);
         // Configuring a sealed standby and creating its slots promotes nothing, so neither waits
         // for the durable write.
         let (used, armed, configured, slots, dropped) = tokio::join!(
@@ -143,7 +144,7 @@ impl ActionExecutor {
         has_slots: bool,
         state: &ClusterState,
     ) -> (ActionOutcome, bool) {
-        let prepared = if has_slots && has_roles(state, epoch) {
+        let prepared = if has_slots && state.role_setup(epoch) == RoleSetup::Nothing {
             self.prepared(epoch, state)
         } else {
             match self.prepare(epoch, state).await {
@@ -255,14 +256,14 @@ impl ActionExecutor {
         epoch: Epoch,
         state: &ClusterState,
     ) -> Result<ActionOutcome, Error> {
-        if !has_roles(state, epoch) {
-            self.postgres
-                .roles()
-                .create()
-                .await
-                .map_err(failed_to("create the roles"))?;
-        }
-        let wanted = wanted_slots(&self.me, state, &[], &BTreeMap::new());
+        let roles = self.postgres.roles();
+        let created = match state.role_setup(epoch) {
+            RoleSetup::Nothing => Ok(()),
+            RoleSetup::MemberRoles => roles.apply().await,
+            RoleSetup::AllRoles => roles.create().await,
+        };
+        created.map_err(failed_to("create the roles"))?;
+        let wanted = slots_of_new_primary(&self.me, state);
         self.postgres
             .slots()
             .apply(&wanted)
@@ -293,17 +294,16 @@ impl ActionExecutor {
     }
 }
 
-/// Whether the previous epoch had a different primary. A restart in place does not run
-/// `pre_promote`.
-fn replaces_other_member(me: &MemberName, state: &ClusterState, epoch: Epoch) -> bool {
-    let mut entries = state.ledger.entries.iter().rev();
-    let before = entries.find(|entry| entry.epoch < epoch);
-    before.is_some_and(|entry| entry.member != *me)
-}
-
-/// Whether an earlier primary was promoted and so created the roles. The first epoch may have been
-/// lost before that.
-fn has_roles(state: &ClusterState, epoch: Epoch) -> bool {
-    let mut entries = state.ledger.entries.iter();
-    entries.any(|entry| entry.epoch < epoch && entry.fork.is_some())
+/// The slots that must exist before the first checkpoint: those of the members, and that of the
+/// paired site, which has yet to follow this primary.
+fn slots_of_new_primary(me: &MemberName, state: &ClusterState) -> Vec<WantedSlot> {
+    let mut wanted = wanted_slots(me, state, &[], &BTreeMap::new());
+    let of_site = state.site.pairing.as_ref().map(|pairing| &pairing.slot);
+    let of_site = of_site.filter(|name| state.settings.slots.contains_key(*name));
+    wanted.extend(of_site.map(|name| WantedSlot {
+        name: name.clone(),
+        reached: None,
+        is_for_primary: false,
+    }));
+    wanted
 }

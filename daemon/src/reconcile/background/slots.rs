@@ -166,6 +166,10 @@ impl BackgroundTasks {
                 );
             })
             .ok();
+        // A backup has no slots, but their consumers may have used them in the former cluster.
+        if !self.postgres.options().bootstrap.restore.is_empty() && !file.exists() {
+            stored = None;
+        }
         let mut tick = interval(CHECK_INTERVAL);
         // A pass may wait this long for a checkpoint, or for the creation of a slot.
         self.findings.require_check(SLOT_UNUSABLE, CHECKPOINT_LIMIT);

@@ -107,15 +107,6 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
              active site's primary; until then, a promotion may lose any amount of data",
         ));
     }
-    if site.is_unprotected {
-        problems.push(problem(
-            "site-unprotected",
-            "",
-            "This site is unprotected",
-            "no backup has been verified since the handoff",
-            "complete the protection step (see `clusterctl handoff status`)",
-        ));
-    }
     for copy in &site.diverged_copies {
         problems.push(problem(
             "site-diverged-copy",

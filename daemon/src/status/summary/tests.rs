@@ -229,7 +229,7 @@ fn site_problems_are_listed_once_with_their_remedies() {
         is_unprotected: true,
         ..Default::default()
     });
-    let codes = ["site-unreachable", "site-unprotected", "site-diverged-copy"];
+    let codes = ["site-unreachable", "site-diverged-copy", "site-unprotected"];
     assert_verdict(&status, "degraded", &codes);
 
     // The verdict is the same if only another member has lost the link.
@@ -247,6 +247,34 @@ fn site_problems_are_listed_once_with_their_remedies() {
     }];
     let summary = assert_verdict(&status, "unavailable", &["site-unconfirmed"]);
     assert!(summary.problems[0].remedy.contains("site confirm-active"));
+}
+
+#[test]
+fn a_passive_site_names_the_handoff_only_when_the_active_one_is_silent() {
+    let mut status = cluster(&[]);
+    status.standby_cluster = Some("upstream:5432".to_owned());
+    status.members[0].set_role(v1::Role::StandbyLeader);
+    status.members[2].state = "unknown".to_owned();
+    status.site = Some(v1::SiteStatus {
+        role: "passive".to_owned(),
+        lag: Some(v1::SiteLag {
+            unknown_cause: Some("the cause".to_owned()),
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
+    let codes = ["active-site-lost", "site-lag-unknown"];
+    let remedy = assert_verdict(&status, "degraded", &codes).problems[0]
+        .remedy
+        .clone();
+    let command = "then run `clusterctl handoff database --members n1,n2`";
+    assert!(remedy.contains("power it off") && remedy.contains(command));
+
+    status.site.as_mut().unwrap().other = Some(v1::PairedSite {
+        contact: "reachable".to_owned(),
+        ..Default::default()
+    });
+    assert_verdict(&status, "degraded", &codes[1..]);
 }
 
 #[test]

@@ -213,7 +213,8 @@ fn from_event(event: &v1::Event, objectives: Objectives) -> Option<Entry> {
         EventKind::VerifyCompleted => (true, "schedule"),
         EventKind::VerifyFailed => (false, "schedule"),
         EventKind::HandoffStepCompleted
-            if stored_text::handoff_step(text) == Some(HandoffStep::Protection) =>
+            if stored_text::handoff_step(text) == Some(HandoffStep::Protection)
+                && stored_text::is_test_restore(text) =>
         {
             (true, "handoff")
         }

@@ -41,7 +41,9 @@ pub(super) fn find(records: &Records, objectives: Objectives, now_unix_ms: u64) 
             let time = format_timestamp(last_commit);
             change.notes.push(format!("commits until {time} survived"));
             // The lost site was still working at its last surviving commit.
-            if Verdict::of(outage, objectives.rto_ms) != Verdict::Missed {
+            if outage.measurement().is_none()
+                && Verdict::of(outage, objectives.rto_ms) != Verdict::Missed
+            {
                 outage = promoted
                     .checked_sub(last_commit)
                     .map_or(outage, Estimate::AtMost);

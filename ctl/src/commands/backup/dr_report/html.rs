@@ -23,12 +23,14 @@ const ENTRY_COLUMNS: [&str; 8] = [
 const DEFINITIONS: [(&str, &str); 5] = [
     (
         "Recovery time",
-        "For a failover, the time from the last known write until the next primary accepted \
-         clients, including detection. For a restore test, the time until the first answered query.",
+        "For a failover or a site operation, the time from the last known write until the next \
+         primary accepted clients, including detection. Between sites it depends on their clocks. For a restore test, the time until the first answered query.",
     ),
     (
         "Data loss",
-        "The period of commits that was lost, or would have been. It is zero only if that is proven.",
+        "The period of commits that was lost, or would have been. It is zero only if that is proven. \
+         After a disaster it is at most the time since the last surviving write, provided that the \
+         lost hosts were fenced first.",
     ),
     (
         "At least, at most",

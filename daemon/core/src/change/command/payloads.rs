@@ -81,4 +81,8 @@ pub struct Grant {
     pub reason: Cause,
     /// A description of the possible data loss, if any.
     pub loss: Option<String>,
+    /// In a site promotion or quorum recovery: the time of the last write that survives, in Unix
+    /// milliseconds on the former primary's clock. Display only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_write_unix_ms: Option<u64>,
 }

@@ -106,6 +106,8 @@ pub enum SiteCommand {
     CancelHandoff { by: String },
     /// Records that every member supports this feature version.
     RecordFeatureVersion { version: u32 },
+    /// Records the time without writes that the other site measured when it began `term`.
+    RecordSiteOutage { term: SiteTerm, outage_ms: u64 },
 }
 
 impl SiteCommand {
@@ -116,8 +118,10 @@ impl SiteCommand {
 
     /// Whether this stores what sites exchange from feature version 10 on.
     pub(in crate::change) fn stores_exchange(&self) -> bool {
-        matches!(self, SiteCommand::UpdatePairing { .. })
-            || matches!(self, SiteCommand::Pair { pairing, .. }
+        matches!(
+            self,
+            SiteCommand::UpdatePairing { .. } | SiteCommand::RecordSiteOutage { .. }
+        ) || matches!(self, SiteCommand::Pair { pairing, .. }
                 if pairing.tracking.is_some() || !pairing.other_cas.is_empty())
     }
 
@@ -143,6 +147,7 @@ impl SiteCommand {
             | SiteCommand::UpdatePairing { .. }
             | SiteCommand::RecordBackupSettings { .. }
             | SiteCommand::RecordFeatureVersion { .. }
+            | SiteCommand::RecordSiteOutage { .. }
             | SiteCommand::StopPrimary { .. }
             | SiteCommand::RecordFinalPosition { .. }
             | SiteCommand::Demote { .. }

@@ -5,7 +5,7 @@ use crate::model::cluster::history::stored_text;
 use crate::model::wal::ledger::LedgerEntry;
 use crate::model::{Cause, ClusterState, Epoch, EpochState, Lsn, MemberKind, MemberName, Phase};
 
-use super::{standby_cluster, sync_quorum};
+use super::{site, standby_cluster, sync_quorum};
 use crate::change::command::{Grant, Rejected};
 use crate::change::context::{Applied, EntryContext, epoch_state_mut, member_mut, record_history};
 
@@ -60,6 +60,7 @@ pub(in crate::change) fn grant(
         standby_cluster::check_no_demotion(state)?;
     }
     sync_quorum::check_grant(state, grant)?;
+    site::on_grant(state, grant.epoch);
     state.standby_leader = None;
     state.missing_told = None;
     state.last_quorum = grant.first_quorum.id;
@@ -94,6 +95,9 @@ pub(in crate::change) fn grant(
         Some(&grant.member),
         stored_text::encode_grant(&grant.reason, grant.loss.as_deref()),
     );
+    if let Some((entry, last_write)) = state.history.last_mut().zip(grant.last_write_unix_ms) {
+        entry.outage_ms = at.unix_ms.checked_sub(last_write);
+    }
     Ok(Applied::Changed)
 }
 

@@ -68,13 +68,18 @@ pub(in crate::change) fn reset_ledger(
 
 /// Checks that this cluster may have a primary, which a standby cluster may not.
 pub(in crate::change) fn check_own_primary(state: &ClusterState) -> Result<(), Rejected> {
-    match &state.settings.standby_cluster {
-        None => Ok(()),
-        Some(remote) => Err(Rejected::Refused(format!(
-            "this is a standby cluster of {remote} and has no primary (promote it with \
-             `clusterctl promote-cluster`)"
-        ))),
-    }
+    let Some(remote) = &state.settings.standby_cluster else {
+        return Ok(());
+    };
+    let planned = match &state.site.pairing {
+        Some(pairing) => format!("run `clusterctl site switchover` on {}", pairing.other_name),
+        None => "pair the sites and run `clusterctl site switchover` on the active one".to_owned(),
+    };
+    Err(Rejected::Refused(format!(
+        "this is a standby cluster of {remote} and has no primary; to make this site active \
+         without losing data, {planned}; to move the standby leader, run `clusterctl maintenance \
+         on MEMBER`"
+    )))
 }
 
 /// Checks that this site is not being demoted.

@@ -52,7 +52,7 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
     let up = voters.filter(|(name, _)| reachable(view, name).is_some());
     let (up, total) = (up.count(), view.voters.len());
     let has_quorum = up > total / 2;
-    let mut of_cluster = vec![("quorum", quorum(up, total))];
+    let mut of_cluster = vec![("quorum", quorum(view, up, total))];
     if has_quorum && view.state.settings.standby_cluster.is_none() {
         let primary = primary(view);
         let has_primary = primary == Outcome::Passed;
@@ -97,7 +97,7 @@ fn fault(view: &ClusterView, name: &MemberName, problem: Problem) -> Outcome {
     }
 }
 
-fn quorum(up: usize, total: usize) -> Outcome {
+fn quorum(view: &ClusterView, up: usize, total: usize) -> Outcome {
     let majority = total / 2 + 1;
     let count = format!("{up} of {total} voters reachable");
     let no_spare = format!("{count}; losing one more stops writes");
@@ -109,7 +109,7 @@ fn quorum(up: usize, total: usize) -> Outcome {
     } else if up < majority {
         Outcome::Failed(problem(
             format!("no quorum: {count}, {majority} needed"),
-            "start the other voters; if they are running, check the network, TLS and cluster_secret",
+            lost_quorum_remedy(view),
         ))
     } else if up > majority {
         Outcome::Passed
@@ -119,6 +119,25 @@ fn quorum(up: usize, total: usize) -> Outcome {
         let remedy = "run at least three voters; one may be a witness (`clusterctl members add`)";
         Outcome::Warning(problem(no_spare, remedy))
     }
+}
+
+/// This member cannot tell lost hosts from a partition, so the commands have a precondition.
+fn lost_quorum_remedy(view: &ClusterView) -> String {
+    let state = view.state;
+    let lost = state.members.keys();
+    let lost = lost.filter(|name| reachable(view, name).is_none());
+    let lost: Vec<&str> = lost.map(MemberName::as_str).collect();
+    let mut text = format!(
+        "start the other voters; if they are running, check the network, TLS and cluster_secret. \
+         Only if they are lost for good: power them off, then run `clusterctl recover --lost {} \
+         --fenced`",
+        lost.join(",")
+    );
+    if let (Some(pairing), None) = (&state.site.pairing, &state.settings.standby_cluster) {
+        let name = &pairing.other_name;
+        text += &format!(", or stop this site and run `clusterctl handoff database` on {name}");
+    }
+    text
 }
 
 fn primary(view: &ClusterView) -> Outcome {

@@ -9,6 +9,7 @@ use crate::model::MemberName;
 use crate::model::backup::run::{BackupOutcome, BackupRun, MAX_RUN_ATTEMPTS, RunKind};
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::job::JobId;
+use crate::model::site::HandoffStep;
 
 use super::runner::{self, CopyJob, copy_cost};
 use super::snapshots::UNREACHABLE_LIMIT;
@@ -48,7 +49,10 @@ fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
         .is_some_and(|epoch_state| epoch_state.is_activated);
     // A new leader has only its own report at first and would always choose itself.
     let has_all_reports = view.leading_for >= view.fresh_within();
-    if view.state.pause.is_some() || !is_open || !has_all_reports {
+    // The first backup of a promoted site is the parent of the scheduled one.
+    let handoff = view.state.site.handoff.as_ref();
+    let is_protecting = handoff.is_some_and(|it| it.is_running(HandoffStep::Protection));
+    if view.state.pause.is_some() || !is_open || !has_all_reports || is_protecting {
         return Verdict::Pass;
     }
     let Some(due_unix_ms) = due_time(view, kind) else {

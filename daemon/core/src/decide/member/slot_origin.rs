@@ -25,6 +25,13 @@ pub(super) fn possible_creators<'a>(view: &SlotsView<'a>, name: &str) -> BTreeSe
         .collect()
 }
 
+/// Whether the slot was in the settings before the data came from another cluster, where its
+/// consumer may have used it.
+pub(super) fn is_inherited(state: &ClusterState, name: &str) -> bool {
+    let first = state.inherited_before();
+    first.is_some_and(|first| defined_in(state, name) < first)
+}
+
 /// The epoch in which the slot was last added to the settings, or 0 if that is no longer recorded.
 fn defined_in(state: &ClusterState, name: &str) -> Epoch {
     let mut changes = state.settings_log.windows(2);

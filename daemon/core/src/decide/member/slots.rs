@@ -12,7 +12,7 @@ use crate::model::replication::slots::{
 use crate::model::settings::Role;
 use crate::model::{ClusterState, Lsn, MemberName};
 
-use super::slot_origin::possible_creators;
+use super::slot_origin::{is_inherited, possible_creators};
 pub use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
 use super::{slot_copies, slot_sync};
 
@@ -62,9 +62,14 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
             found.is_some_and(|existing| existing.matches_definition(wanted)),
         );
         let is_logical = *wanted != PermanentSlot::Physical;
-        let is_ours = !view.has_native_sync && is_logical && view.cannot_decode.is_none();
+        let is_passive = view.state.settings.standby_cluster.is_some();
+        let is_ours =
+            !view.has_native_sync && is_logical && view.cannot_decode.is_none() && !is_passive;
+        known.was_made |=
+            is_logical && view.role == Role::Primary && is_inherited(view.state, name);
         let (step, trouble) = match view.role {
             Role::Primary => on_primary(view, (name, wanted), found, known),
+            Role::Standby if is_logical && is_passive => on_passive_site(view, found, &mut plan),
             Role::Standby if is_ours => {
                 let slot = (name, wanted);
                 let trouble = slot_copies::on_standby(view, slot, found, &mut known, &mut plan);
@@ -199,6 +204,24 @@ fn on_primary(
         Some(_) => return (None, None),
     };
     (None, Some(trouble))
+}
+
+/// Drops a logical slot from the time when this site was active, once the site follows the other's
+/// history. The other site has not retained the catalog rows that the slot needs, so its consumer
+/// could silently miss changes. Only a copy that PostgreSQL synchronizes stays valid.
+fn on_passive_site(
+    view: &SlotsView,
+    found: Option<&ObservedSlot>,
+    plan: &mut SlotPlan,
+) -> SlotDecision {
+    let has_followed = view.state.ledger.entries.is_empty();
+    let Some(stale) = found.filter(|slot| has_followed && slot.logical.is_some() && !slot.is_copy)
+    else {
+        return (None, None);
+    };
+    plan.unfinished.push(stale.name.clone());
+    let step = (!stale.is_active).then(|| SlotStep::Drop(stale.name.clone()));
+    (step, None)
 }
 
 fn physical_on_standby(view: &SlotsView, name: &str) -> SlotDecision {

@@ -4,6 +4,7 @@
 
 use super::restore_time;
 use super::run::{BackupOutcome, RunKind};
+use crate::model::cluster::history::stored_text;
 use crate::model::cluster::state::{ClusterState, HISTORY_KEPT};
 use crate::model::site::{HandoffStep, StepState};
 use crate::model::{Estimate, Progress};
@@ -123,7 +124,7 @@ pub fn objectives(
                 _ if verified_at != scheduled_at && verified_at == manually_verified_unix_ms => {
                     "on request".to_owned()
                 }
-                _ if verified_at != scheduled_at => "by the handoff".to_owned(),
+                _ if verified_at != scheduled_at => "after the promotion of this site".to_owned(),
                 Some(run) => format!("by {}", run.backup_member),
                 None => "no scheduled verification has succeeded".to_owned(),
             },
@@ -223,7 +224,9 @@ fn failover_objective(state: &ClusterState, now_unix_ms: u64) -> Objective {
 fn handoff_test_restore(state: &ClusterState) -> Option<(u64, &str)> {
     let steps = &state.site.handoff.as_ref()?.steps;
     match steps.get(&HandoffStep::Protection)? {
-        StepState::Done { at_unix_ms, detail } => Some((*at_unix_ms, detail.as_str())),
+        StepState::Done { at_unix_ms, detail } => {
+            stored_text::is_test_restore(detail).then_some((*at_unix_ms, detail.as_str()))
+        }
         StepState::Running { .. } | StepState::Failed { .. } => None,
     }
 }
@@ -232,7 +235,8 @@ fn handoff_test_restore(state: &ClusterState) -> Option<(u64, &str)> {
 fn last_restore(state: &ClusterState, handoff: Option<(u64, &str)>) -> Option<(Measured, String)> {
     let handoff = handoff.and_then(|(at_unix_ms, detail)| {
         let ms = restore_time::parse(detail)?;
-        let description = "test restore of the handoff, until the first answered query";
+        let description =
+            "test restore after the promotion of this site, until the first answered query";
         Some((Measured::Took { ms, at_unix_ms }, description.to_owned()))
     });
     let both = last_scheduled_restore(state).into_iter().chain(handoff);

@@ -102,7 +102,7 @@ pub struct Confirmation {
     pub last_commit_unix_ms: Option<u64>,
 }
 
-/// A handoff.
+/// A handoff, or the last three steps of one, with which every other promotion of a site ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Handoff {
@@ -128,6 +128,19 @@ impl Handoff {
     /// Whether `step` has succeeded.
     pub fn is_done(&self, step: HandoffStep) -> bool {
         matches!(self.steps.get(&step), Some(StepState::Done { .. }))
+    }
+
+    /// Whether it only completes a site switchover or `promote-cluster`.
+    pub fn is_completion(&self) -> bool {
+        self.confirmation.is_none() && self.is_done(HandoffStep::Promotion)
+    }
+
+    /// Why the last attempt of `step` failed, if it did.
+    pub fn failure(&self, step: HandoffStep) -> Option<&str> {
+        match self.steps.get(&step)? {
+            StepState::Failed { cause, .. } => Some(cause),
+            StepState::Running { .. } | StepState::Done { .. } => None,
+        }
     }
 
     /// Whether `step` is in progress.

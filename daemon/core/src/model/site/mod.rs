@@ -6,6 +6,7 @@
 mod demotion;
 mod handoff;
 mod location;
+mod origin;
 mod report;
 mod surviving;
 
@@ -14,6 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::epoch::Epoch;
 use super::ids::{ClusterName, RequestId};
 use super::replication::standby_cluster::RemotePrimary;
 use super::wal::lsn::Lsn;
@@ -22,6 +24,7 @@ use super::wal::timeline::TimelineId;
 pub use demotion::{Demotion, DemotionStage, Offer};
 pub use handoff::{Confirmation, Handoff, HandoffStep, StepState};
 pub use location::{AddressList, Location, Tracking};
+pub use origin::RoleSetup;
 pub use report::{
     Contact, DivergedCopy, Lag, RemoteProbe, RemoteServer, ReportVersion, SiteReport, SiteView,
 };
@@ -169,6 +172,13 @@ pub struct SiteState {
     /// because a member may be unreachable during a handoff.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feature_version: Option<u32>,
+    /// The first epoch since this site last followed another cluster. Earlier primaries were not
+    /// its own, although the ledger does not list them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promoted_in: Option<Epoch>,
+    /// The time without writes with which the current term began, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outage_ms: Option<u64>,
 }
 
 impl SiteState {
@@ -207,7 +217,7 @@ impl SiteState {
         self.confirmation().is_some() && handoff.is_some_and(|handoff| handoff.is_frozen)
     }
 
-    /// Whether a handoff has promoted this site and no backup has been verified since.
+    /// Whether this site was promoted and no backup has been verified since.
     pub fn is_unprotected(&self) -> bool {
         self.handoff.as_ref().is_some_and(|handoff| {
             handoff.is_done(HandoffStep::Promotion) && !handoff.is_done(HandoffStep::Protection)

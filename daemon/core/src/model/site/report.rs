@@ -42,6 +42,9 @@ pub struct SiteReport {
     /// The lowest feature version that its members report. Absent before version 9.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feature_version: Option<u32>,
+    /// See [`super::SiteState::outage_ms`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outage_ms: Option<u64>,
     /// The state that the report was made from.
     #[serde(skip_serializing_if = "ReportVersion::is_unknown")]
     pub version: ReportVersion,

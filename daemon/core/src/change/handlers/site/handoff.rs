@@ -37,7 +37,12 @@ fn set_step(state: &mut ClusterState, step: HandoffStep, to: StepState) {
     }
 }
 
-fn start(state: &mut ClusterState, at: EntryContext, step: HandoffStep, by: Option<&str>) {
+pub(super) fn start(
+    state: &mut ClusterState,
+    at: EntryContext,
+    step: HandoffStep,
+    by: Option<&str>,
+) {
     let (at_unix_ms, attempt) = (at.unix_ms, at.index);
     let running = StepState::Running {
         at_unix_ms,
@@ -169,7 +174,7 @@ pub(super) fn begin_step(
         HandoffStep::Reprovisioning | HandoffStep::Migration | HandoffStep::Protection => {
             if !is_promoted {
                 return refused(
-                    "no handoff has promoted this site (see `clusterctl handoff status`)",
+                    "this site has not been promoted (see `clusterctl handoff status`)",
                 );
             }
         }

@@ -1,5 +1,6 @@
 //! Commands that pair two sites and change their roles.
 
+mod completion;
 mod demotion;
 mod handoff;
 mod pairing;
@@ -8,8 +9,9 @@ mod role;
 
 use crate::change::command::{Rejected, SiteCommand};
 use crate::change::context::{Applied, EntryContext, changed, record_action};
-use crate::model::site::HandoffStep;
 use crate::model::{ClusterState, EventKind, SettingsChange};
+
+pub(in crate::change) use completion::{on_activation, on_grant, on_settings_change};
 
 pub(in crate::change) fn apply(
     state: &mut ClusterState,
@@ -47,6 +49,9 @@ fn dispatch(
         SiteCommand::RecordFeatureVersion { version } => {
             let before = state.site.feature_version.replace(*version);
             Ok(changed(before != Some(*version)))
+        }
+        SiteCommand::RecordSiteOutage { term, outage_ms } => {
+            completion::record_outage(state, term, *outage_ms)
         }
         SiteCommand::ConfirmActive { by } => pairing::confirm_active(state, at, by),
         SiteCommand::DiscardDiverged { by } => {
@@ -91,19 +96,6 @@ fn dispatch(
             handoff::restart(state, at, *revision, cause)
         }
         SiteCommand::CancelHandoff { by } => handoff::cancel(state, at, by),
-    }
-}
-
-/// A primary accepts writes, which ends a promotion of the site.
-pub(in crate::change) fn on_activation(state: &mut ClusterState, at: EntryContext) {
-    state.site.opens_without_asking = false;
-    if state.site.promotion.take().is_none() {
-        return;
-    }
-    state.site.revision = at.index;
-    let handoff = state.site.handoff.as_ref();
-    if handoff.is_some_and(|handoff| handoff.is_running(HandoffStep::Promotion)) {
-        handoff::promoted(state, at);
     }
 }
 

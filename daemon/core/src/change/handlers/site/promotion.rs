@@ -7,7 +7,7 @@ use super::role::{
 };
 use crate::change::command::Rejected;
 use crate::change::context::{Applied, EntryContext, changed, record_action};
-use crate::model::cluster::history::stored_text::SITE_SWITCHOVER;
+use crate::model::cluster::history::stored_text::{LOSSLESS, SITE_SWITCHOVER};
 use crate::model::site::{DemotionStage, Offer, Promotion, SiteTerm, WalEnd};
 use crate::model::{ClusterState, EventKind, RequestId};
 
@@ -81,7 +81,10 @@ pub(super) fn force(
         is_other_fenced: false,
     };
     become_active(state, at, promotion, true, by);
-    let text = format!("promoted in place of {}", pairing.other_name);
+    let mut text = format!("promoted in place of {}", pairing.other_name);
+    if required.is_some() && state.tracks_promotions() {
+        text += LOSSLESS;
+    }
     record_action(state, at, EventKind::SitePromotion, Some(by), text);
     Ok(Applied::Changed)
 }

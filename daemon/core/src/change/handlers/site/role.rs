@@ -98,7 +98,7 @@ pub(super) fn become_active(
 
 pub(super) fn set_term(state: &mut ClusterState, term: SiteTerm) {
     state.site.term = term;
-    state.site.refused_offers = 0;
+    (state.site.refused_offers, state.site.outage_ms) = (0, None);
 }
 
 /// Begins a term of this site without the consent of the other, which is fenced when it learns of it.

@@ -1,7 +1,7 @@
 //! Builds the grant for the chosen candidate: its timeline and first synchronous quorum.
 
-use crate::change::Command;
 use crate::change::command::Grant;
+use crate::change::{Command, feature};
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_quorum;
@@ -87,7 +87,29 @@ fn make_grant(
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason,
         loss,
+        last_write_unix_ms: last_write(view, &chosen.seal),
     }
+}
+
+/// The last write in the WAL with which a promoted site or a recovered cluster continues. No
+/// member has seen the former primary stop, so the outage is measured from this time.
+fn last_write(view: &ClusterView, chosen: &SealReport) -> Option<u64> {
+    let state = view.state;
+    if !state.is_site_promotion() && state.open_recovery().is_none() {
+        return None;
+    }
+    feature::check(feature::SITE_CONTINUITY, state, view.reports).ok()?;
+    let times = state.databases().filter_map(|(name, _)| {
+        let report = view.fresh(name)?;
+        let PostgresStatus::Standby(standby) = &report.postgres else {
+            return None;
+        };
+        let commit = report.health.last_commit.as_deref();
+        let commit = commit.filter(|commit| commit.end.timeline == chosen.timeline);
+        let time = commit.and_then(|commit| commit.last_commit_unix_ms);
+        (standby.timeline == chosen.timeline).then_some(time.max(standby.replayed_at_unix_ms))?
+    });
+    times.max()
 }
 
 /// A timeline id that no member is known to have used. A server that was promoted manually has a

@@ -1,7 +1,7 @@
 //! The leader rule that completes or fails the steps of a handoff.
 //!
-//! Operators start the steps, or ask in advance for the promotion. The primary's daemon runs the
-//! migration and the protection.
+//! Operators start the steps up to the promotion, or ask for it in advance. The primary's daemon runs
+//! the migration and the protection.
 
 use std::time::Duration;
 
@@ -190,6 +190,11 @@ fn deprovisioning(view: &ClusterView) -> Progress {
         )),
         _ => Progress::Waiting(format!("{name} has not stopped its primary"), FENCE_TIMEOUT),
     }
+}
+
+/// Whether every standby follows the primary, with synchronous replication as configured.
+pub(super) fn is_reprovisioned(view: &ClusterView) -> bool {
+    matches!(reprovisioning(view), Progress::Done(_))
 }
 
 fn reprovisioning(view: &ClusterView) -> Progress {

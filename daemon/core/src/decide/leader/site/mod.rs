@@ -1,5 +1,6 @@
 //! Leader rules for sites: terms, planned demotions and handoffs.
 
+mod completion;
 mod demotion;
 pub(super) mod gate;
 mod handoff;
@@ -13,6 +14,7 @@ use crate::change::command::SiteCommand;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::{Verdict, propose};
 
+pub use completion::complete_promotion;
 pub use demotion::{advance_demotion, probed_obstacle};
 pub use gate::RETURNING_AFTER;
 pub use handoff::advance_handoff;

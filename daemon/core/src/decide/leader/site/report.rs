@@ -52,6 +52,7 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
         is_changing_role: site.is_changing_role(),
         offer: offer(state),
         refused_offers: site.refused_offers,
+        outage_ms: site.outage_ms,
         final_end: final_end(state).filter(|_| is_passive && site.owns_term()),
         backup_settings: backup_settings(state, is_passive),
         feature_version: versions.min().flatten(),

@@ -43,7 +43,8 @@ pub struct HistoryEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// For an activation: the milliseconds since the previous primary was last known to accept
-    /// writes. Only feature version 5 and later store it.
+    /// writes. Only feature version 5 and later store it. Version 10 also stores it for the grant
+    /// of a site promotion or quorum recovery, and for the demotion of a paired site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage_ms: Option<u64>,
 }

@@ -21,6 +21,14 @@ impl Estimate {
         ms.map_or(Estimate::Unknown, Estimate::Measured)
     }
 
+    /// The measurement, but not a bound.
+    pub fn measurement(self) -> Option<u64> {
+        match self {
+            Estimate::Measured(ms) => Some(ms),
+            Estimate::AtLeast(_) | Estimate::AtMost(_) | Estimate::Unknown => None,
+        }
+    }
+
     /// The measurement or the bound.
     pub fn ms(self) -> Option<u64> {
         match self {

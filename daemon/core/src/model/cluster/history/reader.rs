@@ -79,6 +79,8 @@ struct Reader {
     has_overrides: bool,
     /// Whether the current primary has acknowledged a commit without a synchronous standby.
     had_bypass: bool,
+    /// The time of the last write that survives the open promotion of the site or quorum recovery.
+    last_write_unix_ms: Option<u64>,
 }
 
 impl Reader {
@@ -213,6 +215,14 @@ impl Reader {
                 _ => Estimate::Unknown,
             };
         }
+        if let Some(ms) = entry.outage_ms {
+            self.last_write_unix_ms
+                .get_or_insert(entry.at_unix_ms.saturating_sub(ms));
+            // The operator has fenced the former primary by now.
+            if change.loss == Estimate::Unknown {
+                change.loss = Estimate::AtMost(ms);
+            }
+        }
         self.open = Some(change);
     }
 
@@ -228,11 +238,17 @@ impl Reader {
             at_unix_ms: entry.at_unix_ms,
             epoch: entry.epoch,
         });
-        change.outage = match entry.outage_ms {
-            Some(ms) if change.kind.is_unplanned() => Estimate::Measured(ms),
+        let since_last_write = self.last_write_unix_ms;
+        let since_last_write = since_last_write.and_then(|at| entry.at_unix_ms.checked_sub(at));
+        change.outage = match (entry.outage_ms, since_last_write) {
+            (Some(ms), _) if change.kind.is_unplanned() => Estimate::Measured(ms),
+            (_, Some(ms)) => Estimate::Measured(ms),
             _ => change.elapsed(entry.at_unix_ms),
         };
+        // A bound that follows from the last surviving write does not rely on replication.
+        let is_bounded = since_last_write.is_some() && change.loss != NO_LOSS;
         if had_bypass
+            && !is_bounded
             && matches!(
                 change.kind,
                 ChangeKind::Failover | ChangeKind::QuorumRecovery
@@ -261,12 +277,26 @@ impl Reader {
         }
     }
 
-    /// This site does not learn when the other one accepts writes, so the outage is unknown.
+    /// Only a paired site learns when the other one accepts writes, and adds the outage to `entry`.
     fn demoted(&mut self, entry: &HistoryEntry, progress: Progress) {
         let began = self.demotion.take();
-        let mut change = began.unwrap_or_else(|| self.begin(Cause::DemoteCluster, entry));
+        // `promote-cluster` at the other site has ended the outage that `demote-cluster` began.
+        let continued = self.found.pop_if(|last| {
+            entry.kind() == Some(EventKind::SiteSuperseded)
+                && began.is_none()
+                && (last.kind, last.outage) == (ChangeKind::Demotion, Estimate::Unknown)
+                && last.loss == NO_LOSS
+        });
+        let loss = continued.as_ref().map(|demotion| demotion.loss);
+        let change = began.or(continued);
+        let mut change = change.unwrap_or_else(|| self.begin(Cause::DemoteCluster, entry));
         change.notes.push(entry.reason.clone());
-        (change.progress, change.loss) = (progress, recorded_loss(entry));
+        change.progress = progress;
+        change.outage = Estimate::measured(entry.outage_ms);
+        change.loss = match (loss.unwrap_or(recorded_loss(entry)), entry.outage_ms) {
+            (Estimate::Unknown, Some(ms)) => Estimate::AtMost(ms),
+            (loss, _) => loss,
+        };
         self.found.push(change);
     }
 
@@ -276,6 +306,7 @@ impl Reader {
     }
 
     fn close(&mut self, progress: Progress) {
+        self.last_write_unix_ms = None;
         if let Some(mut change) = self.open.take() {
             change.progress = progress;
             if progress != Progress::Completed {

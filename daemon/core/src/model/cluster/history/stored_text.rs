@@ -16,6 +16,8 @@ pub(crate) const OVERRIDES_ENDED: &str = "no synchronous_commit override";
 pub const CANCELLED_BY: &str = "cancelled by ";
 /// Begins the error of a handoff whose test restore failed.
 pub const NOT_VERIFIED: &str = "could not verify";
+/// Occurs in the result of a protection that ended without a test restore.
+pub const NOT_TESTED: &str = "no test restore";
 
 pub(crate) fn encode_grant(cause: &Cause, loss: Option<&str>) -> String {
     loss.map_or_else(
@@ -25,7 +27,7 @@ pub(crate) fn encode_grant(cause: &Cause, loss: Option<&str>) -> String {
 }
 
 /// The cause of a grant, and the possible data loss.
-pub(super) fn grant(text: &str) -> (Cause, Option<&str>) {
+pub(crate) fn grant(text: &str) -> (Cause, Option<&str>) {
     let (cause, loss) = text.split_once(MAY_BE_LOST).unzip();
     (Cause::from_text(cause.unwrap_or(text)), loss)
 }
@@ -76,6 +78,11 @@ pub(super) fn has_overrides(text: &str) -> bool {
 /// The step of a handoff that completed or failed. `None` for a cancellation.
 pub fn handoff_step(text: &str) -> Option<HandoffStep> {
     text.split_once(": ")?.0.parse().ok()
+}
+
+/// Whether the result of a protection is that of a test restore.
+pub fn is_test_restore(text: &str) -> bool {
+    !text.contains(NOT_TESTED)
 }
 
 /// Whether a handoff failed in its test restore.

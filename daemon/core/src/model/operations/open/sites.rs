@@ -56,7 +56,12 @@ pub(super) fn handoff(state: &ClusterState) -> Option<Operation> {
     };
     let is_granted = state.site.promotion.is_some() && state.standby_leader.is_none();
     let kind = Kind::Handoff(phase);
-    let operation = Operation::new(kind, &handoff.id, "handoff", step.into(), next)
+    let text = if handoff.is_completion() {
+        "completion of the site promotion"
+    } else {
+        "handoff"
+    };
+    let operation = Operation::new(kind, &handoff.id, text, step.into(), next)
         .started(&handoff.by, handoff.at_unix_ms)
         .awaiting_operator(running.is_none());
     Some(operation.cancellable(phase != HandoffPhase::Promoted && !is_granted))

@@ -1,0 +1,80 @@
+//! Whether a primary continues a database that another cluster has served.
+//!
+//! The ledger cannot tell, because it is as empty for a promoted standby cluster as for a new one.
+
+use crate::change::feature::SITE_CONTINUITY;
+use crate::model::cluster::history::EventKind;
+use crate::model::cluster::history::stored_text;
+use crate::model::{Cause, ClusterState, Epoch, Incarnation, MemberName};
+
+/// What a new primary must do about the roles in its configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoleSetup {
+    /// An earlier primary of this cluster, or of the paired site, has created them.
+    Nothing,
+    /// The database comes from a source that may lack the replication and rewind roles.
+    MemberRoles,
+    /// The cluster is new, so the application's role and database may be missing too.
+    AllRoles,
+}
+
+impl ClusterState {
+    /// Whether every member is recorded to support [`SITE_CONTINUITY`]. Released commands may then
+    /// change the fields of that version.
+    pub fn tracks_promotions(&self) -> bool {
+        self.site.feature_version >= Some(SITE_CONTINUITY)
+    }
+
+    /// The first epoch since this site last followed another cluster.
+    pub fn promoted_in(&self) -> Option<Epoch> {
+        if self.tracks_promotions() {
+            return self.site.promoted_in;
+        }
+        // During an upgrade, only the history has it.
+        let mut grants = self.history.iter().rev();
+        let grant = grants.find(|entry| {
+            entry.kind() == Some(EventKind::Granted)
+                && stored_text::grant(&entry.reason).0 == Cause::PromoteCluster
+        });
+        grant.map(|entry| entry.epoch)
+    }
+
+    /// The first epoch after the data was last taken over from another cluster, by a promotion or
+    /// from a snapshot.
+    pub fn inherited_before(&self) -> Option<Epoch> {
+        let restored = self.origin.as_ref().map(|_| Epoch::NONE.next());
+        self.promoted_in().or(restored)
+    }
+
+    /// What the primary of `epoch` must do about the roles. An earlier epoch may have been lost
+    /// before its promotion.
+    pub fn role_setup(&self, epoch: Epoch) -> RoleSetup {
+        let mut entries = self.ledger.entries.iter();
+        if entries.any(|entry| entry.epoch < epoch && entry.fork.is_some()) {
+            return RoleSetup::Nothing;
+        }
+        match (self.promoted_in(), &self.site.pairing) {
+            (Some(_), Some(_)) => RoleSetup::Nothing,
+            (Some(_), None) => RoleSetup::MemberRoles,
+            (None, _) => RoleSetup::AllRoles,
+        }
+    }
+
+    /// Whether another server may have been primary since `member` last was, so that `pre_promote`
+    /// must fence it. A grant that was never promoted, as after a veto, has replaced nothing.
+    pub fn replaces_other_primary(&self, member: &MemberName, epoch: Epoch) -> bool {
+        let promoted_in = self.promoted_in();
+        let own = promoted_in.unwrap_or(Epoch::NONE)..epoch;
+        let earlier = self.ledger.entries.iter().rev();
+        for entry in earlier.filter(|entry| own.contains(&entry.epoch)) {
+            // The epochs that a quorum recovery adds have an unknown holder.
+            if entry.member != *member || entry.incarnation == Incarnation(0) {
+                return true;
+            }
+            if entry.fork.is_some() {
+                return false;
+            }
+        }
+        promoted_in.is_some()
+    }
+}
