@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::model::cluster::view::ConfiguredUpstream;
@@ -71,10 +71,13 @@ pub struct BuiltInUse {
     pub(crate) serves: AtomicBool,
     /// The CAs against which other members are verified.
     pub(crate) verifies: AtomicBool,
+    /// The CAs of the paired site.
+    pub(crate) paired: Mutex<Option<SourceAuthority>>,
 }
 
 impl BuiltInUse {
-    pub(crate) fn set(&self, serves: bool, verifies: bool) {
+    pub(crate) fn set(&self, serves: bool, verifies: bool, paired: Option<SourceAuthority>) {
+        *crate::lock(&self.paired) = paired;
         self.serves.store(serves, Ordering::Release);
         self.verifies.store(verifies, Ordering::Release);
     }

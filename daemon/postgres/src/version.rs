@@ -33,6 +33,11 @@ impl Major {
         self.0 >= 14
     }
 
+    /// libpq compares an IP address with the `iPAddress` entries of a certificate.
+    pub fn verifies_ip_addresses(self) -> bool {
+        self.0 >= 15
+    }
+
     /// `allow_alter_system` exists.
     pub fn has_allow_alter_system(self) -> bool {
         self.0 >= 17

@@ -2,6 +2,7 @@
 //! reports that to the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +12,10 @@ use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::tls::TlsCommand;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::security::tls::{Installed, TlsMode, TlsState};
+use cluster_core::model::site::{AddressList, Pairing};
 use cluster_core::model::{Addresses, ClusterState, MemberName, NodeId};
 use cluster_host::clock::now_unix_ms;
-use cluster_postgres::{BuiltInCertificates, Postgres};
+use cluster_postgres::{BuiltInCertificates, Major, Postgres};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -209,6 +211,10 @@ impl CertificateInstaller {
             return Ok(Some(false));
         };
         let mut wanted = BuiltInCertificates::default();
+        if let Some(pairing) = &state.site.pairing {
+            wanted.paired = pairing.server_cas();
+            wanted.checks_paired_names = are_names_verifiable(state, pairing, postgres.major());
+        }
         let mut skips_postgres = false;
         if saved.mode != TlsMode::Off {
             if progress.supports_ssl.is_none() {
@@ -272,6 +278,24 @@ impl CertificateInstaller {
     }
 }
 
+/// Whether the paired site's certificates name the hosts to which this site connects, in a form that
+/// libpq checks. Its CA alone already proves that a server is one of its members.
+fn are_names_verifiable(state: &ClusterState, pairing: &Pairing, major: Major) -> bool {
+    let advertised = &pairing.other_postgres;
+    let source = state
+        .settings
+        .standby_cluster
+        .as_ref()
+        .unwrap_or(advertised);
+    let is_named = |host: &String| {
+        advertised.hosts.contains(host)
+            && (major.verifies_ip_addresses() || host.parse::<IpAddr>().is_err())
+    };
+    pairing.server_cas().is_some()
+        && pairing.uses_advertised(AddressList::Postgres)
+        && source.hosts.iter().all(is_named)
+}
+
 /// The names under which clients reach this member.
 fn host_names(me: &MemberName, addresses: &Addresses) -> Vec<String> {
     let advertised = [
@@ -286,4 +310,36 @@ fn host_names(me: &MemberName, addresses: &Addresses) -> Vec<String> {
     let local = [me.as_str(), "localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let names: BTreeSet<String> = advertised.chain(local).collect();
     names.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_core::model::site::{ReportVersion, Tracking};
+
+    use super::*;
+
+    #[test]
+    fn names_are_checked_only_if_the_certificates_have_them() {
+        let [(_, mut pairing), _] = crate::peer::site::tests::pair(b"one", b"two");
+        let tracking = Tracking {
+            version: Some(ReportVersion::default()),
+            ..Tracking::default()
+        };
+        (pairing.other_cas, pairing.tracking) = (vec!["CA".to_owned()], Some(tracking.clone()));
+        let mut state = ClusterState::default();
+        assert!(are_names_verifiable(&state, &pairing, Major(13)));
+
+        pairing.other_postgres = "10.0.0.1:5432".parse().unwrap();
+        assert!(!are_names_verifiable(&state, &pairing, Major(14)));
+        assert!(are_names_verifiable(&state, &pairing, Major(15)));
+
+        state.settings.standby_cluster = "proxy:5432".parse().ok();
+        assert!(!are_names_verifiable(&state, &pairing, Major(15)));
+        state.settings.standby_cluster = None;
+        pairing.tracking = Some(Tracking {
+            overridden: [(AddressList::Postgres, Vec::new())].into(),
+            ..tracking
+        });
+        assert!(!are_names_verifiable(&state, &pairing, Major(15)));
+    }
 }

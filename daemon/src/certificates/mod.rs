@@ -5,6 +5,7 @@ pub mod checks;
 pub mod expiry;
 mod installer;
 mod saved;
+pub mod site_link;
 
 pub use authority::{Error, Issued, Signer, create_authority};
 pub use installer::CertificateInstaller;

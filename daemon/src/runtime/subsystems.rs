@@ -263,6 +263,12 @@ impl Subsystems<'_> {
             self.store.clone(),
             Arc::clone(&self.findings),
         ));
+        self.io_runtime.spawn(crate::certificates::site_link::watch(
+            self.config.postgres.clone(),
+            tls.clone(),
+            self.status.subscribe(),
+            Arc::clone(&self.findings),
+        ));
         let server = self.server.as_ref();
         let installer = crate::certificates::CertificateInstaller {
             me: self.config.name.clone(),

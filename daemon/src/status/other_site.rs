@@ -8,6 +8,7 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::site::{Contact, Pairing, SiteReport};
 
 use crate::peer::site::PollError;
+use crate::sys::tls::Weakness;
 
 /// An older report is only displayed; no decision uses it.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
@@ -21,6 +22,8 @@ pub struct OtherSite {
     pub last: Option<ReceivedSiteReport>,
     /// Why the latest poll failed, if it did.
     pub error: Option<PollError>,
+    /// Why its connection was not verified, if it succeeded without that.
+    pub weakness: Option<Weakness>,
     /// When a report last had a known lag, in Unix milliseconds. Display only.
     pub lag_known_unix_ms: Option<u64>,
 }

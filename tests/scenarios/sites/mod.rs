@@ -13,4 +13,5 @@ mod rejoin;
 mod switchover;
 mod switchover_kills;
 mod timeline_gaps;
+mod tls;
 mod warm;

@@ -19,6 +19,7 @@ fn location(hosts: &[&str]) -> Location {
         postgres: with(":5432"),
         networks: with(""),
         cas: Vec::new(),
+        has_own_ssl: false,
     }
 }
 

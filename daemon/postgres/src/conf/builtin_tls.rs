@@ -10,10 +10,13 @@ use super::conninfo::TRUSTED_FILE;
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{BuiltInUse, ConfigInputs, SourceAuthority};
 use crate::supervisor::ServerProcess;
-use crate::{ConfigFiles, Error, Postgres, durable_file};
+use crate::{ConfigFiles, Error, Postgres, durable_file, lock};
 
 /// The certificate and its key share a file, so that a renewal replaces both at once.
 const SERVER_FILE: &str = "builtin-server.pem";
+/// The paired site's CAs, without and with a check of host names. The name records the choice for
+/// the next daemon process.
+const PAIRED_FILES: [(&str, bool); 2] = [("paired-ca.crt", false), ("paired-ca-names.crt", true)];
 /// A user who sets one of these parameters manages the server's certificate.
 const PARAMETERS: [&str; 3] = ["ssl", "ssl_cert_file", "ssl_key_file"];
 /// A clone holds the change lock for as long as it runs.
@@ -26,6 +29,10 @@ pub struct BuiltInCertificates {
     pub server: Option<String>,
     /// The CAs against which other members' servers are verified; `None` to verify nothing.
     pub trusted: Option<String>,
+    /// The CAs against which the paired site's servers are verified, and nothing else.
+    pub paired: Option<String>,
+    /// Whether that site's certificates must also name the host.
+    pub checks_paired_names: bool,
 }
 
 impl ConfigFiles {
@@ -36,14 +43,28 @@ impl ConfigFiles {
     /// Continues to use the files that an earlier daemon process installed.
     pub(crate) fn load_builtin_tls(&self) {
         let exists = |name: &str| self.state_dir.join(name).exists();
+        let paired = PAIRED_FILES.into_iter().find(|(name, _)| exists(name));
+        let paired = paired.map(|file| self.paired_authority(file));
         self.builtin_use()
-            .set(exists(SERVER_FILE), exists(TRUSTED_FILE));
+            .set(exists(SERVER_FILE), exists(TRUSTED_FILE), paired);
+    }
+
+    fn paired_authority(&self, (name, checks_names): (&str, bool)) -> SourceAuthority {
+        let file = self.state_dir.join(name);
+        SourceAuthority { file, checks_names }
+    }
+
+    /// Whether the paired site's CAs are installed.
+    pub fn verifies_paired_site(&self) -> bool {
+        lock(&self.builtin_use().paired).is_some()
     }
 
     /// Whether any file of the built-in CA is installed.
     pub fn has_builtin_tls(&self) -> bool {
         let used = self.builtin_use();
-        used.serves.load(Ordering::Acquire) || used.verifies.load(Ordering::Acquire)
+        used.serves.load(Ordering::Acquire)
+            || used.verifies.load(Ordering::Acquire)
+            || self.verifies_paired_site()
     }
 
     /// Whether installing `wanted` may change `primary_conninfo`, which restarts the WAL receiver.
@@ -81,9 +102,18 @@ impl ConfigFiles {
 }
 
 impl crate::PostgresOptions {
-    /// The CAs of the other cluster, if any are known.
+    /// The CAs of the other cluster, if any are known. Those of a pairing follow its rotations, so
+    /// they replace the configured ones.
     pub fn source_authority(&self) -> Option<SourceAuthority> {
-        self.replication_tls.source.clone()
+        let tls = &self.replication_tls;
+        let paired = lock(&tls.builtin.paired).clone();
+        paired.or_else(|| tls.source.clone())
+    }
+
+    /// Whether connections to the other cluster verify its certificates.
+    pub fn verifies_source(&self) -> bool {
+        let sslmode = self.replication_tls.sslmode.as_deref();
+        self.source_authority().is_some() || matches!(sslmode, Some("verify-ca" | "verify-full"))
     }
 
     /// The `ssl_cert_file` and `ssl_ca_file` that the server would load, if `pending` were added to
@@ -134,9 +164,15 @@ impl Postgres {
         };
         // A file exists for as long as the configuration names it.
         let (mut needed, mut obsolete) = (Vec::new(), Vec::new());
+        let [mut paired, mut unused] = PAIRED_FILES;
+        if wanted.checks_paired_names {
+            std::mem::swap(&mut paired, &mut unused);
+        }
         for (name, text) in [
             (SERVER_FILE, &wanted.server),
             (TRUSTED_FILE, &wanted.trusted),
+            (paired.0, &wanted.paired),
+            (unused.0, &None),
         ] {
             match text {
                 Some(text) => needed.push((self.state_dir().join(name), text.clone())),
@@ -150,9 +186,13 @@ impl Postgres {
                 .try_for_each(|(path, text)| durable_file::write(path, text.as_bytes(), owner))
         })
         .await??;
+        let paired = wanted
+            .paired
+            .is_some()
+            .then(|| self.config().paired_authority(paired));
         self.config()
             .builtin_use()
-            .set(wanted.server.is_some(), wanted.trusted.is_some());
+            .set(wanted.server.is_some(), wanted.trusted.is_some(), paired);
         // Every start writes the configuration.
         if matches!(
             self.postmaster().process().await?,

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::lineage::Lineage;
 use crate::conf::conninfo;
-use crate::{Error, Remote, Sessions, limits, sql, tool};
+use crate::{Error, Remote, Sessions, SourceAuthority, limits, sql, tool};
 
 /// The timeout of the first query, which includes libpq's `connect_timeout`.
 const CONNECT_LIMIT: Duration = Duration::from_secs(4);
@@ -37,6 +37,8 @@ pub struct RemoteStatus {
 
 /// A connection to a remote server. Dropping it disconnects.
 pub struct RemoteSession {
+    /// The CAs against which the server was verified.
+    authority: Option<SourceAuthority>,
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
@@ -47,11 +49,17 @@ pub struct RemoteSession {
 }
 
 impl Remote {
+    /// Whether a new session would verify its server as this one did.
+    pub fn is_current(&self, session: &RemoteSession) -> bool {
+        session.authority == self.options.source_authority()
+    }
+
     /// Starts connecting to a server as the replication role.
     ///
     /// # Errors
     /// psql could not be started.
     pub fn open_session(&self, host: &str, port: u16) -> Result<RemoteSession, Error> {
+        let authority = self.options.source_authority();
         let connection = conninfo::probe(&self.options, self.major, host, port);
         let mut command = tool::command(&self.tools.program("psql"), self.owner);
         command
@@ -67,6 +75,7 @@ impl Remote {
         let pipes = child.stdin.take().zip(child.stdout.take());
         let (input, output) = pipes.ok_or_else(|| failed(std::io::ErrorKind::BrokenPipe.into()))?;
         Ok(RemoteSession {
+            authority,
             child,
             input,
             output: BufReader::new(output),

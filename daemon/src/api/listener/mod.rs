@@ -160,4 +160,6 @@ async fn stopped(mut shutdown: watch::Receiver<bool>) {
 }
 
 #[cfg(test)]
+mod site_tests;
+#[cfg(test)]
 mod tests;

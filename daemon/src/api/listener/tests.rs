@@ -17,7 +17,7 @@ use super::{Connection, Listener};
 use crate::sys::secret::ClusterSecret;
 use crate::sys::tls::{self, BuiltInMode, BuiltInTls, Port, Tls};
 
-const LIMIT: Duration = Duration::from_secs(20);
+pub(super) const LIMIT: Duration = Duration::from_secs(20);
 
 fn member(name: &str, wants_builtin: bool) -> Tls {
     let secret = ClusterSecret::new(b"the secret of this cluster");
@@ -40,7 +40,7 @@ async fn name_the_caller(Extension(connection): Extension<Connection>) -> axum::
     Status::permission_denied(name.unwrap_or_else(|| "plain".to_owned())).into_http::<Body>()
 }
 
-async fn listen(tls: &Tls) -> (SocketAddr, watch::Sender<bool>) {
+pub(super) async fn listen(tls: &Tls) -> (SocketAddr, watch::Sender<bool>) {
     let socket = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = socket.local_addr().expect("bound");
     let (stop, shutdown) = watch::channel(false);
@@ -54,7 +54,7 @@ fn channel(address: SocketAddr, tls: &Tls) -> Channel {
     tls::channel(endpoint, LIMIT, Some(&tls.client()))
 }
 
-async fn call(channel: &Channel) -> Status {
+pub(super) async fn call(channel: &Channel) -> Status {
     let mut client = PeerClient::new(channel.clone());
     let answer = Box::pin(client.renew(v1::RenewRequest::default())).await;
     answer.expect_err("every call is refused")

@@ -210,6 +210,7 @@ impl SitePairing {
             postgres: location.postgres,
             networks: location.networks,
             cas: location.cas,
+            has_own_ssl: location.has_own_ssl,
             overridden: Vec::new(),
             replication_role: roles.replication.clone(),
             rewind_role: roles.rewind.clone(),

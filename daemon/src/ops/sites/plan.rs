@@ -67,6 +67,7 @@ pub(super) fn pairing(
 fn tracking(own: &SiteDescription, other: &SiteDescription) -> Tracking {
     let mut tracking = Tracking {
         own_endpoints: [own.peers.as_slice(), &own.postgres].concat(),
+        has_own_ssl: other.has_own_ssl,
         ..Tracking::default()
     };
     let Some(advertised) = &other.advertised else {

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use super::signing::{SiteKey, new_key, open_reply};
 use super::{MAX_MESSAGE_BYTES, PollError};
 use crate::peer::client::{Peers, chain, connect_lazily};
-use crate::sys::tls::Connector;
+use crate::sys::tls::{Connector, Weakness};
 
 /// Timeout for the member that answered last, after which all members are asked.
 const PREFERRED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ const PREFERRED_TIMEOUT: Duration = Duration::from_millis(500);
 const SURVEY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long the Raft leader's answer is awaited after that of a follower.
 const LEADER_WAIT: Duration = Duration::from_millis(50);
-/// How long a follower is used before the Raft leader is looked for again.
+/// How long a follower or an unverified connection is used before a better one is looked for.
 const FOLLOWER_KEPT: Duration = Duration::from_secs(10);
 /// An unauthenticated error message is cut to this many characters.
 const MAX_ERROR_CHARS: usize = 200;
@@ -39,10 +39,17 @@ pub struct SiteClient {
 /// to notice that a link has returned.
 struct Connection {
     channel: Channel,
+    tls: Option<Connector>,
     opened_at: Instant,
     is_raft_leader: bool,
     /// The key that its last reply announced.
     new_key: Option<String>,
+}
+
+impl Connection {
+    fn weakness(&self) -> Option<Weakness> {
+        self.tls.as_ref()?.weakness()
+    }
 }
 
 impl SiteClient {
@@ -50,7 +57,7 @@ impl SiteClient {
     pub fn new(peers: &Peers, pairing: Pairing) -> SiteClient {
         SiteClient {
             key: SiteKey::new(&peers.secret),
-            tls: peers.tls.as_ref().map(|tls| tls.for_paired_site(&[])),
+            tls: peers.tls.clone(),
             pairing,
             preferred: None,
         }
@@ -62,7 +69,8 @@ impl SiteClient {
     /// No member returned an authentic report. The most specific failure is returned.
     pub async fn fetch(&mut self) -> Result<SiteReport, PollError> {
         let preferred = self.preferred.take().filter(|connection| {
-            connection.is_raft_leader || connection.opened_at.elapsed() < FOLLOWER_KEPT
+            let is_best = connection.is_raft_leader && connection.weakness().is_none();
+            is_best || connection.opened_at.elapsed() < FOLLOWER_KEPT
         });
         let answer = match preferred {
             Some(connection) => self.ask(connection, PREFERRED_TIMEOUT).await.ok(),
@@ -82,6 +90,11 @@ impl SiteClient {
         let connection = self.preferred.as_ref()?;
         let key = connection.new_key.clone();
         key.filter(|_| connection.is_raft_leader)
+    }
+
+    /// What the connection that carried the last report lacks, if either site has TLS.
+    pub fn weakness(&self) -> Option<Weakness> {
+        self.preferred.as_ref()?.weakness()
     }
 
     /// Asks all members, and prefers the Raft leader, whose state is the most recent.
@@ -110,10 +123,13 @@ impl SiteClient {
     }
 
     async fn connect_and_ask(&self, address: &str) -> Result<(SiteReport, Connection), PollError> {
-        let channel = connect_lazily(address, self.tls.clone(), SURVEY_TIMEOUT)
+        let cas = &self.pairing.other_cas;
+        let tls = self.tls.as_ref().map(|tls| tls.for_paired_site(cas));
+        let channel = connect_lazily(address, tls.clone(), SURVEY_TIMEOUT)
             .map_err(|error| PollError::NoAnswer(format!("{address}: {}", chain(&error))))?;
         let connection = Connection {
             channel,
+            tls,
             opened_at: Instant::now(),
             is_raft_leader: false,
             new_key: None,

@@ -11,12 +11,14 @@ use cluster_core::model::{
     ClusterState, Epoch, MemberName, RequestId, RequestKind, RequestOutcome,
 };
 use cluster_postgres::{ExpectedSource, Upstream};
+use tokio::time::{Instant, sleep};
 
 use super::copy::{CopyError, CopyMethod};
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
 /// How long a new member's clone waits for the built-in CA to be installed.
 const AUTHORITY_TIMEOUT: Duration = Duration::from_secs(15);
+const AUTHORITY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ActionExecutor {
     /// Lets a new member verify the source of its first clone. Once the clone has started, it holds
@@ -36,6 +38,26 @@ impl ActionExecutor {
         if is_late {
             tracing::warn!("the built-in CA is not installed yet; cloning without verification");
         }
+    }
+
+    /// Refuses to clone the paired site unverified while its CAs are known and not installed yet.
+    async fn wait_for_paired_authority(&self, state: &ClusterState) -> Result<(), Error> {
+        let is_known = state
+            .site
+            .pairing
+            .iter()
+            .any(|it| it.server_cas().is_some());
+        let deadline = Instant::now() + AUTHORITY_TIMEOUT;
+        while is_known && !self.postgres.config().verifies_paired_site() {
+            if Instant::now() >= deadline {
+                return Err(Error::TimedOut {
+                    what: "the installation of the paired site's CAs",
+                    limit: AUTHORITY_TIMEOUT,
+                });
+            }
+            sleep(AUTHORITY_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Records that a copy has become the data directory.
@@ -101,6 +123,8 @@ impl ActionExecutor {
         let source = source_of(&context.state, request.as_ref());
         let is_remote = from.as_str() == standby_cluster::REMOTE;
         let repository = if is_remote {
+            let installed = self.wait_for_paired_authority(&context.state);
+            context.cancellable(installed).await??;
             self.upstream_repository.as_deref()
         } else {
             self.repository.as_deref()

@@ -87,6 +87,7 @@ impl Backend {
                 }
                 Err(error) => other.error = Some(error),
             }
+            other.weakness = client.weakness();
             log_change(&pairing, &other, &mut logged);
             self.other_site.send_replace(Arc::new(other.clone()));
             if let Some(key) = client.new_key() {

@@ -74,6 +74,9 @@ pub const PAIRED_ADDRESSES: &str = "paired-addresses";
 /// it must not hold up a handoff. The verdict counts it as `site-unreachable`.
 pub const SITE_LINK: &str = "site-link";
 
+/// Name of the check that exists while a site with TLS does not verify the other site.
+pub const SITE_TLS: &str = "site-tls";
+
 /// Name of the check that finds overridden parameters, and `ALTER SYSTEM` on only some members.
 pub const PARAMETER_OVERRIDES: &str = "parameter-overrides";
 
@@ -100,6 +103,7 @@ pub fn is_advisory(name: &str) -> bool {
         PREWARM,
         REPLAY_BACKLOG,
         SITE_LINK,
+        SITE_TLS,
         TABLE_STATISTICS,
         UNMANAGED_SLOTS,
     ]

@@ -129,6 +129,11 @@ impl TlsState {
     /// Whether standbys verify their upstream against the bundle. They cannot if any server may
     /// present another certificate.
     pub fn verifies_replication(&self) -> bool {
-        self.mode == TlsMode::Require && !self.installed.values().any(|it| it.skips_postgres)
+        self.mode == TlsMode::Require && !self.has_own_ssl()
+    }
+
+    /// Whether a member's PostgreSQL does not present the built-in certificate.
+    pub fn has_own_ssl(&self) -> bool {
+        self.installed.values().any(|it| it.skips_postgres)
     }
 }

@@ -51,6 +51,8 @@ pub struct Location {
     pub networks: Vec<String>,
     /// The certificates of the built-in CAs that it trusts, as PEM.
     pub cas: Vec<String>,
+    /// Whether one of its PostgreSQL servers does not present a certificate of those CAs.
+    pub has_own_ssl: bool,
 }
 
 impl Location {
@@ -67,6 +69,7 @@ impl Location {
             postgres: servers.iter().map(Address::to_string).collect(),
             networks: hosts.into_iter().map(str::to_owned).collect(),
             cas: cas.into_iter().collect(),
+            has_own_ssl: state.security.tls.has_own_ssl(),
         }
     }
 
@@ -96,9 +99,26 @@ pub struct Tracking {
     pub overridden: BTreeMap<AddressList, Vec<String>>,
     /// This site's endpoints when it was paired. An earlier release learns of no others.
     pub own_endpoints: Vec<String>,
+    /// The other site's [`Location::has_own_ssl`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_ssl: bool,
 }
 
 impl Pairing {
+    /// The CAs that verify the other site's PostgreSQL servers, as one PEM file, if they are known.
+    pub fn server_cas(&self) -> Option<String> {
+        let has_own_ssl = self.tracking.as_ref().is_some_and(|it| it.has_own_ssl);
+        let cas = self.other_cas.iter();
+        let file: String = cas.flat_map(|ca| [ca.trim_end(), "\n"]).collect();
+        (!has_own_ssl && !file.is_empty()).then_some(file)
+    }
+
+    /// Whether a list is known to hold the addresses that the other site advertises.
+    pub fn uses_advertised(&self, list: AddressList) -> bool {
+        let tracking = self.tracking.as_ref();
+        tracking.is_some_and(|it| it.version.is_some() && !it.overridden.contains_key(&list))
+    }
+
     /// Validates and replaces one list of the other site's addresses.
     ///
     /// # Errors
@@ -173,7 +193,8 @@ impl Pairing {
             }
         }
         problems.extend(next.set_cas(&location.cas).err());
-        if next != *self || tracking.version.is_none() {
+        let had_own_ssl = std::mem::replace(&mut tracking.has_own_ssl, location.has_own_ssl);
+        if next != *self || tracking.version.is_none() || had_own_ssl != location.has_own_ssl {
             tracking.version = Some(version);
             next.tracking = Some(tracking);
         }

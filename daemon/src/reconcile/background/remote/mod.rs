@@ -213,6 +213,7 @@ impl BackgroundTasks {
         host: &str,
         port: u16,
     ) -> Result<RemoteStatus, Error> {
+        kept.take_if(|session| !self.postgres.remote().is_current(session));
         let mut session = match kept.take() {
             Some(session) => session,
             None => self.postgres.remote().open_session(host, port)?,

@@ -1,0 +1,69 @@
+//! The check `site-tls`: whether this member verifies the certificates of the other site.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_core::change::feature::SITE_CONTINUITY;
+use cluster_core::model::cluster::check::{CheckResult, SITE_TLS};
+use cluster_postgres::PostgresOptions;
+use tokio::sync::watch;
+
+use crate::fencing::lease::now;
+use crate::reconcile::background::Findings;
+use crate::status::model::LocalStatus;
+use crate::sys::timers::interval;
+use crate::sys::tls::Tls;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const REMEDY: &str = "upgrade and pair both sites and run `clusterctl tls enable` at each, or put the \
+                      other site's CA in standby_cluster.ssl_ca and run `clusterctl reload`";
+
+/// Maintains the check until the runtime ends.
+pub async fn watch(
+    postgres: Option<PostgresOptions>,
+    tls: Tls,
+    status: watch::Receiver<Arc<LocalStatus>>,
+    findings: Arc<Findings>,
+) {
+    let mut tick = interval(CHECK_INTERVAL);
+    loop {
+        tick.tick().await;
+        let status = Arc::clone(&status.borrow());
+        let problems = problems(&status, postgres.as_ref(), tls.is_enabled());
+        let is_reported = !problems.is_empty() && !has_older_member(&status);
+        let result = is_reported.then(|| CheckResult::of(&problems, REMEDY));
+        findings.set_check(SITE_TLS, result);
+    }
+}
+
+/// An earlier release would not know that the check is only a warning.
+fn has_older_member(status: &LocalStatus) -> bool {
+    status.with_view(now(), |view| {
+        let mut reports = view.reports.values();
+        reports.any(|it| it.report.health.feature_version < Some(SITE_CONTINUITY))
+    })
+}
+
+/// Without any TLS there are none: `doctor` advises on that.
+fn problems(
+    status: &LocalStatus,
+    postgres: Option<&PostgresOptions>,
+    has_tls: bool,
+) -> Vec<String> {
+    let (state, mut problems) = (&status.state, Vec::new());
+    let pairing = state.site.pairing.as_ref();
+    let has_tls = has_tls || pairing.is_some_and(|it| !it.other_cas.is_empty());
+    // The active site of a pair replicates from the other after a switchover.
+    let has_source = pairing.is_some() || state.settings.standby_cluster.is_some();
+    if has_tls && has_source && postgres.is_some_and(|options| !options.verifies_source()) {
+        problems
+            .push("replication from the other site does not verify its certificates".to_owned());
+    }
+    let polls = status.other_site.of(state);
+    if let Some(weakness) = polls.and_then(|polls| polls.weakness.as_ref()) {
+        problems.push(format!(
+            "the paired site's reports are signed, but {weakness}"
+        ));
+    }
+    problems
+}
