@@ -31,7 +31,9 @@ pub const ALTERNATIVES: &[(&str, &str)] = &[
 pub const EXAMPLES: &[&str] = &[
     "init --cluster shop --allow 10.0.0.0/24",
     "init --adopt --dry-run",
+    "init --cluster west --follow SITE_STRING",
     "invite --expires-in 30min",
+    "invite --site",
     "join JOIN_STRING --name db2",
     "members add db4 --peer 10.0.0.4:8009",
     "members remove db3 --dry-run",

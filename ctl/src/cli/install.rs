@@ -36,15 +36,25 @@ pub struct Init {
     /// Name the cluster (default: main)
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// Use this timing preset (default: lan)
+    /// Use this timing preset (default: lan, or the active site's)
     #[arg(long, value_name = "PRESET", value_parser = ["fast", "lan", "wan"])]
     pub preset: Option<String>,
-    /// Accept password logins from this network; repeatable (default: this host's subnet)
+    /// Accept password logins from this network; repeatable (default: this host's subnet, or
+    /// the active site's rules)
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub allow: Vec<String>,
     /// Make the PostgreSQL cluster on this host the first primary, with one restart
     #[arg(long)]
     pub adopt: bool,
+    /// Create a passive site of the cluster on which `invite --site` printed this string; - reads
+    /// it from stdin
+    #[arg(
+        long,
+        value_name = "STRING",
+        requires = "cluster",
+        conflicts_with = "adopt"
+    )]
+    pub follow: Option<String>,
     /// The options shared with `join`.
     #[command(flatten)]
     pub host: HostArgs,

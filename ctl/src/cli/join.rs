@@ -24,6 +24,9 @@ pub struct Join {
 /// Arguments of `invite`.
 #[derive(Clone, Debug, Args)]
 pub struct Invite {
+    /// Invite the first host of a passive site, which runs `init --follow`
+    #[arg(long)]
+    pub site: bool,
     /// Let the string expire after this time, at most 7d
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
     pub expires_in: Duration,

@@ -353,7 +353,7 @@ pub struct History {
 }
 
 /// Options shared by commands that change the cluster.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct ChangeArgs {
     /// Show what would happen without changing anything
     #[arg(long)]

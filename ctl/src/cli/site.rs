@@ -31,7 +31,7 @@ pub enum SiteCommand {
 }
 
 /// Arguments of `site pair`.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct SitePair {
     /// Connect to these members of the other cluster (gRPC addresses)
     #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',')]

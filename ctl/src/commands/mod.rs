@@ -101,7 +101,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Completions(args) => return completions::run(args),
         Command::ImportPatroni(args) => return import_patroni::run(args)?.write(global.output),
         Command::Logs(args) => return member::local::logs::run(args, global.output).await,
-        Command::Init(args) => return Box::pin(install::init::run(&global, args)).await,
+        Command::Init(args) => return Box::pin(install::init(&global, args)).await,
         Command::Join(args) => return Box::pin(install::join::run(&global, args)).await,
         Command::Local(args) => return member::local::run(&global, args).await,
         Command::Snapshot(Snapshot {

@@ -90,8 +90,9 @@ pub(crate) async fn enroll(
             )));
         }
     };
+    let is_withheld = request.dry_run || request.is_other_site;
     let backup_secrets = match &enrollment.backup {
-        Some(sources) if !request.is_witness && !request.dry_run => sources
+        Some(sources) if !request.is_witness && !is_withheld => sources
             .export_secrets(&status.state.settings.recovery.backup_setup())
             .map_err(|error| {
                 OpError::Unavailable(format!("{me} could not read the backup keys: {error}"))
@@ -111,8 +112,8 @@ pub(crate) async fn enroll(
         };
     }
     Ok(v1::EnrollReply {
-        cluster_secret: reveal(&enrollment.cluster_secret, request.dry_run),
-        admin_token: reveal(&enrollment.admin_token, request.dry_run),
+        cluster_secret: reveal(&enrollment.cluster_secret, is_withheld),
+        admin_token: reveal(&enrollment.admin_token, is_withheld),
         database,
         require_viewer: enrollment.require_viewer,
         write_allowlist: enrollment.write_allowlist.clone(),
@@ -123,8 +124,8 @@ pub(crate) async fn enroll(
 }
 
 /// The audit log omits dry runs, so they must return no secret.
-fn reveal(secret: &Secret, dry_run: bool) -> String {
-    if dry_run {
+fn reveal(secret: &Secret, is_withheld: bool) -> String {
+    if is_withheld {
         String::new()
     } else {
         secret.expose().to_owned()

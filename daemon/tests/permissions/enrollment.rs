@@ -104,8 +104,14 @@ async fn secrets_go_only_to_an_admin_over_tls() {
         dry_run: true,
         ..witness()
     };
-    let reply = enroll(&secure, &token, dry_run).await.expect("allowed");
-    assert!(reply.cluster_secret.is_empty() && reply.admin_token.is_empty());
+    let other_site = v1::EnrollRequest {
+        is_other_site: true,
+        ..witness()
+    };
+    for request in [dry_run, other_site] {
+        let reply = enroll(&secure, &token, request).await.expect("allowed");
+        assert!(reply.cluster_secret.is_empty() && reply.admin_token.is_empty());
+    }
 
     let plain = &member.channel;
     assert_refused(plain, &token, Code::FailedPrecondition, "only over TLS").await;

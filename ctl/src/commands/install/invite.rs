@@ -8,7 +8,7 @@ use cluster_proto::v1;
 use cluster_proto::v1::access_client::AccessClient;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
 
-use super::join_string::{Fingerprint, JoinString, fingerprints};
+use super::join_string::{Fingerprint, JoinString, Purpose, fingerprints};
 use crate::cli::join::Invite;
 use crate::client::Client;
 use crate::commands::Context;
@@ -30,20 +30,52 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// See [`create`].
 pub async fn run(context: &Context, args: &Invite) -> Result<(), CliError> {
-    let join_string = create(&context.client, args.expires_in).await?;
+    let (purpose, hosts) = if args.site {
+        check_can_be_followed(&context.status().await?)?;
+        (Purpose::Site, "the first host of the new site")
+    } else {
+        (Purpose::Member, "each new host")
+    };
+    let join_string = create(&context.client, args.expires_in, purpose).await?;
     eprintln!(
-        "Run `clusterctl join STRING` on each new host within {}. Keep the string secret: it \
-         gives full access to the cluster.",
+        "Run `{}` on {hosts} within {}. Keep the string secret: it gives full access to the \
+         cluster.",
+        purpose.command(),
         format_duration(millis(args.expires_in))
     );
     context.write(&Report::single("join_string", &join_string))
 }
 
-/// Creates a token, and returns a join string that any number of hosts can use until it expires.
+/// Refuses a cluster that cannot get a passive site.
+pub(super) fn check_can_be_followed(status: &v1::Status) -> Result<(), CliError> {
+    let name = &status.cluster;
+    let text = if status.standby_cluster.is_some() {
+        format!("{name} is a passive site; only an active site can be followed")
+    } else if let Some(other) = paired_site(status) {
+        format!(
+            "{name} is already paired with {}; to add a host to that site, run `clusterctl invite` \
+             there, and to replace the site, first run `clusterctl site unpair` on {name}",
+            other.cluster
+        )
+    } else {
+        return Ok(());
+    };
+    Err(CliError::new(ExitKind::Refused, text))
+}
+
+pub(super) fn paired_site(status: &v1::Status) -> Option<&v1::PairedSite> {
+    status.site.as_ref()?.other.as_ref()
+}
+
+/// Creates a token, and returns a join string with it.
 ///
 /// # Errors
 /// The lifetime is out of range, no member lets hosts join, or the token cannot be created.
-pub async fn create(client: &Client, lifetime: Duration) -> Result<String, CliError> {
+pub async fn create(
+    client: &Client,
+    lifetime: Duration,
+    purpose: Purpose,
+) -> Result<String, CliError> {
     if millis(lifetime) == 0 || lifetime > MAX_LIFETIME {
         let text = "--expires-in must be greater than zero and at most 7d";
         return Err(CliError::new(ExitKind::Usage, text));
@@ -68,7 +100,7 @@ pub async fn create(client: &Client, lifetime: Duration) -> Result<String, CliEr
         authority,
         token,
     };
-    join_string.encode()
+    join_string.encode(purpose)
 }
 
 /// Returns a warning if a cluster of this size does not survive the loss of a host.
@@ -149,19 +181,37 @@ async fn revoke_expired(client: &Client) -> Result<(), CliError> {
         {
             continue;
         }
-        let message = v1::RemoveCredentialRequest {
-            name: credential.name,
-            by: requester(Some("expired join string")),
-            dry_run: false,
-        };
-        let call = |channel, request| async move {
-            AccessClient::new(channel).revoke_token(request).await
-        };
-        match client.change_on(None, message, call).await {
+        match revoke(client, credential.name, "expired join string").await {
             // A refusal means that a concurrent `invite` has revoked it.
             Err(error) if error.kind != ExitKind::Refused => return Err(error),
-            Ok(_) | Err(_) => {}
+            Ok(()) | Err(_) => {}
         }
     }
     Ok(())
+}
+
+/// Revokes the token of the join string with which `client` connects.
+pub(super) async fn revoke_used(client: &Client) -> Result<(), CliError> {
+    let ask = |channel| async move {
+        AccessClient::new(channel)
+            .who_am_i(v1::WhoAmIRequest {})
+            .await
+    };
+    let actor = client.read_on(ask).await?.actor;
+    match actor.strip_prefix("token:") {
+        Some(name) => revoke(client, name.to_owned(), "used join string").await,
+        // It has expired or is revoked already.
+        None => Ok(()),
+    }
+}
+
+async fn revoke(client: &Client, name: String, reason: &str) -> Result<(), CliError> {
+    let message = v1::RemoveCredentialRequest {
+        name,
+        by: requester(Some(reason)),
+        dry_run: false,
+    };
+    let call =
+        |channel, request| async move { AccessClient::new(channel).revoke_token(request).await };
+    client.change_on(None, message, call).await.map(drop)
 }

@@ -3,6 +3,8 @@
 //! After the prefix come, in URL-safe Base64: the SHA-256 of the CA's certificate, the token, the
 //! endpoints separated by commas, and a checksum. Errors never quote the string.
 
+use std::io::{self, Read as _};
+
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use cluster_core::model::cluster::address::Address;
@@ -13,9 +15,44 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::exit::{CliError, ExitKind};
 
-/// The digit is the version of the format.
-const PREFIX: &str = "matriarch_join1_";
 const CHECKSUM_BYTES: usize = 4;
+/// More than any join string.
+const MAX_INPUT_BYTES: u64 = 16 * 1024;
+
+/// What the invited host becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A member of the cluster.
+    Member,
+    /// The first member of its passive site.
+    Site,
+}
+
+impl Purpose {
+    /// The digit is the version of the format.
+    fn prefix(self) -> &'static str {
+        match self {
+            Purpose::Member => "matriarch_join1_",
+            Purpose::Site => "matriarch_site1_",
+        }
+    }
+
+    /// The command that uses the string.
+    pub fn command(self) -> &'static str {
+        match self {
+            Purpose::Member => "clusterctl join STRING",
+            Purpose::Site => "clusterctl init --cluster NAME --follow STRING",
+        }
+    }
+
+    /// How to get a string.
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Purpose::Member => "run `clusterctl invite` on a member",
+            Purpose::Site => "run `clusterctl invite --site` on the active site",
+        }
+    }
+}
 
 /// The SHA-256 of a certificate's DER encoding.
 pub type Fingerprint = [u8; 32];
@@ -53,7 +90,7 @@ impl JoinString {
     ///
     /// # Errors
     /// The token does not have the form of a named token.
-    pub fn encode(&self) -> Result<String, CliError> {
+    pub fn encode(&self, purpose: Purpose) -> Result<String, CliError> {
         let digits = self.token.strip_prefix(TOKEN_PREFIX);
         let token = digits.and_then(|digits| hex::decode(digits).ok());
         let token = token.filter(|token| token.len() == 32);
@@ -64,22 +101,39 @@ impl JoinString {
         let sum = checksum(&payload);
         payload.extend(sum);
         let encoded = BASE64_URL_SAFE_NO_PAD.encode(payload);
-        Ok(format!("{PREFIX}{encoded}"))
+        Ok(format!("{}{encoded}", purpose.prefix()))
+    }
+
+    /// Parses a command-line argument, or stdin if it is `-`.
+    ///
+    /// # Errors
+    /// The text is not a complete join string for this purpose.
+    pub fn read(argument: &str, purpose: Purpose) -> Result<JoinString, CliError> {
+        if argument != "-" {
+            return JoinString::parse(argument, purpose);
+        }
+        let mut text = String::new();
+        let read = io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut text);
+        read.map_err(|error| {
+            let text = format!("could not read the join string from stdin: {error}");
+            CliError::new(ExitKind::Usage, text)
+        })?;
+        JoinString::parse(&text, purpose)
     }
 
     /// Parses the word, or the whole line that `init` prints.
-    ///
-    /// # Errors
-    /// The text is not a complete join string.
-    pub fn parse(text: &str) -> Result<JoinString, CliError> {
+    fn parse(text: &str, purpose: Purpose) -> Result<JoinString, CliError> {
         let usage = |message: &str| CliError::new(ExitKind::Usage, message);
         let text = text.trim_start_matches('\u{feff}').trim();
         let text = text.strip_prefix("clusterctl join ").unwrap_or(text).trim();
-        let Some(encoded) = text.strip_prefix(PREFIX) else {
-            return Err(usage(&format!(
-                "this is not a join string, which starts with {PREFIX}; run `clusterctl invite` \
-                 on a member to get one"
-            )));
+        let (prefix, remedy) = (purpose.prefix(), purpose.remedy());
+        let Some(encoded) = text.strip_prefix(prefix) else {
+            let mut purposes = [Purpose::Member, Purpose::Site].into_iter();
+            let cause = match purposes.find(|other| text.starts_with(other.prefix())) {
+                Some(other) => format!("this string is for `{}`", other.command()),
+                None => format!("this is not a join string, which starts with {prefix}"),
+            };
+            return Err(usage(&format!("{cause}; {remedy} to get the right one")));
         };
         if encoded.contains(char::is_whitespace) {
             return Err(usage(
@@ -128,12 +182,15 @@ mod tests {
     }
 
     fn problem(text: &str) -> String {
-        JoinString::parse(text).err().expect("an error").message
+        JoinString::parse(text, Purpose::Member)
+            .err()
+            .expect("an error")
+            .message
     }
 
     #[test]
     fn string_is_one_shell_word_and_survives_pasting() {
-        let word = sample().encode().unwrap();
+        let word = sample().encode(Purpose::Member).unwrap();
         let is_safe = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         assert!(word.chars().all(is_safe), "{word}");
         for text in [
@@ -141,14 +198,15 @@ mod tests {
             format!("\u{feff}{word}\r\n"),
             format!("    clusterctl join {word}\n"),
         ] {
-            assert!(JoinString::parse(&text).ok() == Some(sample()), "{text}");
+            let parsed = JoinString::parse(&text, Purpose::Member);
+            assert!(parsed.ok() == Some(sample()), "{text}");
         }
     }
 
     #[test]
     fn every_truncation_and_typo_is_detected() {
-        let word = sample().encode().unwrap();
-        for at in PREFIX.len()..word.len() {
+        let word = sample().encode(Purpose::Member).unwrap();
+        for at in Purpose::Member.prefix().len()..word.len() {
             assert!(problem(&word[..at]).contains("truncated"), "{at}");
             let other = if word[at..].starts_with('A') {
                 "B"
@@ -162,10 +220,12 @@ mod tests {
 
     #[test]
     fn other_mistakes_are_named_without_quoting_the_input() {
-        let word = sample().encode().unwrap();
+        let word = sample().encode(Purpose::Member).unwrap();
         let wrapped = format!("{}\n{}", &word[..80], &word[80..]);
         assert!(problem(&wrapped).contains("line break"));
         assert!(problem("").contains("not a join string"));
+        let of_site = sample().encode(Purpose::Site).unwrap();
+        assert!(problem(&of_site).contains("is for `clusterctl init"));
         let token = sample().token;
         assert!(!problem(&token).contains(&token));
     }

@@ -1,8 +1,25 @@
 //! Installation: `init` creates a cluster on this host, `invite` creates a join string, and `join`
-//! adds this host to a cluster.
+//! adds this host to a cluster. `init --follow` creates a cluster as the passive site of another.
 
+mod follow;
 pub mod host;
 pub mod init;
 pub mod invite;
 pub mod join;
 pub mod join_string;
+
+use crate::cli::Global;
+use crate::cli::install::Init;
+use crate::exit::CliError;
+
+/// Runs `init`.
+///
+/// # Errors
+/// The host or the active site is unsuitable, the operator declines an adoption, or a step fails or
+/// times out.
+pub async fn init(global: &Global, args: &Init) -> Result<(), CliError> {
+    match &args.follow {
+        Some(string) => Box::pin(follow::run(global, args, string)).await,
+        None => Box::pin(init::run(global, args)).await,
+    }
+}

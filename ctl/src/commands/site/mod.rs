@@ -8,7 +8,7 @@ use super::cluster::site_role;
 use crate::cli::site::SiteCommand;
 use crate::exit::CliError;
 
-pub(super) use pair::pair_sites;
+pub(super) use pair::{pair_sites, pair_with};
 
 /// Runs a `site` subcommand.
 ///

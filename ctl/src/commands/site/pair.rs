@@ -18,7 +18,15 @@ use crate::output::{Report, confirm};
 
 /// Pairs the two clusters, and waits until each has received the other's report.
 pub(crate) async fn pair_sites(context: &Context, args: &SitePair) -> Result<Report, CliError> {
-    let other_context = other_context(context, args)?;
+    Box::pin(pair_with(context, other_context(context, args)?, args)).await
+}
+
+/// Like [`pair_sites`], with a client for the other cluster in place of the one in `args`.
+pub(crate) async fn pair_with(
+    context: &Context,
+    other_context: Context,
+    args: &SitePair,
+) -> Result<Report, CliError> {
     let own = describe(
         context,
         "this cluster",

@@ -6,15 +6,17 @@ use std::fmt::Write as _;
 
 use cluster_core::model::ClusterName;
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_proto::v1::{self, certificates_client::CertificatesClient};
 use serde_json::json;
 
 use super::host::config::PostgresTable;
 use super::host::{
     self, Database, Existing, GRPC_PORT, Host, Member, Peer, Postgres, Secrets, config_path, files,
-    network, usage,
+    network, refused, usage,
 };
 use super::invite;
+use super::join_string::Purpose;
 use crate::cli::Global;
 use crate::cli::install::Init;
 use crate::client::Client;
@@ -25,35 +27,30 @@ use crate::output::Report;
 
 /// Exists from before `clusterd.toml` is written until the cluster is complete. Without it, a
 /// repeated `init` would undo an operator's later choice of TLS mode.
-const UNFINISHED: &str = "init-unfinished";
+pub(super) const UNFINISHED: &str = "init-unfinished";
 /// The content of that file while a server is being adopted.
 const ADOPTING: &str = "adopt\n";
+/// The start of that file during `init --follow`.
+pub(super) const FOLLOWING: &str = "follow ";
 
-/// Runs `init`.
-///
-/// # Errors
-/// The host is unsuitable, the operator declines an adoption, or a step fails or times out.
-pub async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
+/// Runs `init` without `--follow`.
+pub(super) async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
     let hba = client_rules(&args.allow)?;
-    if let Some(Err(error)) = args.cluster.as_ref().map(|it| it.parse::<ClusterName>()) {
-        return Err(usage(format!("--cluster: {error}")));
-    }
-    let host = Host::open(&args.host)?;
-    let name = match Existing::read()? {
-        Some(existing) => {
-            existing.check_flags(&args.host)?;
-            let cluster = args.cluster.as_ref();
-            if cluster.is_some_and(|cluster| *cluster != existing.cluster) {
-                return Err(existing.contradiction("--cluster", &existing.cluster));
-            }
-            existing.name
-        }
+    let (host, existing) = open(args)?;
+    let name = match existing {
+        Some(existing) => existing.name,
         None => Box::pin(configure(&host, args, hba, global.yes)).await?,
     };
     let existing = Existing::read()?;
-    // The file is also left over if `join` ran after an interrupted `init`.
-    let is_complete = existing.as_ref().is_some_and(|it| it.config.join_only);
-    let unfinished = files::read(&config_path(UNFINISHED))?.filter(|_| !is_complete);
+    let unfinished = unfinished(existing.as_ref())?;
+    if unfinished
+        .as_ref()
+        .is_some_and(|it| it.starts_with(FOLLOWING))
+    {
+        return Err(refused(
+            "this host is an unfinished passive site; repeat `clusterctl init` with --follow",
+        ));
+    }
     let is_adopting = unfinished.as_deref() == Some(ADOPTING);
     if args.host.dry_run {
         if unfinished.is_some() {
@@ -83,9 +80,44 @@ pub async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
         Box::pin(require_tls(&host, &client)).await?;
         host.forbid_forming()?;
     }
+    Box::pin(conclude(global, &host, &client, &existing, &status)).await
+}
+
+/// Locks the host. Also returns its configuration, if it has one that agrees with the flags.
+pub(super) fn open(args: &Init) -> Result<(Host, Option<Existing>), CliError> {
+    if let Some(Err(error)) = args.cluster.as_ref().map(|it| it.parse::<ClusterName>()) {
+        return Err(usage(format!("--cluster: {error}")));
+    }
+    let (host, existing) = (Host::open(&args.host)?, Existing::read()?);
+    if let Some(existing) = &existing {
+        existing.check_flags(&args.host)?;
+        let cluster = args.cluster.as_ref();
+        if cluster.is_some_and(|cluster| *cluster != existing.cluster) {
+            return Err(existing.contradiction("--cluster", &existing.cluster));
+        }
+    }
+    Ok((host, existing))
+}
+
+/// The content of [`UNFINISHED`], if this host's configuration is that of an interrupted `init`.
+pub(super) fn unfinished(existing: Option<&Existing>) -> Result<Option<String>, CliError> {
+    // The file is also left over if `join` ran after an interrupted `init`.
+    let applies = existing.is_some_and(|it| !it.config.join_only);
+    Ok(files::read(&config_path(UNFINISHED))?.filter(|_| applies))
+}
+
+/// Marks the installation as finished, and prints how to add hosts and how to connect.
+pub(super) async fn conclude(
+    global: &Global,
+    host: &Host,
+    client: &Client,
+    existing: &Existing,
+    status: &v1::Status,
+) -> Result<(), CliError> {
     files::remove(&config_path(UNFINISHED))?;
-    let join_string = Box::pin(invite::create(&client, invite::DEFAULT_LIFETIME)).await?;
-    report(&existing, &status, &join_string, host.changed()).write(global.output)?;
+    let join_string = invite::create(client, invite::DEFAULT_LIFETIME, Purpose::Member);
+    let join_string = Box::pin(join_string).await?;
+    report(existing, status, &join_string, host.changed()).write(global.output)?;
     if let Some(warning) = invite::redundancy_warning(status.members.len()) {
         eprintln!("clusterctl: warning: {warning}");
     }
@@ -159,7 +191,7 @@ fn new_database(postgres: Postgres, clients: Vec<String>) -> Result<Database, Cl
     })
 }
 
-fn client_rules(networks: &[String]) -> Result<Vec<String>, CliError> {
+pub(super) fn client_rules(networks: &[String]) -> Result<Vec<String>, CliError> {
     let rule = |text: &String| match network::parse_network(text) {
         Some(network) => Ok(format!("host all all {network} scram-sha-256")),
         None => Err(usage(format!(
@@ -170,7 +202,7 @@ fn client_rules(networks: &[String]) -> Result<Vec<String>, CliError> {
 }
 
 /// New secrets, except for those that an operator or an interrupted run has already written.
-fn secrets() -> Result<Secrets, CliError> {
+pub(super) fn secrets() -> Result<Secrets, CliError> {
     let mut secrets = Secrets::generate();
     for (name, value) in [
         ("cluster-secret", Some(&mut secrets.cluster_secret)),
@@ -212,7 +244,7 @@ fn awaited_primary(status: &v1::Status) -> Option<String> {
 }
 
 /// The change is refused until the member has installed its certificate, and may be repeated.
-async fn require_tls(host: &Host, client: &Client) -> Result<(), CliError> {
+pub(super) async fn require_tls(host: &Host, client: &Client) -> Result<(), CliError> {
     eprintln!("- require TLS");
     let mut waiting = host.waiting()?;
     loop {
@@ -243,6 +275,22 @@ async fn require_tls(host: &Host, client: &Client) -> Result<(), CliError> {
     }
 }
 
+/// The PostgreSQL servers of the cluster, after those of the site that it follows.
+pub(super) fn servers(status: &v1::Status) -> Vec<Address> {
+    let source = status.standby_cluster.as_ref();
+    let mut servers = Vec::new();
+    if let Some(RemotePrimary { hosts, port, .. }) = source.and_then(|text| text.parse().ok()) {
+        servers.extend(
+            hosts
+                .iter()
+                .filter_map(|host| Address::new(host, port).ok()),
+        );
+    }
+    let members = status.members.iter();
+    servers.extend(members.filter_map(|it| it.addresses().postgres.parse::<Address>().ok()));
+    servers
+}
+
 /// A libpq connection string that finds the primary among `servers`.
 pub(super) fn connection_string(servers: &[Address], postgres: Option<&PostgresTable>) -> String {
     let hosts: Vec<&str> = servers.iter().map(Address::host).collect();
@@ -258,11 +306,7 @@ pub(super) fn connection_string(servers: &[Address], postgres: Option<&PostgresT
 
 fn report(existing: &Existing, status: &v1::Status, join_string: &str, changed: bool) -> Report {
     let postgres = existing.config.postgres.as_ref();
-    let members = status.members.iter();
-    let servers: Vec<Address> = members
-        .filter_map(|it| it.addresses().postgres.parse().ok())
-        .collect();
-    let dsn = connection_string(&servers, postgres);
+    let dsn = connection_string(&servers(status), postgres);
     let password_file = postgres.and_then(|it| it.app_password_file.as_deref());
     let password_file = password_file.map(|path| path.display().to_string());
     let mut human = format!(
@@ -298,7 +342,7 @@ fn report(existing: &Existing, status: &v1::Status, join_string: &str, changed: 
     }
 }
 
-fn dry_run_report(member: &str, changed: bool) -> Report {
+pub(super) fn dry_run_report(member: &str, changed: bool) -> Report {
     Report {
         human: "Dry run; nothing was changed.\n".to_owned(),
         data: json!({ "member": member, "changed": changed, "dry_run": true, "join_string": null }),

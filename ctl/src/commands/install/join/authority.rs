@@ -27,7 +27,7 @@ const PEM_LINE_BYTES: usize = 48;
 
 /// Returns a client with the string's token that trusts only the string's CA. Its first endpoint
 /// is reachable.
-pub(super) async fn connect(join_string: &JoinString) -> Result<Client, CliError> {
+pub async fn connect(join_string: &JoinString) -> Result<Client, CliError> {
     let (mut kind, mut failures) = (ExitKind::Unreachable, Vec::new());
     for (index, endpoint) in join_string.endpoints.iter().enumerate() {
         let fetching = Box::pin(fetch(endpoint, join_string.authority));

@@ -45,7 +45,7 @@ fn explain(error: CliError) -> CliError {
 }
 
 /// Returns the status of a member that has a quorum.
-pub(super) async fn status(client: &Client) -> Result<v1::Status, CliError> {
+pub async fn status(client: &Client) -> Result<v1::Status, CliError> {
     let status = with_new_token(async || client.status().await).await?;
     if status.is_stale() || status.cluster.is_empty() {
         let text = format!(
@@ -57,30 +57,32 @@ pub(super) async fn status(client: &Client) -> Result<v1::Status, CliError> {
     Ok(status)
 }
 
-/// Fetches the secrets. With `probe`, the member also connects to that address.
-pub(super) async fn fetch(
-    client: &Client,
-    own: &Peer,
-    probe: Option<&str>,
-    dry_run: bool,
-) -> Result<v1::EnrollReply, CliError> {
-    let message = v1::EnrollRequest {
+/// The request for what a new member needs.
+pub fn request(own: &Peer, dry_run: bool) -> v1::EnrollRequest {
+    v1::EnrollRequest {
         member: own.name.clone(),
-        peer: probe.unwrap_or_default().to_owned(),
         is_witness: own.is_witness,
         by: requester(None),
         dry_run,
-    };
+        ..v1::EnrollRequest::default()
+    }
+}
+
+/// Fetches the secrets.
+pub async fn fetch(
+    client: &Client,
+    message: v1::EnrollRequest,
+) -> Result<v1::EnrollReply, CliError> {
     let call =
         |channel, request| async move { EnrollmentClient::new(channel).enroll(request).await };
     with_new_token(async || client.change_on(None, message.clone(), call).await).await
 }
 
 /// Like [`fetch`], and verifies that the cluster reaches this very host at its address.
-pub(super) async fn fetch_if_reachable(
+pub async fn fetch_if_reachable(
     client: &Client,
     own: &Peer,
-    dry_run: bool,
+    mut message: v1::EnrollRequest,
 ) -> Result<v1::EnrollReply, CliError> {
     let peer = own.peer.as_str();
     // The daemon chooses its listen address in the same way.
@@ -93,7 +95,8 @@ pub(super) async fn fetch_if_reachable(
         let text = format!("could not listen on port {GRPC_PORT}: {error}");
         CliError::new(ExitKind::Refused, text)
     })?;
-    let reply = fetch(client, own, Some(peer), dry_run).await?;
+    message.peer.clone_from(&own.peer);
+    let reply = fetch(client, message).await?;
     let cause = if !reply.peer_problem.is_empty() {
         reply.peer_problem.as_str()
     } else if timeout(CONNECT_TIMEOUT, listener.accept()).await.is_err() {
@@ -108,10 +111,11 @@ pub(super) async fn fetch_if_reachable(
 }
 
 /// Checks that this host reaches the server that it will clone.
-pub(super) async fn check_primary(status: &v1::Status) -> Result<(), CliError> {
-    let is_primary = |name: &str| status.primary() == Some(name);
+pub async fn check_primary(status: &v1::Status) -> Result<(), CliError> {
     let mut members = status.members.iter();
-    let Some(primary) = members.find(|member| is_primary(&member.name)) else {
+    let Some(primary) =
+        members.find(|it| status.primary() == Some(&it.name) || it.is_standby_leader())
+    else {
         return Ok(());
     };
     let address = primary.addresses().postgres.as_str();

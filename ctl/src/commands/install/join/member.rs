@@ -66,7 +66,7 @@ pub(super) fn check_vacant(status: &v1::Status, own: &Peer) -> Result<(), CliErr
 }
 
 /// Returns the major version of the cluster's PostgreSQL, preferably as the primary reports it.
-pub(super) fn major_version(status: &v1::Status) -> Result<u32, CliError> {
+pub fn major_version(status: &v1::Status) -> Result<u32, CliError> {
     let primary = status.members.iter().filter(|member| member.is_primary());
     let mut members = primary.chain(&status.members);
     match members.find_map(|member| member.server_version) {
@@ -80,7 +80,7 @@ pub(super) fn major_version(status: &v1::Status) -> Result<u32, CliError> {
 }
 
 /// Returns this host's configuration. `postgres` is `None` on a witness.
-pub(super) fn describe(
+pub fn describe(
     status: &v1::Status,
     reply: &v1::EnrollReply,
     own: &Peer,
@@ -141,7 +141,7 @@ fn database(reply: &v1::EnrollReply, postgres: Postgres) -> Result<Database, Cli
 }
 
 /// Extracts the secrets.
-pub(super) fn secrets(reply: v1::EnrollReply) -> Secrets {
+pub fn secrets(reply: v1::EnrollReply) -> Secrets {
     let database = reply.database.unwrap_or_default();
     let password = |role: Option<v1::EnrollmentRole>| role.map(|role| role.password);
     Secrets {

@@ -3,20 +3,19 @@
 //! Every check comes before the first change. The member is added last, when its daemon already
 //! runs, so a host that fails to start leaves nothing behind in the cluster.
 
-mod authority;
-mod enroll;
-mod member;
+pub(super) mod authority;
+pub(super) mod enroll;
+pub(super) mod member;
 mod progress;
 mod report;
 
-use std::io::{self, Read as _};
 use std::time::Duration;
 
 use cluster_proto::v1;
 use tokio::time::Instant;
 
 use super::host::{self, Existing, Host, Peer, Postgres, Secrets};
-use super::join_string::{JoinString, fingerprints};
+use super::join_string::{JoinString, Purpose, fingerprints};
 use crate::cli::Global;
 use crate::cli::join::Join;
 use crate::client::Client;
@@ -24,8 +23,6 @@ use crate::client::config::Published;
 use crate::exit::{CliError, ExitKind};
 use progress::CloneProgress;
 
-/// More than any join string.
-const MAX_INPUT_BYTES: u64 = 16 * 1024;
 /// How long the synchronous quorum gets to settle. Tags or another join can prevent that.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -34,7 +31,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// The string or this host is unsuitable, the cluster refuses, or the member is not ready in time.
 pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
-    let join_string = read_join_string(&args.join_string)?;
+    let join_string = JoinString::read(&args.join_string, Purpose::Member)?;
     let host = Host::open(&args.host)?;
     let name = match Existing::read()? {
         None => Box::pin(set_up(&host, args, &join_string)).await?,
@@ -53,19 +50,6 @@ pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
     Ok(())
 }
 
-fn read_join_string(argument: &str) -> Result<JoinString, CliError> {
-    if argument != "-" {
-        return JoinString::parse(argument);
-    }
-    let mut text = String::new();
-    let read = io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut text);
-    read.map_err(|error| {
-        let text = format!("could not read the join string from stdin: {error}");
-        CliError::new(ExitKind::Usage, text)
-    })?;
-    JoinString::parse(&text)
-}
-
 /// Configures, starts and adds a host that has no configuration. Returns its name.
 async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<String, CliError> {
     let name = host::member_name(&args.host)?;
@@ -78,7 +62,7 @@ async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<St
     };
     let dry_run = args.host.dry_run;
     // The token comes first, so that an expired string is reported before anything else.
-    enroll::fetch(&client, &own, None, true).await?;
+    enroll::fetch(&client, enroll::request(&own, true)).await?;
     let status = Box::pin(enroll::status(&client)).await?;
     member::check_vacant(&status, &own)?;
     let mut postgres = None;
@@ -87,7 +71,8 @@ async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<St
         postgres = Some(Postgres::find(&args.host, Some(major))?);
         enroll::check_primary(&status).await?;
     }
-    let reply = Box::pin(enroll::fetch_if_reachable(&client, &own, dry_run)).await?;
+    let request = enroll::request(&own, dry_run);
+    let reply = Box::pin(enroll::fetch_if_reachable(&client, &own, request)).await?;
     let configuration = member::describe(&status, &reply, &own, postgres)?;
     host.check(&configuration)?;
 
@@ -145,7 +130,7 @@ async fn resume(
     }
     let dry_run = args.host.dry_run;
     let client = Box::pin(authority::connect(join_string)).await?;
-    let reply = enroll::fetch(&client, &own, None, dry_run).await?;
+    let reply = enroll::fetch(&client, enroll::request(&own, dry_run)).await?;
     if !dry_run && !existing.has_secret(&reply.cluster_secret)? {
         return Err(conflict("and has the secret of another cluster"));
     }
@@ -168,7 +153,7 @@ async fn resume(
 }
 
 /// Waits until the member votes and streams, and shows the progress of its clone.
-async fn wait_until_ready(
+pub(super) async fn wait_until_ready(
     host: &Host,
     client: &Client,
     name: &str,

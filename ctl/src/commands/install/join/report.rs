@@ -1,6 +1,5 @@
 //! What `join` prints at the end.
 
-use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::check::REPOSITORY;
 use cluster_proto::v1;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
@@ -9,7 +8,7 @@ use serde_json::json;
 use super::member::lacks_sync_standby;
 use crate::client::Client;
 use crate::commands::install::host::{Existing, config_path};
-use crate::commands::install::init::connection_string;
+use crate::commands::install::init::{connection_string, servers};
 use crate::commands::install::invite::redundancy_warning;
 use crate::exit::CliError;
 use crate::output::Report;
@@ -34,10 +33,7 @@ pub(super) async fn joined(
     changed: bool,
 ) -> Result<Report, CliError> {
     let postgres = Existing::read()?.and_then(|existing| existing.config.postgres);
-    let members = status.members.iter();
-    let servers = members.filter_map(|member| member.addresses().postgres.parse().ok());
-    let servers: Vec<Address> = servers.collect();
-    let mut dsn = connection_string(&servers, postgres.as_ref());
+    let mut dsn = connection_string(&servers(status), postgres.as_ref());
     let mut password_file = None;
     if let Some(postgres) = postgres {
         password_file = postgres.app_password_file;
