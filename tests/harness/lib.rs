@@ -19,6 +19,7 @@ pub mod reaper;
 pub mod restore_campaign;
 pub mod runbook;
 pub mod services;
+pub mod site_campaign;
 pub mod sites;
 pub mod storm;
 pub mod wait;

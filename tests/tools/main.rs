@@ -5,6 +5,7 @@ mod failover;
 mod health;
 mod restores;
 mod roles;
+mod sites;
 mod storm;
 mod throughput;
 
@@ -22,6 +23,7 @@ enum Tool {
     BenchThroughput(throughput::Arguments),
     Health(health::Arguments),
     Restores(restores::Arguments),
+    Sites(sites::Arguments),
     Storm(storm::Arguments),
 }
 
@@ -33,6 +35,7 @@ fn main() -> Result<ExitCode> {
         Tool::BenchThroughput(arguments) => throughput::run(arguments)?,
         Tool::Health(arguments) => health::run(arguments)?,
         Tool::Restores(arguments) => restores::run(arguments)?,
+        Tool::Sites(arguments) => sites::run(&arguments)?,
         Tool::Storm(arguments) => return storm::run(arguments),
     }
     Ok(ExitCode::SUCCESS)

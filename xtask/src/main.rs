@@ -78,6 +78,12 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Take two installed sites through switches and disasters under load.
+    Sites {
+        /// Pass arguments to the tool, such as `--seed 7 --switches 10 --disasters 5`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Restore to random targets in a seeded history, and check every result and rejection.
     Restores {
         /// Pass arguments to the tool, such as `--points 100 --rounds 2 --seed 7`.
@@ -213,7 +219,8 @@ fn main() -> ExitCode {
         } => tools::release_tool("bench-throughput", &arguments),
         Command::Mutants(args) => return mutants::campaign(&args),
         Command::Dist(options) => dist::make(&options),
-        Command::Health { arguments } => tools::health(&arguments),
+        Command::Health { arguments } => tools::on_package("health", &arguments),
+        Command::Sites { arguments } => tools::on_package("sites", &arguments),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),
         Command::Storm { arguments } => tools::release_tool("storm", &arguments),
         Command::Campaign(args) => campaign::run(&args),

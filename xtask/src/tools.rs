@@ -89,7 +89,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         "bench-failover" => needs.extend([Need::LibpqHeaders, Need::Haproxy]),
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.extend([Need::Pgbackrest, Need::SeaweedFs]),
-        "health" => needs.extend([Need::Packaging, Need::Image]),
+        "health" | "sites" => needs.extend([Need::Packaging, Need::Image]),
         _ => {}
     }
     let mut words = arguments
@@ -148,9 +148,8 @@ pub fn release_tool(tool: &str, arguments: &[String]) -> Result<()> {
     run(command)
 }
 
-/// Runs the health campaign on a package of the debug binaries.
-pub fn health(arguments: &[String]) -> Result<()> {
-    let tool = "health";
+/// Runs a campaign on a package of the debug binaries.
+pub fn on_package(tool: &str, arguments: &[String]) -> Result<()> {
     setup::install(&needs(tool, arguments))?;
     build("dev", tool)?;
     let mut command = built_tool("debug", tool);

@@ -128,6 +128,13 @@ impl Machine {
         Host::run(remove).map(drop)
     }
 
+    /// Cuts the power and removes the host's data, which frees its memory.
+    pub fn destroy(&self) -> Result<()> {
+        self.power_off()?;
+        let data = self.root.join("var/lib/postgresql");
+        fs::remove_dir_all(&data).with_context(|| format!("remove {}", data.display()))
+    }
+
     /// Stops the units in order, and then the host.
     pub fn shut_down(&self) -> Result<()> {
         // The shutdown may kill the command that requested it.

@@ -1,7 +1,9 @@
 //! Fresh Debian hosts for the installation tests: systemd containers with their own addresses, on
 //! which nothing of Matriarch or PostgreSQL is installed.
 
+pub(crate) mod admin;
 mod machine;
+pub(crate) mod status;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

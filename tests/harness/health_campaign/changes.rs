@@ -6,10 +6,12 @@ use anyhow::{Result, ensure};
 
 use super::oracle::wait_for_answer;
 use super::plan::Kind;
-use super::site::{LOCALE, MEMBERS, REPOSITORY, Site, install_locale, psql};
-use super::verdict::{LIMIT, Status, watch};
+use super::site::{LOCALE, MEMBERS, REPOSITORY, Site, install_locale};
+use super::verdict::{LIMIT, watch};
 use crate::Cut;
 use crate::cluster::member::{GRPC_PORT, POSTGRES_PORT};
+use crate::debian::admin::psql;
+use crate::debian::status::Status;
 
 const DROP_INS: &str = "/etc/clusterd/clusterd.toml.d";
 /// Extensions with a type of the same name, which accepts the value `1`.
@@ -279,8 +281,11 @@ impl Change<'_> {
         }
         let member = self.member;
         self.removals.push(Box::new(move |site| {
-            site.admin_sql(Status::read(site, member)?.primary()?, &set("on"))
-                .map(drop)
+            site.admin_sql(
+                Status::read(&site.hosts[member])?.primary(&MEMBERS)?,
+                &set("on"),
+            )
+            .map(drop)
         }));
         self.sql(&set("off"))
     }

@@ -15,9 +15,10 @@ use anyhow::{Context, Result, bail, ensure};
 use self::changes::{Change, Removal};
 use self::plan::Class;
 use self::site::{MEMBERS, Site};
-use self::verdict::{LIMIT, Status, Watched, watch};
+use self::verdict::{LIMIT, Watched, watch};
 use crate::clients::sql::SWITCH_WAL;
-use crate::programs::target_folder;
+use crate::debian::admin;
+use crate::debian::status::Status;
 
 pub use self::plan::{Kind, Role, Step, plan};
 
@@ -114,8 +115,8 @@ impl Run {
     }
 
     fn apply(&mut self, changes: &[(Kind, Role)]) -> Result<()> {
-        let before = Status::read(&self.site, self.observer())?;
-        let primary = before.primary()?;
+        let before = Status::read(&self.site.hosts[self.observer()])?;
+        let primary = before.primary(&MEMBERS)?;
         let mut affected = Vec::new();
         let started = Instant::now();
         for &(kind, role) in changes {
@@ -270,10 +271,10 @@ impl Run {
 
     /// Runs the oracle on a HEALTHY cluster, preferably with an `affected` member as the target.
     fn confirm(&mut self, status: &Status, affected: &[usize]) -> Result<()> {
-        let primary = status.primary()?;
+        let primary = status.primary(&MEMBERS)?;
         let mut members = affected.iter().copied().chain(self.rotation());
         let target = members
-            .find(|member| *member != primary && status.is_eligible(*member))
+            .find(|member| *member != primary && status.is_eligible(MEMBERS[*member]))
             .context("false HEALTHY: no standby is eligible")?;
         self.oracle_runs += 1;
         let times = oracle::check(&self.site, primary, target, &self.oracle_runs.to_string());
@@ -296,15 +297,6 @@ impl Run {
 
     /// Saves the status and the logs, and says where.
     fn keep_evidence(&self) -> String {
-        let name = format!(
-            "test-logs/health-{}/step-{}",
-            std::process::id(),
-            self.outcome.steps
-        );
-        let folder = target_folder().join(name);
-        match self.site.keep_evidence(&folder) {
-            Ok(()) => format!("the status and logs are in {}", folder.display()),
-            Err(error) => format!("could not keep the logs: {error:#}"),
-        }
+        admin::keep_evidence("health", self.outcome.steps, &self.site.hosts)
     }
 }

@@ -4,12 +4,11 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
-use super::site::{AS_POSTGRES, BIN, IDENTITY, MEMBERS, REPOSITORY, Site, psql};
+use super::site::{IDENTITY, MEMBERS, REPOSITORY, Site};
 use super::verdict::LIMIT;
-use crate::clients::sql::SWITCH_WAL;
+use crate::debian::admin::{archive_wal, psql, read_restored};
 use crate::wait_until;
 
-const COPY: &str = "/var/lib/postgresql/copy";
 /// Prints the name, row count and digest of every table.
 const READ_TABLES: &str = r"SELECT format(
     'SELECT %L, count(*), md5(string_agg(t::text, chr(10) ORDER BY t::text)) FROM %I t', tablename, tablename)
@@ -111,29 +110,12 @@ fn read_slots(site: &Site, primary: usize, marks: &[String]) -> Result<()> {
 }
 
 fn restore(site: &Site, primary: usize) -> Result<Vec<String>> {
-    let segment = site.admin_sql(primary, SWITCH_WAL)?;
-    let waiting = format!(
-        "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' AND name <= '{segment}.ready';"
-    );
-    wait_for_answer("no WAL waits for archiving", "0", || {
-        site.admin_sql(primary, &waiting)
-    })?;
-    let restored = site.outside.sh(&format!(
-        "timeout 120 {AS_POSTGRES} clusterd-backup restore --repository {REPOSITORY} \
-         --identity {IDENTITY} --into {COPY} --latest --start --bin-dir {BIN}"
-    ));
-    let contents = restored.and_then(|_| {
+    archive_wal(&site.hosts[primary])?;
+    let options = format!("--repository {REPOSITORY} --identity {IDENTITY}");
+    read_restored(&site.outside, &options, |server| {
         each_database(site, |database| {
-            psql(
-                &site.outside,
-                &format!("host={COPY} dbname={database}"),
-                READ_TABLES,
-            )
+            let connection = format!("{server} dbname={database}");
+            psql(&site.outside, &connection, READ_TABLES)
         })
-    });
-    // After a failed restore there may be no server to stop.
-    site.outside.sh(&format!(
-        "{AS_POSTGRES} {BIN}/pg_ctl -D {COPY} -m immediate stop || true; rm -rf {COPY}"
-    ))?;
-    contents
+    })
 }

@@ -1,18 +1,14 @@
 //! The installed cluster, and what its administrator has put into it.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::debian::{Machine, Machines, PACKAGE};
+use crate::debian::admin::{self, AS_POSTGRES, psql};
+use crate::debian::{Machine, Machines};
 
 pub const MEMBERS: [&str; 3] = ["db1", "db2", "db3"];
 pub const REPOSITORY: &str = "/srv/repository";
-/// A shell pattern. Debian's wrappers in `PATH` would start Perl for every query.
-pub const BIN: &str = "/usr/lib/postgresql/*/bin";
-pub const AS_POSTGRES: &str = "setpriv --reuid postgres --regid postgres --init-groups";
 /// A private key, on the host outside the cluster.
 pub const IDENTITY: &str = "/var/lib/postgresql/backup.key";
 /// The locale of the database `shop`.
@@ -42,10 +38,11 @@ impl Site {
     /// Installs the package, runs `init` and `join`, and enables backups.
     pub fn install() -> Result<Self> {
         let machines = Machines::from_template(&format!(
-            "DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends postgresql {PACKAGE}
+            "{}
              install -d -o postgres -g postgres /srv/shared/repository {REPOSITORY}
              echo '/srv/shared/repository {REPOSITORY} none bind 0 0' >>/etc/fstab
              {}",
+            admin::install_package(),
             install_locale(LOCALE)
         ))?;
         let hosts = MEMBERS.iter().map(|name| machines.add(name));
@@ -92,13 +89,7 @@ impl Site {
     }
 
     pub fn join(&self, member: usize, inviter: usize) -> Result<()> {
-        let invitation = self.ctl(inviter, "invite")?;
-        let (name, address) = (MEMBERS[member], self.hosts[member].address());
-        let join = format!(
-            "join {} --name {name} --address {address} --timeout 2min",
-            invitation.trim()
-        );
-        self.ctl(member, &join).map(drop)
+        admin::join(&self.hosts[member], MEMBERS[member], &self.hosts[inviter])
     }
 
     /// Creates a database for the application, in place of any with that name.
@@ -122,7 +113,7 @@ impl Site {
 
     /// Runs `clusterctl` as root on a member's host.
     pub fn ctl(&self, member: usize, arguments: &str) -> Result<String> {
-        self.hosts[member].sh(&format!("timeout 180 clusterctl --yes {arguments}"))
+        admin::ctl(&self.hosts[member], arguments)
     }
 
     /// Runs SQL as the application, over the network and with its password.
@@ -145,36 +136,9 @@ impl Site {
         self.admin_sql(primary, &format!("CHECKPOINT; {reads}"))
             .map(drop)
     }
-
-    /// Saves each member's view of the cluster and its logs.
-    pub fn keep_evidence(&self, folder: &Path) -> Result<()> {
-        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-        for (name, host) in MEMBERS.iter().zip(&self.hosts) {
-            for (file, command) in [
-                ("status.txt", "clusterctl status --verbose"),
-                ("status.json", "clusterctl status -o json"),
-                ("postgres.log", "clusterctl logs --lines 2000"),
-            ] {
-                let text = host
-                    .sh(command)
-                    .unwrap_or_else(|error| format!("{error:#}"));
-                fs::write(folder.join(format!("{name}.{file}")), text)?;
-            }
-            fs::write(folder.join(format!("{name}.journal")), host.journal(10_000))?;
-        }
-        Ok(())
-    }
 }
 
 /// The command that installs a locale. A copy is much faster than `localedef`.
 pub fn install_locale(name: &str) -> String {
     format!("cp -aT /usr/lib/locale/C.utf8 /usr/lib/locale/{name}")
-}
-
-/// Runs a psql script on a host.
-pub fn psql(host: &Machine, connection: &str, script: &str) -> Result<String> {
-    let output = host.sh(&format!(
-        "timeout 30 {AS_POSTGRES} env -u HOME {BIN}/psql -XAtqw -v ON_ERROR_STOP=1 '{connection}' <<'SQL'\n{script}\nSQL"
-    ))?;
-    Ok(output.trim().to_owned())
 }

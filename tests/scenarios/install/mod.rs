@@ -5,3 +5,4 @@ mod ansible;
 mod health;
 mod package;
 mod readme;
+mod sites;

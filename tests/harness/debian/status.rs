@@ -1,0 +1,80 @@
+//! The output of `clusterctl status` on an installed host.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use super::Machine;
+use super::admin::ctl;
+
+/// One member's view of its cluster.
+pub struct Status(Value);
+
+impl Status {
+    pub fn read(host: &Machine) -> Result<Self> {
+        Ok(Self(serde_json::from_str(&ctl(host, "status -o json")?)?))
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.0["summary"]["verdict"] == "healthy"
+    }
+
+    /// The position of the primary in `members`.
+    pub fn primary(&self, members: &[&str]) -> Result<usize> {
+        let found = members.iter().position(|name| self.0["primary"] == *name);
+        found.context("the status names no primary")
+    }
+
+    pub fn is_eligible(&self, member: &str) -> bool {
+        items(&self.0["candidates"]).any(|it| it["member"] == member && it["is_eligible"] == true)
+    }
+
+    pub fn has_pending_restart(&self) -> bool {
+        items(&self.0["members"]).any(|member| member["pending_restart"] == true)
+    }
+
+    /// The remedies of the problems with this code.
+    pub fn remedies(&self, code: &str) -> Vec<&str> {
+        let problems = items(&self.0["summary"]["problems"]).filter(|it| it["code"] == code);
+        problems.map(|problem| text(&problem["remedy"])).collect()
+    }
+
+    pub fn has_problem(&self, code: &str) -> bool {
+        !self.remedies(code).is_empty()
+    }
+
+    /// The codes of the warnings.
+    pub fn warnings(&self) -> BTreeSet<String> {
+        let warnings = items(&self.0["summary"]["warnings"]);
+        warnings
+            .map(|warning| text(&warning["code"]).to_owned())
+            .collect()
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let summary = &self.0["summary"];
+        f.write_str(&text(&summary["verdict"]).to_uppercase())?;
+        for (list, prefix) in [("problems", ""), ("warnings", "warning:")] {
+            for item in items(&summary[list]) {
+                write!(f, " {prefix}{}", text(&item["code"]))?;
+                match text(&item["member"]) {
+                    "" => {}
+                    member => write!(f, "({member})")?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
