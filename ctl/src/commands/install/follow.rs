@@ -27,6 +27,8 @@ use crate::exit::{CliError, ExitKind};
 use crate::output::Paint;
 
 const REASON: &str = "clusterctl init --follow";
+/// The active site's CA, which verifies its servers until the pairing supplies the current ones.
+const SOURCE_CA: &str = "source-ca.crt";
 /// How long each site may take to receive the other's first report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// These are valid only with enough members.
@@ -156,8 +158,8 @@ async fn configure(
     (first.cluster, first.members) = (cluster, vec![own.clone()]);
     first.preset = args.preset.clone().or(first.preset);
     first.keys.remove("join_only");
-    let settings = toml::Table::from_iter([("standby_cluster".into(), source.to_string().into())]);
-    first.keys.insert("settings".into(), settings.into());
+    let table = entry("standby_cluster", source.to_string());
+    first.keys.insert("settings".into(), table);
     if let Some(database) = &mut first.database {
         database.hba.extend(hba);
     }
@@ -165,6 +167,10 @@ async fn configure(
 
     let mut secrets = init::secrets()?;
     if !args.host.dry_run {
+        let path = config_path(SOURCE_CA);
+        files::write(&path, &reply.authority, 0o644)?;
+        let table = entry("ssl_ca", path.display().to_string());
+        first.keys.insert("standby_cluster".into(), table);
         secrets = Secrets {
             cluster_secret: secrets.cluster_secret,
             admin_token: secrets.admin_token,
@@ -174,6 +180,11 @@ async fn configure(
     }
     host.configure(&first, &secrets)?;
     Ok(own.name)
+}
+
+/// A table with one key.
+fn entry(key: &str, value: String) -> toml::Value {
+    toml::Table::from_iter([(key.to_owned(), value.into())]).into()
 }
 
 /// The servers of the active site, if a new site named `cluster` can follow it.
