@@ -14,19 +14,20 @@ use crate::reconcile::other_members::member_addresses;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
+use super::parameters::role;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const ACCESS_FILES: &str = "access-files";
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
 
 impl BackgroundTasks {
-    /// On the primary, keeps member addresses in `pg_hba.conf` current. Otherwise a member that was
-    /// unreachable at promotion, or has moved to another host, could not stream.
+    /// Keeps member addresses in `pg_hba.conf` current. Otherwise a member that is new or has moved
+    /// to another host could not stream from this server, which may be a standby leader.
     pub(super) async fn admit_members(self) {
         let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
-            if !matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_)) {
+            if role(&self.postgres_status.borrow()).is_none() {
                 continue;
             }
             let state = Arc::clone(&self.state.borrow().state);
