@@ -83,7 +83,7 @@ fn finding(pair: Pair, step: usize, error: &anyhow::Error) -> anyhow::Error {
     println!("FINDING in step {step}: {error:#}");
     let evidence = keep_evidence("sites", step, &pair.hosts());
     pair.machines.remove();
-    anyhow::anyhow!("step {step}: {error:#}\n{evidence}")
+    anyhow::anyhow!("a finding in step {step}; {evidence}")
 }
 
 impl Run {
