@@ -17,7 +17,7 @@ const PLAIN: &str = "\
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
     Job Operation Operations PrimaryChange \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
-    ScheduledBackups SiteChange SiteDivergedCopy SiteLag SiteStatus Snapshot SnapshotFile \
+    ScheduledBackups SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus \
     VerdictLine Verification VerifyBackupReply PruneBackupsReply WhoAmIReply";
 
@@ -49,6 +49,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("Event", SKIP, "outage_ms"),
     ("HandoffReport", SKIP, "archive_state archive_wal"),
     ("HandoffReport", SKIP, "archive_error"),
+    ("HandoffStatus", OPTIONAL, "warnings"),
     ("HistoryEntry", LSN, "lsn"),
     ("HistoryEntry", NULLABLE, "member"),
     ("HistoryEntry", OPTIONAL, "drill change"),
@@ -80,6 +81,8 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("ScheduledBackups", SKIP, "runs"),
     ("SettingsRevision", SKIP, "at_unix_ms rows"),
     ("SiteLag", OPTIONAL, "at_most_ms"),
+    ("SiteStatus", OPTIONAL, "findings"),
+    ("SiteStatus", SKIP, "is_settling"),
     ("Snapshot", SKIP, "taker_peer taker_http"),
     ("Status", NULLABLE, "primary raft_leader initializer"),
     ("Status", NULLABLE, "system_identifier"),

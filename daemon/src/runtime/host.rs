@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::host::COMMANDS;
+use cluster_core::model::site::FileSettings;
 use cluster_host::{Secret, process, system};
 use nix::unistd::{AccessFlags, access, getpid};
 use ring::hmac;
@@ -29,6 +30,11 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
     let (config, findings) = (subsystems.config.clone(), Arc::clone(&subsystems.findings));
     let (configured, units) = (configured_items(&config, secret), own_units(&config));
     findings.edit_host(|host| host.items.clone_from(&configured));
+    let file = config.postgres.as_ref().map(|postgres| {
+        let roles = [&*postgres.replication.name, &*postgres.rewind.name];
+        FileSettings::new(&postgres.hba_lines, &postgres.parameters, roles)
+    });
+    findings.edit_host(|host| host.file = file);
     findings.require_check(COMMANDS, CHECK_INTERVAL);
     let postgres = subsystems
         .server

@@ -13,6 +13,10 @@ use crate::sys::tls::Weakness;
 /// An older report is only displayed; no decision uses it.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
 
+/// How long beyond a lease the passive site may be unready. An ordinary failover at either site, or a
+/// site switchover, interrupts its replication for less.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+
 /// What this member knows about the paired site.
 #[derive(Clone, Debug, Default)]
 pub struct OtherSite {
@@ -26,6 +30,10 @@ pub struct OtherSite {
     pub weakness: Option<Weakness>,
     /// When a report last had a known lag, in Unix milliseconds. Display only.
     pub lag_known_unix_ms: Option<u64>,
+    /// Since when the passive site has been unready while this one had a primary.
+    pub unready_since: Option<BootTime>,
+    /// Whether that has lasted too long for a change of primary to explain it.
+    pub is_unready: bool,
 }
 
 /// A report and the time of its arrival.
@@ -40,6 +48,32 @@ pub struct ReceivedSiteReport {
 }
 
 impl OtherSite {
+    /// Takes in an authenticated report.
+    pub fn receive(&mut self, state: &ClusterState, received: ReceivedSiteReport) {
+        let (report, now) = (&received.report, received.asked_at);
+        if report.lag.is_some() {
+            self.lag_known_unix_ms = Some(received.at_unix_ms);
+        }
+        let has_fault = report.obstacle.is_some() || report.fault.is_some() || report.lag.is_none();
+        let has_primary = state.granted().is_some_and(|epoch| epoch.is_activated);
+        if !(report.is_passive && has_fault) {
+            (self.unready_since, self.is_unready) = (None, false);
+        } else if has_primary && !state.site.is_changing_role() {
+            let since = *self.unready_since.get_or_insert(now);
+            let limit = state.settings.times().lease + SETTLING_TIME;
+            // The first report does not tell for how long the fault has lasted.
+            self.is_unready |= self.last.is_none() || now.since(since) >= limit;
+        } else {
+            self.unready_since = Some(now);
+        }
+        (self.last, self.error) = (Some(received), None);
+    }
+
+    /// Whether the passive site is unready, but not yet for long enough to be a problem.
+    pub fn is_settling(&self) -> bool {
+        self.unready_since.is_some() && !self.is_unready
+    }
+
     /// These results, unless they belong to another pairing than that of `state`.
     pub fn of(&self, state: &ClusterState) -> Option<&OtherSite> {
         (self.pairing.is_some() && self.pairing == state.site.pairing).then_some(self)
@@ -78,6 +112,44 @@ impl OtherSite {
 mod tests {
     use super::*;
     use crate::peer::site::tests::pair;
+
+    #[test]
+    fn a_fault_counts_once_it_has_outlasted_a_change_of_primary() {
+        let epoch = r#"{"epoch":1,"holder":"a","incarnation":1,"timeline":1,"start":0,
+            "phase":"granted","fork":null,"is_activated":true,"reason":"x","ended_because":null}"#;
+        let serving = ClusterState {
+            latest_epoch: Some(serde_json::from_str(epoch).expect("an epoch")),
+            ..ClusterState::default()
+        };
+        let (failing_over, mut other) = (ClusterState::default(), OtherSite::default());
+        for (second, state, has_fault, is_unready) in [
+            (0, &serving, true, true),
+            (1, &serving, false, false),
+            (2, &failing_over, true, false),
+            (100, &failing_over, true, false),
+            (105, &serving, true, false),
+            (115, &serving, true, true),
+            (116, &failing_over, true, true),
+            (117, &serving, false, false),
+        ] {
+            let report = SiteReport {
+                is_passive: true,
+                lag: Some(cluster_core::model::site::Lag { bytes: 0, ms: 0 }),
+                fault: has_fault.then(String::new),
+                ..SiteReport::default()
+            };
+            let (asked_at, at_unix_ms) = (BootTime(Duration::from_secs(second)), 0);
+            other.receive(
+                state,
+                ReceivedSiteReport {
+                    report,
+                    asked_at,
+                    at_unix_ms,
+                },
+            );
+            assert_eq!(other.is_unready, is_unready, "at {second} s");
+        }
+    }
 
     #[test]
     fn a_report_counts_only_while_it_is_recent_and_the_pairing_is_unchanged() {

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::model::LocalStatus;
 use super::other_site::OtherSite;
+use super::site_pair::findings;
 use super::timestamp::timestamp_iso;
 
 /// The role of a standby cluster.
@@ -41,6 +42,8 @@ pub fn build(local_status: &LocalStatus, now: BootTime) -> v1::SiteStatus {
         is_unprotected: !is_passive && site.is_unprotected(),
         protection_error: failure(HandoffStep::Protection),
         migration_error: failure(HandoffStep::Migration),
+        findings: findings(view, polls),
+        is_settling: !is_passive && polls.is_some_and(OtherSite::is_settling),
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod adopted;
 mod continuity;
+mod exchange;
 mod handoff;
 mod handoff_kills;
 mod history;

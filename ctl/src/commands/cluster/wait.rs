@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{STATE_VOLUME, is_advisory};
+use cluster_core::model::cluster::check::{SITE_NOT_READY, STATE_VOLUME, is_advisory};
 use cluster_proto::v1;
 
 use crate::cli::Wait;
@@ -133,6 +133,9 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
                 ));
             }
         }
+        let findings = status.site.iter().flat_map(|site| &site.findings);
+        let unready = findings.filter(|found| found.code == SITE_NOT_READY);
+        missing.extend(unready.map(|found| format!("the passive site: {}", found.cause)));
         for check in status.failed_checks() {
             missing.push(format!(
                 "a fix for {} {}",

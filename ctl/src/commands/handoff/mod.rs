@@ -88,6 +88,12 @@ fn warn_of_live_source(is_source_primary: bool) {
     }
 }
 
+fn warn_of_differences(status: Option<&v1::HandoffStatus>) {
+    for warning in status.iter().flat_map(|status| &status.warnings) {
+        eprintln!("clusterctl: warning: {warning}");
+    }
+}
+
 fn ask(context: &Context, effects: &[String]) -> Result<(), CliError> {
     if context.global.yes {
         return Ok(());
@@ -165,7 +171,9 @@ async fn reset_state(context: &Context, args: &ResetState) -> Result<(), CliErro
     // The member reads the archive if the participants lack the reported position.
     let limit = Some(ARCHIVE_TIMEOUT + REPLY_TIMEOUT);
     let preview = session.send(limit, message(session.change(true)), call);
-    warn_of_live_source(preview.await.map_err(unchanged)?.is_source_primary);
+    let preview = preview.await.map_err(unchanged)?;
+    warn_of_live_source(preview.is_source_primary);
+    warn_of_differences(Some(&preview));
     let effects = [format!(
         "keep all WAL up to {} (last commit: {}) and {}",
         confirmation.end,
@@ -200,7 +208,9 @@ async fn database(context: &Context, args: &HandoffDatabase) -> Result<(), CliEr
     let is_previewed = args.step.change.dry_run || !context.global.yes;
     if is_previewed {
         let preview = session.send(limit, message(session.change(true)), call);
-        let report = preview.await.map_err(unchanged)?.report.unwrap_or_default();
+        let preview = preview.await.map_err(unchanged)?;
+        warn_of_differences(preview.status.as_ref());
+        let report = preview.report.unwrap_or_default();
         warn_of_live_source(report.is_source_primary);
         warn_of_archive(&report);
         let effects = [HandoffStep::Resolution, HandoffStep::Promotion];
@@ -221,6 +231,7 @@ async fn database(context: &Context, args: &HandoffDatabase) -> Result<(), CliEr
     if let Some(report) = reply.report.as_ref().filter(|_| !is_previewed) {
         warn_of_live_source(report.is_source_primary);
         warn_of_archive(report);
+        warn_of_differences(reply.status.as_ref());
     }
     let started = reply.status.unwrap_or_default();
     let resolved = session.wait(HandoffStep::Resolution, started).await?;
@@ -276,6 +287,7 @@ async fn run_steps(
     let mut status = session.begin(*first, true).await.map_err(unchanged)?;
     let effects: Vec<String> = steps.iter().map(|step| effect(*step).to_owned()).collect();
     warn_of_live_source(status.is_source_primary);
+    warn_of_differences(Some(&status));
     if args.change.dry_run {
         return Ok(render::dry_run(&effects));
     }

@@ -69,6 +69,15 @@ fn add_other_problems(status: &mut v1::Status) {
         })
         .collect();
     status.checks.extend(others);
+    let findings = status.site.iter().flat_map(|site| &site.findings);
+    let warnings = findings.filter(|it| !it.is_problem).map(|it| v1::Check {
+        name: it.code.clone(),
+        member: String::new(),
+        result: v1::CheckResult::Warning.into(),
+        message: format!("{}: {}", it.summary, it.cause),
+        remedy: it.remedy.clone(),
+    });
+    status.checks.extend(warnings);
 }
 
 /// The security advice of the members. Each judges its own configuration file.

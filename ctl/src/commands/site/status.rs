@@ -62,6 +62,16 @@ fn lines(status: &v1::Status, site: &v1::SiteStatus) -> Vec<Line> {
     if let Some(line) = decision.filter(|line| line.code.starts_with("site-")) {
         lines.push(("Decision", line.text.clone(), false));
     }
+    for found in &site.findings {
+        let label = if found.is_problem {
+            "Problem"
+        } else {
+            "Warning"
+        };
+        let text = format!("{}: {}", found.summary, found.cause);
+        lines.push((label, text, found.is_problem));
+        lines.push(("Next step", found.remedy.clone(), false));
+    }
     for copy in &site.diverged_copies {
         let at = format_timestamp(copy.at_unix_ms);
         let text = format!("{} keeps {} from {at}", copy.member, copy.path);

@@ -210,6 +210,7 @@ fn site_texts(command: &mut SiteCommand) -> Vec<&mut String> {
         | SiteCommand::EndStep { detail: text, .. } => vec![text],
         SiteCommand::ReserveTimelines { .. }
         | SiteCommand::UpdatePairing { .. }
+        | SiteCommand::RecordSettings(_)
         | SiteCommand::RecordBackupSettings { .. }
         | SiteCommand::RecordSiteOutage { .. }
         | SiteCommand::StopPrimary { .. }

@@ -29,6 +29,7 @@ mod rules_page;
 mod schedules;
 mod settings;
 mod settings_page;
+mod site_continuity;
 mod site_location;
 mod site_members;
 mod site_promotion;

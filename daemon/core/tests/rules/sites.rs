@@ -55,7 +55,7 @@ pub fn offer(term: SiteTerm, end: WalEnd) -> Offer {
 /// The leader of one site, and what it knows about the other.
 pub struct Site {
     pub fixture: Fixture,
-    other: Option<SiteReport>,
+    pub other: Option<SiteReport>,
     unchanged_for: Duration,
     without_primary_for: Option<Duration>,
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::conf_file;
-use super::hba_rule::Rule;
 use crate::mutation::{check, text};
+use cluster_core::model::settings::hba_rule::Rule;
 
 #[test]
 fn a_rewritten_hba_line_matches_the_same_connections() {

@@ -7,7 +7,6 @@ pub(crate) mod config_files;
 pub(crate) mod conninfo;
 pub(crate) mod hba;
 pub(crate) mod hba_order;
-mod hba_rule;
 pub(crate) mod import;
 pub(crate) mod pending_restart;
 pub(crate) mod recovery_parameters;

@@ -74,16 +74,12 @@ impl Backend {
                     if mutants::is_on(Mutant::FinalPositionNotChecked) {
                         falsify_positions(&mut report);
                     }
-                    let at_unix_ms = now_unix_ms();
-                    if report.lag.is_some() {
-                        other.lag_known_unix_ms = Some(at_unix_ms);
-                    }
-                    other.error = None;
-                    other.last = Some(ReceivedSiteReport {
+                    let received = ReceivedSiteReport {
                         report,
                         asked_at,
-                        at_unix_ms,
-                    });
+                        at_unix_ms: now_unix_ms(),
+                    };
+                    other.receive(&self.store.state().state, received);
                 }
                 Err(error) => other.error = Some(error),
             }

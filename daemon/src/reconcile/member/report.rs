@@ -124,6 +124,9 @@ impl MemberLoop {
             verdict: verdict.reason.to_string(),
         };
         omit_expected_failures(&applied.state, &mut report);
+        if let (None, Some(host)) = (&applied.state.site.pairing, &mut report.health.host) {
+            host.file = None;
+        }
         report.health.flush_marks = self.update_flush_marks(&report, applied);
         self.outputs.postgres.send_if_modified(|seen| {
             let is_new = *seen != observation.postgres;

@@ -1,6 +1,6 @@
 //! Problems of a standby cluster's link, of the paired site, and of changes of the site's role.
 
-use cluster_core::model::cluster::check::SITE_LINK;
+use cluster_core::model::cluster::check::{SITE_LINK, SITE_NOT_READY};
 use cluster_proto::v1;
 
 use super::{Findings, problem};
@@ -57,6 +57,20 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
     let Some(site) = &status.site else {
         return;
     };
+    for found in &site.findings {
+        let list = if found.is_problem {
+            &mut findings.problems
+        } else {
+            &mut findings.warnings
+        };
+        list.push(problem(
+            &found.code,
+            "",
+            &found.summary,
+            &found.cause,
+            &found.remedy,
+        ));
+    }
     let problems = &mut findings.problems;
     let is_passive = site.role == PASSIVE;
     if is_passive {
@@ -96,6 +110,8 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
     if let Some(lag) = site.lag.as_ref().filter(|lag| lag.bytes.is_none())
         && replayed_age_ms.is_none()
         && (is_passive || lost.is_none())
+        && !site.is_settling
+        && site.findings.iter().all(|it| it.code != SITE_NOT_READY)
     {
         let since = time("unknown since", lag.unknown_since_unix_ms);
         problems.push(problem(

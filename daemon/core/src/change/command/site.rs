@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::model::replication::standby_cluster::RemotePrimary;
-use crate::model::site::{Confirmation, HandoffStep, Offer, Pairing, SiteTerm, WalEnd};
+use crate::model::site::{
+    Confirmation, HandoffStep, Offer, Pairing, RecordedSettings, SiteTerm, WalEnd,
+};
 use crate::model::{RequestId, TimelineId};
 
 /// A change to [`crate::model::site::SiteState`]. Every `by` is the actor and the reason.
@@ -32,6 +34,8 @@ pub enum SiteCommand {
     ReserveTimelines { highest: TimelineId },
     /// Stores the active site's backup settings, for a later handoff.
     RecordBackupSettings { settings: BTreeMap<String, String> },
+    /// Stores the active site's settings, for a comparison after a disaster.
+    RecordSettings(Box<RecordedSettings>),
     /// Lets the next primary open although the other site cannot be asked.
     ConfirmActive { by: String },
     /// Lets the members remove their copies of diverged data.
@@ -120,7 +124,9 @@ impl SiteCommand {
     pub(in crate::change) fn stores_exchange(&self) -> bool {
         matches!(
             self,
-            SiteCommand::UpdatePairing { .. } | SiteCommand::RecordSiteOutage { .. }
+            SiteCommand::UpdatePairing { .. }
+                | SiteCommand::RecordSiteOutage { .. }
+                | SiteCommand::RecordSettings(_)
         ) || matches!(self, SiteCommand::Pair { pairing, .. }
                 if pairing.tracking.is_some() || !pairing.other_cas.is_empty())
     }
@@ -145,6 +151,7 @@ impl SiteCommand {
             }
             SiteCommand::ReserveTimelines { .. }
             | SiteCommand::UpdatePairing { .. }
+            | SiteCommand::RecordSettings(_)
             | SiteCommand::RecordBackupSettings { .. }
             | SiteCommand::RecordFeatureVersion { .. }
             | SiteCommand::RecordSiteOutage { .. }

@@ -301,7 +301,10 @@ fn connecting_for(
 }
 
 /// Why a standby cannot acknowledge commits, according to its own report.
-fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<String> {
+pub(in crate::decide) fn cannot_confirm(
+    report: &MemberReport,
+    late_for: Option<Duration>,
+) -> Option<String> {
     if report.health.fails(REJOIN_CHECK) {
         return Some("it cannot rejoin without an operator".to_owned());
     }

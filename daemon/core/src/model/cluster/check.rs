@@ -77,6 +77,15 @@ pub const SITE_LINK: &str = "site-link";
 /// Name of the check that exists while a site with TLS does not verify the other site.
 pub const SITE_TLS: &str = "site-tls";
 
+/// Code of the problem that the passive site does not replicate or could not take over.
+pub const SITE_NOT_READY: &str = "site-not-ready";
+
+/// Code of the warning that lists the failed checks of the paired site.
+pub const SITE_CHECKS: &str = "site-checks-failed";
+
+/// Code of the warning that a setting differs between the sites.
+pub const SITE_SETTINGS: &str = "site-settings-differ";
+
 /// Name of the check that finds overridden parameters, and `ALTER SYSTEM` on only some members.
 pub const PARAMETER_OVERRIDES: &str = "parameter-overrides";
 
@@ -102,7 +111,9 @@ pub fn is_advisory(name: &str) -> bool {
         PARAMETER_OVERRIDES,
         PREWARM,
         REPLAY_BACKLOG,
+        SITE_CHECKS,
         SITE_LINK,
+        SITE_SETTINGS,
         SITE_TLS,
         TABLE_STATISTICS,
         UNMANAGED_SLOTS,

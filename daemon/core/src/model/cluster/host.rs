@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::collations::Collations;
+use crate::model::site::FileSettings;
 
 /// Name of the check that tries the locales, collations and libraries that the databases use.
 pub const DATABASE_DEPENDENCIES: &str = "database-dependencies";
@@ -35,6 +36,9 @@ pub struct HostFacts {
     /// Set on a member that follows no other's index, such as the primary or the standby leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dependencies: Option<DependencyIndex>,
+    /// What is compared with the paired site. Absent on a witness, and without a pairing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<FileSettings>,
 }
 
 impl HostFacts {

@@ -4,10 +4,12 @@
 //! and the other's leader decides from it (`docs/internals/sites.md`).
 
 mod demotion;
+mod drift;
 mod handoff;
 mod location;
 mod origin;
 mod report;
+mod settings;
 mod surviving;
 
 use std::collections::BTreeMap;
@@ -22,12 +24,14 @@ use super::wal::lsn::Lsn;
 use super::wal::timeline::TimelineId;
 
 pub use demotion::{Demotion, DemotionStage, Offer};
+pub use drift::{Comparison, Difference, Impact};
 pub use handoff::{Confirmation, Handoff, HandoffStep, StepState};
 pub use location::{AddressList, Location, Tracking};
 pub use origin::RoleSetup;
 pub use report::{
     Contact, DivergedCopy, Lag, RemoteProbe, RemoteServer, ReportVersion, SiteReport, SiteView,
 };
+pub use settings::{FileSettings, RecordedSettings, SiteSettings};
 pub use surviving::{InvalidToken, SurvivingWal};
 
 /// One of the two sites of a pair. It also selects the timeline ids that the site may allocate.
@@ -160,6 +164,9 @@ pub struct SiteState {
     pub refused_offers: u64,
     /// The backup settings of the other site while it was active, by key.
     pub other_backup_settings: BTreeMap<String, String>,
+    /// The other site's settings while it was active.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_settings: Option<Box<RecordedSettings>>,
     /// The latest planned demotion.
     pub demotion: Option<Demotion>,
     /// The promotion in progress.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Location, Offer, SiteTerm, WalEnd};
+use super::{Location, Offer, SiteSettings, SiteTerm, WalEnd};
 use crate::model::ClusterState;
 use crate::model::ids::MemberName;
 
@@ -51,6 +51,18 @@ pub struct SiteReport {
     /// Where the site is. Absent before version 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<Location>,
+    /// What the site's pairing lacks until an operator repeats it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stale_pairing: Vec<String>,
+    /// Why a passive site does not replicate, or could not serve the databases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
+    /// The site's failed checks. Empty during a change of roles, when reports are frequent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_checks: Vec<String>,
+    /// The settings that applications depend on. Absent during a change of roles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<SiteSettings>,
 }
 
 /// Orders the reports of one site, which arrive late and out of order.

@@ -46,6 +46,10 @@ fn dispatch(
             let before = std::mem::replace(&mut state.site.other_backup_settings, settings.clone());
             Ok(changed(before != *settings))
         }
+        SiteCommand::RecordSettings(settings) => {
+            let before = state.site.other_settings.replace(settings.clone());
+            Ok(changed(before.as_ref() != Some(settings)))
+        }
         SiteCommand::RecordFeatureVersion { version } => {
             let before = state.site.feature_version.replace(*version);
             Ok(changed(before != Some(*version)))

@@ -43,6 +43,8 @@ pub(super) fn pair(
         (state.site.is_fenced, state.site.is_other_lost) = (false, false);
     }
     state.site.pairing = Some(pairing.clone());
+    // The reports of a rebuilt site have lower versions.
+    state.site.other_settings = None;
     reserve(state, highest_timeline);
     let source = (!is_active).then(|| pairing.other_postgres.clone());
     set_source(state, at, source, !state.site.is_other_lost, by);
@@ -98,7 +100,7 @@ pub(super) fn unpair(
     set_source(state, at, source, false, by);
     set_term(state, SiteTerm::default());
     let site = &mut state.site;
-    (site.pairing, site.demotion) = (None, None);
+    (site.pairing, site.demotion, site.other_settings) = (None, None, None);
     (site.is_fenced, site.is_other_lost) = (false, false);
     let text = format!("no longer paired with {}", pairing.other_name);
     record_action(state, at, EventKind::SiteUnpaired, Some(by), text);

@@ -1,7 +1,7 @@
 //! The leader rule that keeps the pairing current, and the reasons why it cannot.
 
+use super::other;
 use super::propose_site;
-use super::report::other;
 use crate::change::command::SiteCommand;
 use crate::change::feature;
 use crate::decide::reason::Reason;

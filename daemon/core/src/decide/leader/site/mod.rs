@@ -1,10 +1,12 @@
 //! Leader rules for sites: terms, planned demotions and handoffs.
 
 mod completion;
+mod continuity;
 mod demotion;
 pub(super) mod gate;
 mod handoff;
 mod location;
+mod readiness;
 mod report;
 mod survival;
 mod term;
@@ -13,8 +15,11 @@ use crate::change::Command;
 use crate::change::command::SiteCommand;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::{Verdict, propose};
+use crate::model::cluster::view::ClusterView;
+use crate::model::site::SiteReport;
 
 pub use completion::complete_promotion;
+pub use continuity::{continuity_warnings, pairing_problem, site_differences};
 pub use demotion::{advance_demotion, probed_obstacle};
 pub use gate::RETURNING_AFTER;
 pub use handoff::advance_handoff;
@@ -24,6 +29,14 @@ pub use survival::{
     EstimatedLoss, MemberWal, Survival, UnusableMember, is_source_primary, member_wal, survival,
 };
 pub use term::{follow_term, record_other_site};
+
+/// The report of the site that this one is paired with now.
+fn other<'a>(view: &ClusterView<'a>) -> Option<&'a SiteReport> {
+    let pairing = view.state.site.pairing.as_ref()?;
+    view.site
+        .other()
+        .filter(|other| other.pairing == pairing.id)
+}
 
 fn propose_site(command: SiteCommand, reason: Reason) -> Verdict {
     propose(Command::Site(Box::new(command)), reason)

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use super::location::stale_pairing;
+use super::other;
+pub(super) use super::readiness::{end_of, most_wal, takeover_obstacle};
+use super::readiness::{failed_checks, standby_fault};
+use crate::model::ClusterState;
 use crate::model::cluster::view::ClusterView;
 use crate::model::site::{
-    DemotionStage, Location, Offer, RemoteProbe, ReportVersion, SiteReport, WalEnd,
+    DemotionStage, Location, Offer, RemoteProbe, ReportVersion, SiteReport, SiteSettings, WalEnd,
 };
-use crate::model::{ClusterState, MemberReport, PostgresStatus};
 
 /// The settings that a promoted site copies unless it has set them. The repository, its copies and
 /// keys belong to one site, and so do drills that interrupt service.
@@ -40,6 +44,7 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
         .reports
         .values()
         .map(|seen| seen.report.health.feature_version);
+    let is_steady = !site.is_changing_role() && other(view).is_none_or(|it| !it.is_changing_role);
     Some(SiteReport {
         pairing: site.pairing.as_ref()?.id.clone(),
         term: site.term.clone(),
@@ -58,15 +63,15 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
         feature_version: versions.min().flatten(),
         version: ReportVersion::default(),
         location: Some(Location::of(state)),
+        stale_pairing: stale_pairing(view),
+        fault: standby_fault(view),
+        failed_checks: if is_steady {
+            failed_checks(view)
+        } else {
+            Vec::new()
+        },
+        settings: is_steady.then(|| SiteSettings::of(view)).flatten(),
     })
-}
-
-/// The report of the site that this one is paired with now.
-pub(super) fn other<'a>(view: &ClusterView<'a>) -> Option<&'a SiteReport> {
-    let pairing = view.state.site.pairing.as_ref()?;
-    view.site
-        .other()
-        .filter(|other| other.pairing == pairing.id)
 }
 
 /// The latest probe of the other cluster: of its source by a standby leader, and of the target of a
@@ -80,57 +85,6 @@ pub fn remote_probe<'a>(view: &'a ClusterView) -> Option<&'a RemoteProbe> {
     };
     let probe = view.fresh(prober)?.health.remote.as_deref()?;
     (probe.target == target.to_string()).then_some(probe)
-}
-
-/// The WAL that a member has flushed, as far as its report shows.
-pub(super) fn end_of(report: &MemberReport) -> Option<WalEnd> {
-    let (timeline, lsn) = match &report.postgres {
-        PostgresStatus::Primary(primary) => (primary.timeline, primary.flushed),
-        PostgresStatus::Standby(standby) => {
-            let received = standby.receiver.as_ref().map(|receiver| receiver.timeline);
-            let timeline = received.map_or(standby.timeline, |id| id.max(standby.timeline));
-            (timeline, standby.end_of_wal())
-        }
-        _ => return None,
-    };
-    Some(WalEnd { timeline, lsn })
-}
-
-/// The most WAL on a reachable member.
-pub(super) fn most_wal(view: &ClusterView) -> Option<WalEnd> {
-    view.state
-        .databases()
-        .filter_map(|(name, _)| end_of(view.fresh(name)?))
-        .filter(|end| !view.state.is_from_earlier_role(end.timeline))
-        .max()
-}
-
-/// Why this site could not take over in a switchover now.
-pub(super) fn takeover_obstacle(view: &ClusterView) -> Option<String> {
-    let state = view.state;
-    // A member can fetch missing WAL for its promotion only within its timeline.
-    let timeline = most_wal(view).map(|end| end.timeline);
-    let is_promotable = |name| {
-        state.never_promoted(name).is_none()
-            && view.fresh(name).is_some_and(|report| {
-                report.not_promotable.is_empty()
-                    && end_of(report).map(|end| end.timeline) == timeline
-                    && matches!(&report.postgres, PostgresStatus::Standby(standby)
-                        if standby.follows.is_some())
-            })
-    };
-    let obstacle = if state.settings.standby_cluster.is_none() {
-        "it is not a standby cluster"
-    } else if state.granted().is_some() {
-        "its former primary is still running"
-    } else if state.site.confirmation().is_some() {
-        "a handoff is in progress there"
-    } else if !state.databases().any(|(name, _)| is_promotable(name)) {
-        "none of its members follows the active site and may be promoted"
-    } else {
-        return None;
-    };
-    Some(obstacle.to_owned())
 }
 
 fn offer(state: &ClusterState) -> Option<Offer> {

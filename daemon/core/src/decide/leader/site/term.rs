@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::continuity::record_settings;
 use super::location::follow_location;
+pub(super) use super::other;
 use super::propose_site;
-pub(super) use super::report::other;
 use super::report::{most_wal, takeover_obstacle};
 use crate::change::command::SiteCommand;
 use crate::decide::reason::Reason;
@@ -93,11 +94,8 @@ pub fn record_other_site(view: &ClusterView) -> Verdict {
         let rejoined = SiteCommand::OtherRejoined { term };
         return propose_site(rejoined, Reason::SiteUpdated(text.to_owned()));
     }
-    if !is_active && !other.is_passive && other.backup_settings != site.other_backup_settings {
-        let settings = other.backup_settings.clone();
-        let text = "the backup schedules of the active site".to_owned();
-        let record = SiteCommand::RecordBackupSettings { settings };
-        return propose_site(record, Reason::SiteUpdated(text));
+    if is_active || other.is_passive {
+        return Verdict::Pass;
     }
-    Verdict::Pass
+    record_settings(view, other).unwrap_or(Verdict::Pass)
 }

@@ -6,7 +6,8 @@ use ipnet::IpNet;
 
 /// The kinds of connection that a connection type can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Transport {
+#[allow(missing_docs)]
+pub enum Transport {
     Local,
     Plain,
     Ssl,
@@ -15,11 +16,12 @@ pub(super) enum Transport {
 
 /// An entry in the database or user field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Name {
+pub enum Name {
     /// The keyword `all`.
     All,
     /// The database keyword `replication`, which `all` does not include.
     Replication,
+    /// A name.
     Literal(String),
     /// A group, regular expression, file or other keyword, as written. Only the server knows what
     /// it matches.
@@ -38,11 +40,14 @@ enum Address {
 
 /// A parsed line.
 #[derive(Clone, Debug)]
-pub(super) struct Rule {
+pub struct Rule {
     /// The fields as written, without the comment.
     fields: Vec<String>,
+    /// What the connection type matches.
     pub transports: &'static [Transport],
+    /// The database field.
     pub databases: Vec<Name>,
+    /// The user field.
     pub users: Vec<Name>,
     /// `None` if it has a form that is not understood here.
     address: Option<Address>,
@@ -115,10 +120,12 @@ impl Rule {
         })
     }
 
+    /// Whether it is for Unix-domain sockets.
     pub fn is_local(&self) -> bool {
         self.transports == [Transport::Local]
     }
 
+    /// Whether its method is `reject`.
     pub fn rejects(&self) -> bool {
         self.method[0] == "reject"
     }
@@ -127,6 +134,53 @@ impl Rule {
     pub fn names(&self, role: &str) -> bool {
         let mut users = self.users.iter();
         users.any(|user| matches!(user, Name::Literal(name) if name == role))
+    }
+
+    /// Whether the user field lists no other roles than these.
+    pub fn names_only(&self, roles: &[String]) -> bool {
+        let mut users = self.users.iter();
+        users.all(|user| matches!(user, Name::Literal(name) if roles.contains(name)))
+    }
+
+    /// The network from which this rule admits every user to every database.
+    pub fn network_of_everyone(&self) -> Option<IpNet> {
+        let is_open = self.databases == [Name::All] && self.users == [Name::All] && !self.rejects();
+        match self.address {
+            Some(Address::Network(network)) if is_open => Some(network),
+            _ => None,
+        }
+    }
+
+    /// For each kind of connection that this rule matches, the method with which `rules` certainly
+    /// admit it. `None` if they do not.
+    pub fn methods_in<'a>(
+        &'a self,
+        rules: &'a [Rule],
+    ) -> impl Iterator<Item = Option<&'a [String]>> {
+        let names = || {
+            self.databases
+                .iter()
+                .flat_map(|it| self.users.iter().map(move |user| (it, user)))
+        };
+        self.transports.iter().flat_map(move |transport| {
+            names().map(move |(database, user)| {
+                let first = rules.iter().find(|rule| {
+                    (rule.covers_address(self) || rule.fields == self.fields)
+                        && rule.transports.contains(transport)
+                        && rule.databases.iter().any(|own| own.covers(database))
+                        && rule.users.iter().any(|own| own.covers(user))
+                });
+                first
+                    .filter(|rule| !rule.rejects())
+                    .map(|rule| &rule.method[..])
+            })
+        })
+    }
+
+    /// The line with other options for its method.
+    pub fn with_options(&self, options: &str) -> String {
+        let kept = &self.fields[..=self.fields.len() - self.method.len()];
+        format!("{} {options}", kept.join(" "))
     }
 
     /// Whether this rule certainly matches every address that `other` does.

@@ -1,0 +1,244 @@
+//! The settings that applications depend on, in the form in which sites exchange them.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{Location, ReportVersion};
+use crate::model::cluster::view::ClusterView;
+use crate::model::settings::hba_rule::Rule;
+use crate::model::settings::parameters::executes_code;
+use crate::model::settings::secrets::{MASK, is_secret_at, mask_line};
+use crate::model::settings::{Mode, Role};
+use crate::model::{ClusterState, MemberName};
+
+/// Twice the limit of the cluster settings, which leaves room for the config file.
+const MAX_BYTES: usize = 256 * 1024;
+
+/// Parameters that describe a host, its hardware or its logs, by the start and the end of their names.
+const HOST_PREFIXES: &str = "archive_ autovacuum_max_ autovacuum_worker_ bgwriter_ checkpoint_ \
+    effective_ hot_standby_ huge_page io_ log_ logging_ maintenance_ max_parallel_ max_standby_ \
+    recovery_ ssl syslog_ tcp_ wal_keep_ wal_receiver_ wal_retrieve_ wal_sender_";
+const HOST_SUFFIXES: &str =
+    "_buffers _cost _directory _file _keep_size _keyfile _mem _memory_type _wal_size";
+
+/// The items of [`crate::model::cluster::host::HostFacts`] that a new active site needs too.
+const HOST_ITEMS: [&str; 4] = ["callbacks.", "pgbouncer", "preload_libraries.", "webhooks."];
+
+/// The value of one setting.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Value {
+    /// The value, or [`MASK`] if it may be a secret or is unknown.
+    pub text: String,
+    /// Tells masked values apart, and is too short to reveal a secret.
+    pub checksum: u16,
+    /// Its key in the cluster settings. `None` if it is set on the hosts.
+    pub key: Option<String>,
+}
+
+impl Value {
+    fn new(name: &str, value: &str, key: Option<String>) -> Value {
+        let is_secret = is_secret_at(&format!("parameters.{name}"), value);
+        let digest = Sha256::digest(if is_secret { value } else { "" });
+        Value {
+            text: if is_secret { MASK } else { value }.to_owned(),
+            checksum: u16::from_be_bytes([digest[0], digest[1]]),
+            key,
+        }
+    }
+}
+
+/// A line of `pg_hba.conf` or `pg_ident.conf`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AccessLine {
+    /// The line, without credentials.
+    pub text: String,
+    /// Its key in the cluster settings. `None` if it is in the config file.
+    pub key: Option<String>,
+    /// Whether it admits the site's own subnet, as the rule that `init` writes does.
+    pub is_own_subnet: bool,
+}
+
+/// What a member's config file adds to the cluster settings. It holds no secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileSettings {
+    hba: Vec<String>,
+    parameters: BTreeMap<String, Value>,
+    /// The replication and rewind roles, which the pairing admits.
+    roles: Vec<String>,
+}
+
+impl FileSettings {
+    /// Masks the secrets.
+    pub fn new(hba: &[String], parameters: &BTreeMap<String, String>, roles: [&str; 2]) -> Self {
+        let parameter = |(name, value): (&String, &String)| {
+            (name.to_ascii_lowercase(), Value::new(name, value, None))
+        };
+        FileSettings {
+            hba: hba.iter().map(|line| without_credentials(line)).collect(),
+            parameters: parameters.iter().map(parameter).collect(),
+            roles: roles.map(str::to_owned).into(),
+        }
+    }
+}
+
+/// What a primary of the site runs with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteSettings {
+    /// The PostgreSQL parameters that are set and do not describe a host.
+    pub parameters: BTreeMap<String, Value>,
+    /// The durability settings and the permanent slots, by key.
+    pub cluster: BTreeMap<String, String>,
+    /// The hooks, poolers and libraries in the config file.
+    pub host_items: Vec<String>,
+    /// The clients' lines of `pg_hba.conf`, in order.
+    pub hba: Vec<AccessLine>,
+    /// The lines of `pg_ident.conf`.
+    pub ident: Vec<AccessLine>,
+}
+
+/// The last known settings of the active site, which a passive one keeps for a disaster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RecordedSettings {
+    /// The report that they came from.
+    pub version: ReportVersion,
+    /// The settings.
+    pub settings: SiteSettings,
+}
+
+impl SiteSettings {
+    /// This site's settings, with the config file of the primary or the standby leader if possible.
+    /// `None` until a member with a running server has reported its file.
+    pub fn of(view: &ClusterView) -> Option<SiteSettings> {
+        let (state, settings) = (view.state, &view.state.settings);
+        let holder = state.granted().map(|epoch| &epoch.holder);
+        let preferred = holder.or(state.current_standby_leader());
+        let mut members = preferred.into_iter().chain(state.members.keys());
+        let (host, file, effect) = members.find_map(|name: &MemberName| {
+            let health = &view.reports.get(name)?.report.health;
+            let (host, effect) = (health.host.as_ref()?, health.settings_effect.as_ref()?);
+            effect.revision?;
+            Some((host, host.file.as_ref()?, effect))
+        })?;
+
+        let mut parameters = BTreeMap::new();
+        let maps = [
+            ("parameters", &settings.parameters),
+            ("primary.parameters", &settings.primary_parameters),
+        ];
+        for (prefix, map) in maps {
+            for (name, value) in map {
+                let value = Value::new(name, value, Some(format!("{prefix}.{name}")));
+                parameters.insert(name.to_ascii_lowercase(), value);
+            }
+        }
+        parameters.extend(file.parameters.clone());
+        for (name, checksum) in &effect.altered {
+            let (text, checksum, key) = (MASK.to_owned(), *checksum, None);
+            parameters.insert(
+                name.clone(),
+                Value {
+                    text,
+                    checksum,
+                    key,
+                },
+            );
+        }
+        parameters.retain(|name, value| !is_of_host(name) && !value.text.starts_with('/'));
+
+        let of_settings = |is_hba| {
+            let lines = settings.access_of(Role::Primary, is_hba).into_iter();
+            lines.map(|(key, line)| AccessLine {
+                text: without_credentials(&line),
+                key: Some(key),
+                is_own_subnet: false,
+            })
+        };
+        let of_file = file.hba.iter().map(|line| AccessLine {
+            text: line.clone(),
+            key: None,
+            is_own_subnet: is_own_subnet(state, line),
+        });
+        let is_for_clients = |line: &AccessLine| {
+            Rule::parse(&line.text).is_none_or(|rule| !rule.names_only(&file.roles))
+        };
+        let is_needed = |item: &&String| HOST_ITEMS.iter().any(|it| item.starts_with(it));
+        Some(SiteSettings {
+            parameters,
+            cluster: cluster_settings(state),
+            host_items: host.items.keys().filter(is_needed).cloned().collect(),
+            hba: (of_settings(true).chain(of_file).filter(is_for_clients)).collect(),
+            ident: of_settings(false).collect(),
+        })
+    }
+
+    /// Whether the other site's settings may be stored, and quoted in commands.
+    pub fn is_valid(&self) -> bool {
+        let parameters = self.parameters.iter();
+        let parameters =
+            parameters.flat_map(|(name, it)| [name, &it.text].into_iter().chain(&it.key));
+        let lines = self.hba.iter().chain(&self.ident);
+        let lines = lines.flat_map(|line| line.key.iter().chain([&line.text]));
+        let cluster = self.cluster.iter().flat_map(|(key, value)| [key, value]);
+        let mut texts = parameters
+            .chain(lines)
+            .chain(cluster)
+            .chain(&self.host_items);
+        // An entry also takes space if its text is empty.
+        texts.clone().map(|text| text.len() + 8).sum::<usize>() <= MAX_BYTES
+            && texts.all(|text| !text.contains(|c: char| c.is_control() && c != '\t'))
+    }
+}
+
+fn cluster_settings(state: &ClusterState) -> BTreeMap<String, String> {
+    let settings = &state.settings;
+    let own_slot = state.site.pairing.as_ref().map(|pairing| &pairing.slot);
+    let slots = settings.slots.iter().filter(|it| Some(it.0) != own_slot);
+    let slots = slots.map(|(name, slot)| (format!("slots.{name}"), slot.to_string()));
+    let mut all: BTreeMap<String, String> = slots.collect();
+    all.insert("mode".to_owned(), settings.mode.as_str().to_owned());
+    if settings.mode != Mode::Async {
+        all.insert("sync_standbys".to_owned(), settings.k.to_string());
+    }
+    if settings.mode == Mode::Strict {
+        all.insert("min_sync_standbys".to_owned(), settings.k_min.to_string());
+    }
+    all
+}
+
+/// Libraries are compared by their presence, among the host's items.
+fn is_of_host(name: &str) -> bool {
+    executes_code(name)
+        || HOST_PREFIXES.split(' ').any(|it| name.starts_with(it))
+        || HOST_SUFFIXES.split(' ').any(|it| name.ends_with(it))
+}
+
+fn without_credentials(line: &str) -> String {
+    let line = line.replace(['\n', '\r'], " ");
+    match Rule::parse(&line) {
+        Some(rule) if mask_line(&line) == MASK => rule.with_options(MASK),
+        Some(_) | None => mask_line(&line).to_owned(),
+    }
+}
+
+/// A site whose members have host names cannot tell, and assumes so for any network.
+fn is_own_subnet(state: &ClusterState, line: &str) -> bool {
+    let Some(network) = Rule::parse(line).and_then(|rule| rule.network_of_everyone()) else {
+        return false;
+    };
+    let ips = |hosts: &[String]| -> Vec<IpAddr> {
+        hosts.iter().filter_map(|it| it.parse().ok()).collect()
+    };
+    let own = ips(&Location::of(state).networks);
+    let pairing = state.site.pairing.as_ref();
+    let other = pairing.map_or_else(Vec::new, |it| ips(&it.other_postgres.hosts));
+    (own.is_empty() || own.iter().any(|ip| network.contains(ip)))
+        && !other.iter().any(|ip| network.contains(ip))
+}

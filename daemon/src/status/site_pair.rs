@@ -1,0 +1,59 @@
+//! What the exchange with the paired site has found: faults, differences and outdated addresses.
+
+use cluster_core::decide::leader::site::{pairing_problem, site_differences};
+use cluster_core::model::cluster::check::{SITE_CHECKS, SITE_NOT_READY, SITE_SETTINGS};
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::site::Impact;
+use cluster_core::model::text::shortened;
+use cluster_proto::v1;
+
+use super::other_site::OtherSite;
+
+/// The most differences that are listed. The others appear as these are removed.
+const MAX_DIFFERENCES: usize = 50;
+
+pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1::SiteFinding> {
+    let Some(pairing) = &view.state.site.pairing else {
+        return Vec::new();
+    };
+    let (name, mut all) = (&pairing.other_name, Vec::new());
+    let mut add = |code: &str, is_problem, summary: String, cause: &str, remedy: &str| {
+        all.push(v1::SiteFinding {
+            code: code.to_owned(),
+            is_problem,
+            summary: shortened(&summary),
+            cause: shortened(cause),
+            remedy: remedy.to_owned(),
+        });
+    };
+    let look_there = format!("run `clusterctl status` on {name}");
+    if let Some(other) = view.site.other() {
+        let causes = other.obstacle.iter().chain(&other.fault);
+        let cause = causes.cloned().collect::<Vec<_>>().join("; ");
+        let is_active = view.state.settings.standby_cluster.is_none();
+        if is_active && !cause.is_empty() && polls.is_some_and(|it| it.is_unready) {
+            let summary = format!("The passive site {name} is not ready to take over");
+            add(SITE_NOT_READY, true, summary, &cause, &look_there);
+        } else if !other.failed_checks.is_empty() {
+            let summary = format!("The paired site {name} has failed checks");
+            let cause = other.failed_checks.join("; ");
+            add(SITE_CHECKS, false, summary, &cause, &look_there);
+        }
+    }
+    if let Some(cause) = pairing_problem(view) {
+        let summary = format!("The pairing with {name} is outdated");
+        let remedy = "repeat `clusterctl site pair`, with any address overrides";
+        add("site-pairing-stale", true, summary, &cause, remedy);
+    }
+    let differences = site_differences(view).unwrap_or_default();
+    for found in differences.iter().take(MAX_DIFFERENCES) {
+        let (code, is_problem) = match found.impact {
+            Impact::Breaking => ("site-settings-incompatible", true),
+            Impact::Notable => (SITE_SETTINGS, false),
+            Impact::Expected => continue,
+        };
+        let summary = format!("{} differs between the sites", found.name);
+        add(code, is_problem, summary, &found.detail, &found.remedy);
+    }
+    all
+}
