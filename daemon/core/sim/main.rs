@@ -1,6 +1,6 @@
 //! Deterministic simulation of whole clusters on the core's decision functions: random fault
-//! schedules, recorded cases (`cases/`), an exhaustive search of the lease protocol, and pairs of
-//! sites (`sites/`).
+//! schedules, recorded cases (`cases/`), an exhaustive search of the lease protocol, and site changes
+//! and quorum recoveries (`sites/`).
 //!
 //! `cargo xtask sim` runs any number of schedules, or traces a single one.
 
@@ -15,7 +15,6 @@ mod faults;
 mod lease_model;
 mod mutants;
 mod real_raft;
-mod recovery;
 mod runner;
 mod sites;
 mod world;

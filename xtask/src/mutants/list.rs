@@ -203,44 +203,51 @@ pub const ROWS: &[Row] = &[
     ),
     schedules(
         "FinalPositionNotChecked",
-        "sites::an_unchecked_final_position_is_caught",
+        "sites::mutants::an_unchecked_final_position_is_caught",
     ),
     schedules(
         "ConfirmedPositionNotChecked",
-        "sites::an_unchecked_confirmed_position_is_caught",
+        "sites::mutants::an_unchecked_confirmed_position_is_caught",
     ),
     schedules(
         "RefusalNotRecorded",
-        "sites::a_refused_offer_that_stays_valid_is_caught",
+        "sites::mutants::a_refused_offer_that_stays_valid_is_caught",
     ),
     schedules(
         "ReclaimsWithoutRefusal",
-        "sites::an_offer_reclaimed_without_a_refusal_is_caught",
+        "sites::mutants::an_offer_reclaimed_without_a_refusal_is_caught",
     ),
     schedules(
         "ReturningSiteDoesNotAsk",
-        "sites::a_returning_site_that_does_not_ask_is_caught",
+        "sites::mutants::a_returning_site_that_does_not_ask_is_caught",
     ),
     schedules(
         "TimelinesWithoutParity",
-        "sites::timelines_without_parity_are_caught",
+        "sites::mutants::timelines_without_parity_are_caught",
+    ),
+    schedules(
+        "DivergedDataNotKept",
+        "sites::mutants::diverged_data_that_is_not_kept_is_caught",
     ),
     schedules(
         "StaleQuorumProvesNoLoss",
-        "recovery::trust_in_a_stale_quorum_is_caught",
+        "sites::mutants::trust_in_a_stale_quorum_is_caught",
     ),
     schedules(
         "RecoveryIgnoresArchive",
-        "recovery::an_unread_archive_is_caught",
+        "sites::mutants::an_unread_archive_is_caught",
     ),
     schedules(
         "RecoverySkipsNoTimelines",
-        "recovery::timelines_that_are_not_skipped_are_caught",
+        "sites::mutants::timelines_that_are_not_skipped_are_caught",
     ),
-    schedules("SecondPlanAccepted", "recovery::a_second_plan_is_caught"),
+    schedules(
+        "SecondPlanAccepted",
+        "sites::mutants::a_second_plan_is_caught",
+    ),
     schedules(
         "ReturningHostDoesNotAsk",
-        "recovery::a_returning_host_that_does_not_ask_is_caught",
+        "sites::mutants::a_returning_host_that_does_not_ask_is_caught",
     ),
     lease(
         "CountedFromTheReply",

@@ -107,11 +107,7 @@ impl World {
         let Some(data) = &host.postgres.data else {
             return;
         };
-        let index = data
-            .history
-            .iter()
-            .position(|(known, _)| *known == timeline);
-        let left = index.map(|index| data.history.get(index + 1).map_or(data.end, |next| next.1));
+        let left = data.end_on(timeline);
         if left.is_none_or(|left| left < upto) {
             let text = format!(
                 "{property}: {} is primary of epoch {activated} but lacks WAL acknowledged \
@@ -201,7 +197,9 @@ impl World {
         if let Some(lost) = lost
             && !matches!(
                 command,
-                Command::Activate { .. } | Command::BeginGeneration { .. }
+                Command::Activate { .. }
+                    | Command::BeginGeneration { .. }
+                    | Command::SetFirstTimeline { .. }
             )
         {
             self.violated(&format!(

@@ -44,8 +44,12 @@ impl World {
                     self.coverage.count("world", event);
                 }
                 self.holder = self.index_of(&grant.member);
-                // `async` mode guarantees no durability.
-                if grant.loss.is_some() || before.settings.mode == Mode::Async {
+                // `async` mode guarantees no durability, and a promoted site continues the other
+                // site's history.
+                if grant.loss.is_some()
+                    || before.settings.mode == Mode::Async
+                    || before.standby_leader.is_some()
+                {
                     self.history.accepted_loss.insert(grant.epoch);
                 }
                 self.note_k_min(&before, &grant.first_quorum);

@@ -99,10 +99,10 @@ impl World {
     }
 
     /// Requests the replacement of wiped members again, in case the first request was lost.
-    fn replace_wiped_members(&mut self) {
+    pub fn replace_wiped_members(&mut self) {
         for node in 0..self.nodes.len() {
             let member = self.names[node].clone();
-            if !self.nodes[node].raft.is_wiped {
+            if !self.nodes[node].raft.is_wiped || self.nodes[node].is_absent {
                 continue;
             }
             let (peer, by) = (format!("{member}:8009"), "operator".to_owned());
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Forces a failover, as an operator would, if every candidate exceeds the allowed data loss.
-    fn accept_loss(&mut self) {
+    pub fn accept_loss(&mut self) {
         let Some(leader) = self.ready_leader() else {
             return;
         };

@@ -84,7 +84,9 @@ impl World {
             .and_then(|timeline| self.log.newest().ledger.entry(timeline))
             .map(|entry| entry.epoch);
         let is_activated = epoch.is_some_and(|epoch| self.activated.contains(&epoch));
-        if !is_activated {
+        // A host that was frozen may thaw after its site has become passive and reset the ledger.
+        let is_forgotten = epoch.is_none() && self.nodes[node].thawed_until > self.now;
+        if !(is_activated || is_forgotten && self.site.is_some()) {
             let text = format!(
                 "S10: a client writes on {} before activation",
                 self.names[node]

@@ -102,10 +102,14 @@ impl World {
     pub fn check_source(&mut self, node: usize, from: usize, epoch: Epoch, operation: &str) {
         // In `strict` mode, activation may depend on this copy becoming a standby.
         let may_be_needed = self.may_be_strict();
-        if !(self.activated.contains(&epoch) || may_be_needed) || from == node {
+        // A standby cluster has no epochs. `sites::checks` guards the data that it replaces.
+        let is_passive = self.is_passive(node);
+        if !(self.activated.contains(&epoch) || may_be_needed || is_passive) || from == node {
             let text = format!(
                 "S11: a {operation} from {} before activation",
-                self.names[from]
+                self.names
+                    .get(from)
+                    .map_or("the other site", |name| name.as_str())
             );
             self.violated(&text);
         }

@@ -3,9 +3,11 @@
 
 use std::rc::Rc;
 
+use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{ClusterState, Phase};
+use cluster_core::model::site::DemotionStage;
+use cluster_core::model::{ClusterState, Lsn, Phase};
 
 use crate::world::World;
 use crate::world::network::{Micros, SECOND};
@@ -61,6 +63,8 @@ pub enum Mutant {
     ReturningSiteDoesNotAsk,
     /// Each of two paired sites allocates the next timeline id that it has not used itself.
     TimelinesWithoutParity,
+    /// A member reports a copy of its diverged data without making one.
+    DivergedDataNotKept,
     /// A quorum recovery reports no loss if the synchronous standbys that it knows of survive.
     StaleQuorumProvesNoLoss,
     /// A quorum recovery does not read the WAL archive.
@@ -148,6 +152,43 @@ impl World {
             _ => {}
         }
         state
+    }
+
+    /// Returns the command that the mutant's leader proposes instead, if any.
+    pub fn mutated_command(&mut self, node: usize, mut command: Command) -> Option<Command> {
+        let state = Rc::clone(self.state_of(node));
+        if let (Mutant::TimelinesWithoutParity, Command::Grant(grant)) = (self.mutant, &mut command)
+        {
+            let highest = state
+                .site
+                .reserved_timeline
+                .max(Some(state.ledger.highest()));
+            grant.timeline = highest?.next();
+        }
+        let Command::Site(inner) = &mut command else {
+            return Some(command);
+        };
+        let stage = state.site.open_demotion().map(|demotion| &demotion.stage);
+        let is_offered = matches!(stage, Some(DemotionStage::Offered { .. }));
+        match (self.mutant, &mut **inner) {
+            (Mutant::FinalPositionNotChecked, SiteCommand::RecordFinalPosition { end, .. }) => {
+                end.lsn = Lsn::ZERO;
+            }
+            (Mutant::ConfirmedPositionNotChecked, SiteCommand::Resolve { confirmation, .. }) => {
+                confirmation.end.lsn = Lsn::ZERO;
+            }
+            (Mutant::RefusalNotRecorded, SiteCommand::RefuseOffer(offer)) => {
+                self.site.as_mut()?.unrecorded_refusal = Some(offer.clone());
+                return None;
+            }
+            (Mutant::ReclaimsWithoutRefusal, SiteCommand::AbortDemotion { id, .. })
+                if is_offered =>
+            {
+                **inner = SiteCommand::ReclaimOffer { id: id.clone() };
+            }
+            _ => {}
+        }
+        Some(command)
     }
 }
 

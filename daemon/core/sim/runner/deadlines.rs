@@ -24,7 +24,7 @@ pub fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize))
         kind: Kind::SYNC,
         preset: PRESET,
         databases,
-        has_witness: databases == 2,
+        witnesses: usize::from(databases == 2),
         ..Setup::default()
     };
     for seed in 1..=SEEDS {

@@ -102,7 +102,7 @@ fn async_setup(random: &mut Random) -> Setup {
     let has_backups = random.chance(100);
     Setup {
         databases,
-        has_witness,
+        witnesses: usize::from(has_witness),
         preset,
         tags,
         with_data,

@@ -313,7 +313,7 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
 ];
 
 const NO_OTHER_CLUSTER: &str =
-    "no simulated cluster is a standby cluster; covered by rule tests and a scenario";
+    "needs a standby cluster; covered by the simulation in `sites` and by rule tests";
 const NO_OTHER_SITE: &str = "needs a second site; covered by the simulation in `sites`";
 const NEVER_WITHDRAWN: &str =
     "no simulated primary withdraws a proposal; covered by the durability search";

@@ -26,7 +26,7 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
     setup.changes = false;
     if kind.mode == Mode::Strict {
         setup.databases = setup.databases.max(3);
-        setup.has_witness = false;
+        setup.witnesses = 0;
         setup.k_min = setup.k_min.min(setup.databases as u32 - 2);
     }
     setup.tags.resize(setup.databases, Default::default());

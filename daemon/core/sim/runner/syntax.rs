@@ -94,7 +94,7 @@ impl Header {
             let tags = setup.tags.get(index).map(tag_words).unwrap_or_default();
             let _ = write!(text, "{}{tags} ", name_of(index));
         }
-        if setup.has_witness {
+        if setup.witnesses > 0 {
             text.push_str("witness ");
         }
         let _ = write!(text, "preset={}", setup.preset.as_str());
@@ -141,7 +141,7 @@ impl Header {
         let mut is_quiet = false;
         for word in words {
             match word.split_once('=').filter(|_| !word.contains('(')) {
-                None if *word == "witness" => setup.has_witness = true,
+                None if *word == "witness" => setup.witnesses = 1,
                 None if *word == "changes" => setup.changes = true,
                 None if *word == "backups" => setup.has_backups = true,
                 None if *word == "openraft" => setup.on_openraft = true,

@@ -1,31 +1,40 @@
-//! Seeded simulation of two paired sites (`docs/internals/sites.md`).
+//! Seeded simulation of site changes and quorum recoveries (`docs/internals/sites.md`). Each site is
+//! an instance of the main world.
 //!
-//! The cluster states, the leaders' decisions and the site reports are the core's own. Members are
-//! abstract, replication within a site is asynchronous, and local fencing is assumed to work: the
-//! single-cluster simulation covers those.
-//!
-//! `SIM_FIRST` sets the first seed and `SITE_SEEDS` the number of schedules.
+//! `SIM_FIRST` sets the first seed and `SITE_SEEDS` the number of schedules. `SITE_TRACE` is the
+//! number of lines to print of a failed schedule.
 
 mod checks;
+mod deployment;
 mod faults;
-pub mod member;
+mod link;
+mod mutants;
 mod operator;
-mod servers;
-mod site;
-mod world;
+mod outcomes;
+mod recovery;
+mod recovery_checks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use strum::IntoEnumIterator;
 
 use crate::faults::mutant::Mutant;
-use checks::{LOST_COMMIT, OFFER_REUSED, OUTCOMES, SUPERSEDED_OPENS, TWIN_TIMELINE};
-use world::{SECOND, World};
+use crate::world::network::{Micros, SECOND};
+use deployment::{Deployment, Profile};
+use outcomes::{Outcome, WAITS};
 
-const SCHEDULES: u64 = 400;
-/// A mutant must be caught within this many schedules.
-const MUTANT_SCHEDULES: u64 = 3000;
-const FAULT_PERIOD: u64 = 180 * SECOND;
+const SCHEDULES: u64 = 600;
+/// A schedule's seed selects one of these.
+const PROFILES: [Profile; 6] = [
+    Profile::Planned,
+    Profile::Forced,
+    Profile::Forced,
+    Profile::PairedRecovery,
+    Profile::Recovery,
+    Profile::Recovery,
+];
 /// Longer than the slowest timeout of a handoff step that a schedule can reach.
-const RECOVERY_LIMIT: u64 = 700 * SECOND;
+const RECOVERY_LIMIT: Micros = 500 * SECOND;
 
 fn variable(name: &str, default: u64) -> u64 {
     let text = std::env::var(name).ok();
@@ -33,149 +42,73 @@ fn variable(name: &str, default: u64) -> u64 {
 }
 
 /// Runs one schedule until it ends or violates a property.
-fn run(seed: u64, mutant: Mutant, is_traced: bool) -> World {
-    let mut world = World::new(seed, mutant, is_traced);
-    while world.checks.violation.is_none() {
-        if world.now < FAULT_PERIOD {
-            world.inject_faults();
-            world.operate();
-        } else if world.has_recovered() {
-            break;
-        } else if world.now > FAULT_PERIOD + RECOVERY_LIMIT {
-            let text = format!(
-                "no recovery: {:#?}",
-                world.sites.each_ref().map(site::Site::describe)
-            );
-            world.checks.fail(text);
-        } else {
-            world.follow_runbook(world.now - FAULT_PERIOD);
-        }
-        world.tick();
+fn run(seed: u64, profile: Profile, mutant: Mutant, is_traced: bool) -> Deployment {
+    let mut all = Deployment::new(seed, profile, mutant, is_traced);
+    let (fault_period, loses_majority) = match profile {
+        Profile::Planned | Profile::Forced => (100 * SECOND, false),
+        Profile::PairedRecovery => (60 * SECOND, true),
+        Profile::Recovery => (25 * SECOND, true),
+    };
+    for site in &mut all.sites {
+        site.world.plan.apply_lag = all.random.index(2) as u64 * 300;
+        site.world.site().lacks_space = profile == Profile::Forced && all.random.chance(200);
     }
-    world
+    let faults_end = all.now + fault_period;
+    let doomed_from = all.now + all.random.below(fault_period / 2);
+    while all.now < faults_end && all.checks.violation.is_none() {
+        if loses_majority && all.recovery.is_none() && all.now >= doomed_from {
+            all.doom_majority();
+        }
+        all.inject_faults();
+        all.operate();
+        all.step();
+    }
+    all.end_faults();
+    let mut settled_since = all.now;
+    while all.checks.violation.is_none() && all.now < settled_since + 2 * SECOND {
+        let problems = all.unsettled();
+        if !problems.is_empty() {
+            settled_since = all.now;
+        }
+        if settled_since > faults_end + RECOVERY_LIMIT {
+            all.checks.fail(format!("no recovery: {problems:?}"));
+        }
+        all.follow_runbook(all.now - faults_end);
+        all.pass(SECOND);
+    }
+    all
 }
 
 #[test]
-fn two_sites_keep_every_property() {
-    let first = variable("SIM_FIRST", 1);
-    let (mut outcomes, mut failures) = (BTreeMap::new(), Vec::new());
-    for seed in first..first + variable("SITE_SEEDS", SCHEDULES) {
-        let checks = run(seed, Mutant::None, false).checks;
+fn sites_and_recoveries_keep_every_property() {
+    let (first, count) = (variable("SIM_FIRST", 1), variable("SITE_SEEDS", SCHEDULES));
+    let (mut outcomes, mut waits) = (BTreeMap::new(), BTreeSet::new());
+    let mut failures = Vec::new();
+    for seed in first..first + count {
+        let profile = PROFILES[seed as usize % PROFILES.len()];
+        let checks = run(seed, profile, Mutant::None, false).checks;
         for outcome in checks.outcomes {
             *outcomes.entry(outcome).or_insert(0_u64) += 1;
         }
-        if let Some(violation) = checks.violation {
-            if failures.len() < 3 {
-                let trace = run(seed, Mutant::None, true).trace.unwrap_or_default();
-                let last = &trace[trace.len().saturating_sub(80)..];
-                println!("{}\nseed {seed}: {violation}\n", last.join("\n"));
-            }
-            failures.push(format!("seed {seed}: {violation:.80}"));
+        waits.extend(checks.waits);
+        let Some(violation) = checks.violation else {
+            continue;
+        };
+        if failures.is_empty() {
+            let trace = run(seed, profile, Mutant::None, true).trace;
+            let trace = trace.unwrap_or_default();
+            let skipped = trace
+                .len()
+                .saturating_sub(variable("SITE_TRACE", 80) as usize);
+            println!("{}\n", trace[skipped..].join("\n"));
         }
+        failures.push(format!("seed {seed} ({profile:?}): {violation:.300}"));
     }
     println!("schedules with each outcome: {outcomes:#?}");
     assert!(failures.is_empty(), "{failures:#?}");
-    let unreached: Vec<&str> = OUTCOMES
-        .into_iter()
-        .filter(|outcome| !outcomes.contains_key(outcome))
-        .collect();
-    let is_short = variable("SITE_SEEDS", SCHEDULES) < SCHEDULES;
-    assert!(
-        is_short || unreached.is_empty(),
-        "never reached: {unreached:?}"
-    );
-}
-
-fn must_be_caught(mutant: Mutant, property: &str) {
-    let first = variable("SIM_FIRST", 1);
-    for seed in first..first + MUTANT_SCHEDULES {
-        let violation = run(seed, mutant, false).checks.violation;
-        if let Some(text) = violation.filter(|text| text.starts_with(property)) {
-            println!("{mutant:?} is caught by seed {seed}: {text}");
-            return;
-        }
+    if count >= SCHEDULES {
+        let unreached = Outcome::iter().filter(|outcome| !outcomes.contains_key(outcome));
+        assert_eq!(unreached.collect::<Vec<_>>(), [], "never reached");
+        assert_eq!(waits, BTreeSet::from(WAITS));
     }
-    panic!("{mutant:?} survives {MUTANT_SCHEDULES} schedules");
-}
-
-#[test]
-fn an_unchecked_final_position_is_caught() {
-    must_be_caught(Mutant::FinalPositionNotChecked, LOST_COMMIT);
-}
-
-/// A handoff in which the only member with the confirmed WAL fails just before the promotion.
-/// Random schedules almost never hit the time before that failure restarts the handoff.
-fn handoff_without_best_member(seed: u64, mutant: Mutant) -> Option<String> {
-    let mut world = World::new(seed, mutant, false);
-    let pass = |world: &mut World, ticks: u32| (0..ticks).for_each(|_| world.tick());
-    pass(&mut world, 100);
-    world.streaming_rate = 0;
-    pass(&mut world, 10);
-    let primary = world.sites[0].open_primary().expect("a primary");
-    world.sites[1].members[0].wal = primary.wal.clone();
-    for member in &mut world.sites[0].members {
-        member.crash(u64::MAX);
-    }
-    pass(&mut world, 10);
-    world.resolve(1, false);
-    pass(&mut world, 20);
-    world.sites[1].members[0].crash(u64::MAX);
-    // Its report is now too old for its seal to count, but it is not yet considered unreachable.
-    pass(&mut world, 2);
-    world.continue_handoff(1);
-    pass(&mut world, 40);
-    world.checks.violation
-}
-
-#[test]
-fn an_unchecked_confirmed_position_is_caught() {
-    for seed in 1..=20 {
-        assert_eq!(handoff_without_best_member(seed, Mutant::None), None);
-    }
-    let mutant = Mutant::ConfirmedPositionNotChecked;
-    let mut violations = (1..=20).filter_map(|seed| handoff_without_best_member(seed, mutant));
-    let caught = violations.find(|text| text.starts_with(LOST_COMMIT));
-    println!(
-        "{mutant:?} is caught with: {}",
-        caught.expect("a violation")
-    );
-}
-
-#[test]
-fn a_new_leader_promotes_exactly_if_the_resolution_asked_for_it() {
-    for (seed, promotes) in (1..=20).flat_map(|seed| [(seed, false), (seed, true)]) {
-        let mut world = World::new(seed, Mutant::None, false);
-        let pass = |world: &mut World, ticks: u32| (0..ticks).for_each(|_| world.tick());
-        pass(&mut world, 100);
-        for member in &mut world.sites[0].members {
-            member.crash(u64::MAX);
-        }
-        pass(&mut world, 10);
-        (0..3).for_each(|_| world.resolve(1, promotes));
-        world.change_leader(1, SECOND);
-        pass(&mut world, 300);
-        assert_eq!(world.checks.violation, None, "seed {seed}");
-        let is_open = world.sites[1].open_primary().is_some();
-        assert_eq!(is_open, promotes, "seed {seed}");
-    }
-}
-
-#[test]
-fn a_refused_offer_that_stays_valid_is_caught() {
-    must_be_caught(Mutant::RefusalNotRecorded, OFFER_REUSED);
-}
-
-#[test]
-fn an_offer_reclaimed_without_a_refusal_is_caught() {
-    must_be_caught(Mutant::ReclaimsWithoutRefusal, OFFER_REUSED);
-}
-
-#[test]
-fn a_returning_site_that_does_not_ask_is_caught() {
-    must_be_caught(Mutant::ReturningSiteDoesNotAsk, SUPERSEDED_OPENS);
-}
-
-#[test]
-fn timelines_without_parity_are_caught() {
-    must_be_caught(Mutant::TimelinesWithoutParity, TWIN_TIMELINE);
 }

@@ -13,6 +13,9 @@ use crate::world::member::Observation;
 use crate::world::network::{MS, Message, Micros};
 use crate::world::postgres::{Data, Process, Upstream, Writable, initial_data};
 
+/// The delay after an action that its upstream has made fail.
+const RETRY_DELAY: Micros = 300 * MS;
+
 /// A short action in progress.
 #[derive(Clone, Debug)]
 pub struct RunningAction {
@@ -79,6 +82,7 @@ impl World {
             return;
         }
         let due = self.now + self.random.between(100, 8 * MS);
+        self.nodes[node].daemon.site.was_passive = self.is_passive(node);
         self.nodes[node].daemon.action = Some(RunningAction {
             action,
             step: 0,
@@ -129,6 +133,10 @@ impl World {
     /// Returns the delay until the next step, or `None` when the action is complete.
     fn run_action_step(&mut self, node: usize, action: &Action, step: &mut u8) -> Option<Micros> {
         let current_step = *step;
+        if current_step == 0 && !self.upstream_fits(node, action) {
+            self.nodes[node].daemon.site.retries_at = self.now + RETRY_DELAY;
+            return None;
+        }
         *step = step.saturating_add(1);
         match action {
             Action::Idle => None,
@@ -153,7 +161,7 @@ impl World {
             Action::ReplayEverything { .. } => None,
             Action::StartSealed => self.start_sealed(node, current_step),
             Action::Attach { to, epoch, .. } => {
-                let upstream = self.index_of(to).map(|member| Upstream {
+                let upstream = self.source_index(to).map(|member| Upstream {
                     member,
                     epoch: *epoch,
                 });
@@ -168,20 +176,22 @@ impl World {
                     host.daemon.needs_rewind = false;
                     host.daemon.rewind_impossible = false;
                     host.daemon.seal = None;
+                    host.daemon.site.conflict = None;
                     host.durable.promoted = Epoch::NONE;
                     host.durable.line = host.durable.line.max(Some(*epoch));
                 }
                 None
             }
             Action::StopDiverged => self.stop_diverged(node, current_step),
-            // This world has no standby clusters and no demotions.
-            Action::KeepDiverged | Action::StopForDemotion { .. } => None,
+            Action::KeepDiverged => self.keep_diverged(node, current_step),
+            Action::StopForDemotion { epoch } => self.stop_for_demotion(node, *epoch, current_step),
             Action::Rewind { from, epoch } => {
-                let from = self.index_of(from)?;
+                let from = self.source_index(from)?;
                 if !self.nodes[node].postgres.set_is_empty() {
                     return None;
                 }
                 self.check_source(node, from, *epoch, "rewind");
+                self.record_overwrite(node);
                 let durable = &mut self.nodes[node].durable;
                 durable.marker = Some(Marker::Rewind);
                 durable.line = durable.line.max(Some(*epoch));
@@ -202,7 +212,7 @@ impl World {
                 request,
                 in_place,
             } => {
-                let from = self.index_of(from)?;
+                let from = self.source_index(from)?;
                 self.check_source(node, from, *epoch, "clone");
                 if in_place.is_some() {
                     let host = &mut self.nodes[node];
@@ -331,11 +341,7 @@ impl World {
             WorkKind::Initdb => node,
             WorkKind::Rewind { from, .. } | WorkKind::Clone { from, .. } => *from,
         };
-        let source = self.nodes[from]
-            .postgres
-            .data
-            .as_ref()
-            .map(|data| data.timeline());
+        let source = self.data_of(from).map(Data::timeline);
         self.nodes[node].daemon.work = Some(BackgroundWork {
             kind,
             since: self.now,
@@ -663,6 +669,7 @@ impl World {
             self.nodes[node].postgres.begin_stop(at, true);
             work.is_swapping = true;
             work.due = self.now + 120 * MS;
+            self.record_overwrite(node);
             self.nodes[node].durable.marker = Some(Marker::Clone);
             self.nodes[node].daemon.work = Some(work);
             return;
@@ -684,8 +691,22 @@ impl World {
         self.coverage.count("world", "cloned");
     }
 
-    /// Returns a copy of the data of `from`, if it is a reachable primary.
+    /// Returns a copy of the data of `from`, if it is still the intended source.
     fn copy_of(&mut self, node: usize, from: usize, work: &BackgroundWork) -> Option<Data> {
+        let mut data = if work.began.1.settings.standby_cluster.is_some() {
+            let data = self.reachable_data(node, from);
+            data.filter(|data| Some(data.timeline()) == work.source)?
+                .clone()
+        } else {
+            self.copy_of_primary(node, from, work)?
+        };
+        data.has_signal = true;
+        data.ended_clean = false;
+        data.was_in_recovery = true;
+        Some(data)
+    }
+
+    fn copy_of_primary(&mut self, node: usize, from: usize, work: &BackgroundWork) -> Option<Data> {
         let source = &self.nodes[from];
         let works = source.host_up
             && !source.host_frozen
@@ -695,7 +716,7 @@ impl World {
         if !works {
             return None;
         }
-        let mut data = source.postgres.data.clone()?;
+        let data = source.postgres.data.clone()?;
         // A member with a stale state may be copying from an earlier epoch of the same primary.
         let wanted = match &work.kind {
             WorkKind::Initdb => None,
@@ -710,9 +731,6 @@ impl World {
             return None;
         }
         self.check_copied(node, from);
-        data.has_signal = true;
-        data.ended_clean = false;
-        data.was_in_recovery = true;
         Some(data)
     }
 
@@ -726,6 +744,7 @@ impl World {
         host.durable.promoted = Epoch::NONE;
         host.daemon.work = None;
         host.daemon.seal = None;
+        host.daemon.site.conflict = None;
         host.daemon.is_dirty = true;
     }
 

@@ -11,7 +11,6 @@ use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
 use cluster_core::model::cluster::view::{ClusterView, FLAPPING_WINDOW, ReceivedReport};
 use cluster_core::model::operations::request::Step;
-use cluster_core::model::site::SiteView;
 use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId, RequestId};
 
 use crate::faults::mutant::Mutant;
@@ -80,7 +79,7 @@ impl World {
             begun: self.now,
             acknowledged,
         };
-        if skips_quorum {
+        if skips_quorum || self.is_majority(acknowledged) {
             self.answer_renewal(node, &round);
             return;
         }
@@ -266,6 +265,9 @@ impl World {
 
     /// Returns the idle delay, shortened so that the loop wakes when the primary becomes suspect.
     fn until_suspect(&self, node: usize, suspect_after: Duration) -> Micros {
+        if self.state_of(node).granted().is_none() {
+            return IDLE_INTERVAL;
+        }
         let silent_for = self.nodes[node].leader_state.granter.base_age();
         match suspect_after.checked_sub(silent_for) {
             Some(left) => (left.as_micros() as Micros).clamp(5 * MS, IDLE_INTERVAL),
@@ -277,6 +279,26 @@ impl World {
         let applied_state = Rc::clone(self.state_of(node));
         self.note_ages(node, &applied_state, now);
         let state = self.mutated_state(node, &applied_state);
+        let verdict = self.with_view(node, &state, decide_cluster);
+        self.check_paused(&state, &verdict);
+        verdict
+    }
+
+    /// Evaluates `query` on the view of the leader, if there is one with a quorum.
+    pub fn query_leader<T>(&mut self, query: impl FnOnce(&ClusterView) -> T) -> Option<T> {
+        let node = self.ready_leader().filter(|node| !self.is_silent(*node))?;
+        let state = Rc::clone(self.state_of(node));
+        self.note_ages(node, &state, self.local(node));
+        Some(self.with_view(node, &state, query))
+    }
+
+    fn with_view<T>(
+        &self,
+        node: usize,
+        state: &ClusterState,
+        query: impl FnOnce(&ClusterView) -> T,
+    ) -> T {
+        let now = self.local(node);
         let learners: Vec<(NodeId, bool)> = self
             .log
             .learners
@@ -300,7 +322,7 @@ impl World {
         let view = ClusterView {
             is_called_by_quorum: self.is_called_by_majority(node),
             me: self.nodes[node].id,
-            state: &state,
+            state,
             times: state.settings.times(),
             reports: &leader_state.reports,
             leading_for: granter.stamp().saturating_sub(leader_state.led_since),
@@ -325,11 +347,9 @@ impl World {
                 Some(_) => self.now / MS,
                 None => WALL_UNIX_MS + self.now / MS,
             }),
-            site: SiteView::default(),
+            site: self.site_view(node),
         };
-        let verdict = decide_cluster(&view);
-        self.check_paused(&state, &verdict);
-        verdict
+        query(&view)
     }
 
     fn note_ages(&mut self, node: usize, state: &ClusterState, now: BootTime) {
@@ -350,6 +370,9 @@ impl World {
             known.insert(request.id.clone(), (request.step.clone(), since));
         }
         leader_state.requests = known;
+        let (revision, changed) = (state.site.revision, &mut leader_state.site_changed);
+        changed.take_if(|(seen, _)| *seen != revision);
+        changed.get_or_insert((revision, now));
     }
 
     fn has_caught_up(&self, leader: usize, id: NodeId) -> bool {

@@ -12,14 +12,12 @@ use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
 use cluster_core::model::backup::drill::DrillFault;
 use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
 use cluster_core::model::cluster::view::{MemberView, ProcessSet};
-use cluster_core::model::{
-    Addresses, ClusterState, Epoch, MemberKind, MemberReport, Phase, PostgresStatus,
-};
+use cluster_core::model::{ClusterState, Epoch, MemberKind, MemberReport, Phase, PostgresStatus};
 
 use crate::faults::mutant::Mutant;
 use crate::runner::labels;
 use crate::world::network::{MS, Message, Micros, SECOND};
-use crate::world::postgres::{Process, Upstream};
+use crate::world::postgres::{Process, REMOTE, Upstream};
 use crate::world::{DaemonState, Event, Guard, LeaderState, TICK, World};
 
 /// One observation of a member.
@@ -61,7 +59,8 @@ impl World {
             self.advance_work(node);
             self.advance_action(node);
             let daemon = &self.nodes[node].daemon;
-            if self.is_responsive(node) && (daemon.is_dirty || daemon.next_decision <= self.now) {
+            let is_due = daemon.is_dirty || daemon.next_decision <= self.now;
+            if self.is_responsive(node) && is_due && daemon.site.retries_at <= self.now {
                 self.decide(node);
             }
             self.advance_operations(node);
@@ -201,13 +200,15 @@ impl World {
             for_ms: (self.now - work.since) / 1000,
             bytes: None,
         });
-        Observation {
+        let mut observation = Observation {
             state: Rc::clone(self.state_of(node)),
             postgres,
             set,
             health,
             busy,
-        }
+        };
+        self.observe_site(node, &mut observation);
+        observation
     }
 
     /// Builds the core's view from an observation.
@@ -249,10 +250,10 @@ impl World {
                 .incarnation
                 .and_then(|incarnation| host.flush_marks.of(incarnation)),
             insufficient_space: host.shortage.as_ref(),
-            managed_fork: None,
+            managed_fork: self.managed_fork(node),
             failed_clone_source: None,
             failed_upstream: None,
-            source_conflict: None,
+            source_conflict: host.daemon.site.conflict,
             configured_upstream: None,
             clones_in_place: true,
             reports: &host.daemon.peers,
@@ -593,6 +594,9 @@ impl World {
         let Some(upstream) = recovery.receiver.or(recovery.follows) else {
             return;
         };
+        if upstream.member == REMOTE {
+            return self.receive_remote_wal(node, upstream);
+        }
         // A WAL receiver starts only after the local WAL is replayed.
         let is_replaying = host
             .postgres
@@ -647,7 +651,7 @@ impl World {
         let works = host.host_up
             && !host.host_frozen
             && host.postgres.wedged_since.is_none()
-            && host.postgres.writable().is_some()
+            && (host.postgres.writable().is_some() || self.sends_as_standby(upstream.member))
             && !self.has_drill_fault(upstream.member, DrillFault::DropReplication)
             && self.network.both_ways(node, upstream.member);
         let (Some(mine), Some(theirs)) = (
@@ -677,6 +681,7 @@ impl World {
             .unwrap_or_default();
         self.add_limitations(node, &mut health);
         self.add_health(node, &observation.postgres, &mut health);
+        self.add_site_health(node, &mut health);
         self.receive_reports(node, leader);
         health.integrity = self.scrub(node, &observation.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
@@ -699,7 +704,7 @@ impl World {
                 String::new()
             },
             version: String::new(),
-            addresses: Addresses::default(),
+            addresses: self.addresses(node),
             tags: host.tags.clone(),
             incarnation: host.durable.incarnation,
             system_identifier: host
@@ -714,7 +719,7 @@ impl World {
             seal,
             set_is_empty: observation.set.is_empty,
             lease_left_ms: None,
-            applied_index: host.raft.applied as u64,
+            applied_index: self.applied_index(node),
             not_promotable,
             health,
             busy: observation.busy,
@@ -743,6 +748,7 @@ impl World {
             && host.storage_stuck.is_none()
             && host.shortage.is_none()
             && self.state_of(node).fast_forward.is_none()
+            && !self.is_passive(node)
         {
             self.nodes[node].daemon.peers.clear();
         } else if self.is_responsive(leader) && self.network.both_ways(node, leader) {
@@ -815,6 +821,8 @@ impl World {
             host.holder.epoch = epoch;
             host.holder.valid_until = host.guard.deadline;
         }
+        self.fetch_archived_wal(node);
+        let host = &mut self.nodes[node];
         if let Some(real_raft) = &mut self.real_raft {
             if !host.raft.is_wiped {
                 let times = self.log.states[host.raft.applied].settings.times();
@@ -865,7 +873,7 @@ impl World {
     }
 
     pub fn start_host(&mut self, node: usize) {
-        if self.nodes[node].host_up {
+        if self.nodes[node].host_up || self.nodes[node].is_absent {
             return;
         }
         let host = &mut self.nodes[node];

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use cluster_core::model::backup::restore::RestoredCopy;
 use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Standby, Stopped};
+use cluster_core::model::replication::standby_cluster::RemotePrimary;
+use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, RequestId, TimelineId};
 
 use crate::world::network::Micros;
@@ -40,6 +42,21 @@ impl Data {
             .map_or(TimelineId::FIRST, |(timeline, _)| *timeline)
     }
 
+    pub fn wal_end(&self) -> WalEnd {
+        let (timeline, lsn) = (self.timeline(), self.end);
+        WalEnd { timeline, lsn }
+    }
+
+    /// Where this WAL ends on `timeline` or leaves it.
+    pub fn end_on(&self, timeline: TimelineId) -> Option<Lsn> {
+        let index = self.history.iter().position(|(id, _)| *id == timeline)?;
+        Some(self.history.get(index + 1).map_or(self.end, |next| next.1))
+    }
+
+    pub fn contains(&self, position: WalEnd) -> bool {
+        self.end_on(position.timeline) >= Some(position.lsn)
+    }
+
     /// Whether this WAL is a prefix of `other`'s, which PostgreSQL requires for streaming.
     pub fn is_prefix_of(&self, other: &Data) -> bool {
         let count = self.history.len();
@@ -69,6 +86,9 @@ pub fn initial_data(system_identifier: u64) -> Data {
         is_damaged: false,
     }
 }
+
+/// The node index that stands for the primary of the other site.
+pub const REMOTE: usize = usize::MAX;
 
 /// The upstream of a standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,6 +177,8 @@ pub struct Postgres {
     pub previous_data: Option<(Data, Option<bool>)>,
     /// The copy prepared for a restore.
     pub restored: Option<(RequestId, RestoredCopy, Data)>,
+    /// The copies of diverged data, each with the log index at which the divergence was found.
+    pub diverged: Vec<(u64, Data)>,
 }
 
 impl Postgres {
@@ -177,6 +199,7 @@ impl Postgres {
             commits: None,
             previous_data: None,
             restored: None,
+            diverged: Vec::new(),
         }
     }
 
@@ -379,7 +402,10 @@ fn standby(
         receiver,
         at_end_of_wal: recovery.replayed == data.end,
         follows: recovery.follows.map(|to| Follows {
-            member: names[to.member].clone(),
+            member: match to.member {
+                REMOTE => RemotePrimary::name(),
+                node => names[node].clone(),
+            },
             epoch: to.epoch,
         }),
         started_unix_ms: 0,

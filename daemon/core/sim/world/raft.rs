@@ -60,6 +60,8 @@ pub struct RaftNode {
 /// The committed log, and the cluster state after each entry.
 #[derive(Debug, Default)]
 pub struct CommittedLog {
+    /// The log index of `states[0]`, which is a snapshot after a quorum recovery.
+    pub base: u64,
     pub arena: Vec<Entry>,
     pub committed: Vec<u32>,
     /// `states[n]` is the cluster state after `n` entries.
@@ -93,7 +95,7 @@ impl CommittedLog {
 
     /// Applies the next committed entry and returns any violations.
     fn commit(&mut self, entry_id: u32, mutant: Mutant) -> Vec<String> {
-        let index = self.committed.len() as u64 + 1;
+        let index = self.base + self.committed.len() as u64 + 1;
         let stamp = Rc::clone(&self.arena[entry_id as usize].stamp);
         let mut next = ClusterState::clone(self.newest());
         let outcome = apply_as(mutant, &mut next, index, &stamp);
@@ -285,6 +287,7 @@ impl World {
     /// Appends a command to the leader's log and returns its arena index.
     pub fn propose(&mut self, node: usize, command: Command) -> Option<u32> {
         let vote = self.nodes[node].raft.leading?;
+        let command = self.mutated_command(node, command)?;
         let entry_id = self.log.new_entry(vote, command);
         self.append_to_leader(node, entry_id);
         self.nodes[node].raft.next_beat = self.now;
