@@ -118,6 +118,17 @@ fn lost_standby_leader_is_replaced_without_promotion() {
 }
 
 #[test]
+fn the_first_standby_leader_is_never_a_removed_member() {
+    let mut state = following();
+    (state.standby_leader, state.initializer) = (None, Some(name("lost")));
+    let (Verdict::Propose(command, _), _) = fixture_for(&state).verdict() else {
+        panic!("expected a standby leader");
+    };
+    must_apply(&mut state, *command);
+    assert_eq!(state.standby_leader, Some(name("a")), "a has the most WAL");
+}
+
+#[test]
 fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     let mut state = following();
     let sealed = || ["a", "b"].map(|member| seal(member, 1, 100)).to_vec();

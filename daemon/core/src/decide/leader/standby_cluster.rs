@@ -45,11 +45,7 @@ fn choose_standby_leader(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     }
     let Some(leader) = &state.standby_leader else {
-        let last = state
-            .latest_epoch
-            .as_ref()
-            .map(|epoch_state| &epoch_state.holder);
-        return match last.or(state.initializer.as_ref()) {
+        return match first_standby_leader(view) {
             Some(first) => propose_standby_leader(first.clone(), "it has the most recent data"),
             None => Verdict::Pass,
         };
@@ -73,6 +69,22 @@ fn choose_standby_leader(view: &ClusterView) -> Verdict {
         Some(best) => propose_standby_leader(best.member, &format!("{leader} {why}")),
         None => Verdict::Pass,
     }
+}
+
+/// The former primary or the bootstrap member. If a quorum recovery or an operator has removed it,
+/// the member with the most WAL.
+fn first_standby_leader<'a>(view: &ClusterView<'a>) -> Option<&'a MemberName> {
+    let state = view.state;
+    let last = state.latest_epoch.as_ref().map(|epoch| &epoch.holder);
+    let first = last.or(state.initializer.as_ref())?;
+    let rank = |name: &&MemberName| {
+        let end = view.fresh(name).and_then(|report| match &report.postgres {
+            PostgresStatus::Standby(standby) => Some((standby.timeline, standby.end_of_wal())),
+            _ => None,
+        });
+        (*name == first, end)
+    };
+    state.databases().map(|(name, _)| name).max_by_key(rank)
 }
 
 fn propose_standby_leader(member: MemberName, why: &str) -> Verdict {
