@@ -19,7 +19,7 @@ const PLAIN: &str = "\
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
     ScheduledBackups SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus \
-    VerdictLine Verification VerifyBackupReply PruneBackupsReply WhoAmIReply";
+    VerdictLine Verification VerifyBackupReply PruneBackupsReply WalSource WhoAmIReply";
 
 /// Messages to which `src/json.rs` adds computed keys.
 const EXTENDED: &str = "\
@@ -91,6 +91,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("SurvivingMember", LSN, "lsn"),
     ("TlsStatus", SKIP, "bundle"),
     ("Verification", NULLABLE, "backup postgres"),
+    ("WalSource", LSN, "lsn"),
 ];
 
 /// Fields whose key differs from their name.

@@ -400,6 +400,9 @@ pub struct Failover {
     /// Promote this member
     #[arg(long, value_name = "MEMBER", alias = "candidate")]
     pub to: String,
+    /// Proceed although another member, the paired site or the archive has more WAL
+    #[arg(long)]
+    pub accept_wal_loss: bool,
     /// Dry run and reason.
     #[command(flatten)]
     pub change: ChangeArgs,
@@ -429,6 +432,9 @@ pub struct DemoteCluster {
 /// Arguments of `promote-cluster`.
 #[derive(Clone, Debug, Args)]
 pub struct PromoteCluster {
+    /// Proceed although the paired site or the upstream archive has more WAL
+    #[arg(long)]
+    pub accept_wal_loss: bool,
     /// Dry run and reason.
     #[command(flatten)]
     pub change: ChangeArgs,

@@ -18,6 +18,9 @@ pub struct Recover {
     /// Proceed although the WAL archive is unreadable or has commits that cannot be replayed
     #[arg(long)]
     pub accept_archive_loss: bool,
+    /// Proceed although the paired site or the archive has WAL that the new primary would lack
+    #[arg(long)]
+    pub accept_wal_loss: bool,
     /// Show the plan and change nothing
     #[arg(long)]
     pub dry_run: bool,

@@ -14,7 +14,7 @@ use crate::cli::{ChangeArgs, WaitOptions};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::{Client, is_broken_connection};
 use crate::exit::{CliError, ExitKind};
-use crate::output::Report;
+use crate::output::{Report, survey};
 use crate::units::{format_bytes, format_duration};
 
 /// Time allowed for recording a request, in addition to the time spent waiting for it to finish.
@@ -40,6 +40,8 @@ pub struct OperatorRequest {
     pub description: String,
     /// The member that must be the primary; empty disables the check.
     pub expected_primary: String,
+    /// Whether a failover may discard WAL that survives elsewhere.
+    pub accept_wal_loss: bool,
 }
 
 /// Submits the request, waits for it to finish and reports the outcome.
@@ -66,6 +68,7 @@ pub async fn submit(
         dry_run: change.dry_run,
         wait_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
         expected_primary: operation.expected_primary,
+        accept_wal_loss: operation.accept_wal_loss,
     };
     let mut attempt = Submission {
         client,
@@ -100,12 +103,16 @@ fn dry_run_report(description: &str, last: &AskProgress) -> Report {
     for note in &last.notes {
         human.push_str(&format!("  - {note}\n"));
     }
+    human.push_str(&survey(&last.survey));
     human.push_str("Nothing was changed.\n");
     let mut rows = vec![vec!["note".to_owned()]];
     rows.extend(last.notes.iter().map(|note| vec![note.clone()]));
-    let data = serde_json::json!({
+    let mut data = serde_json::json!({
         "dry_run": true, "what": description, "to": last.to, "text": last.text, "notes": last.notes,
     });
+    if !last.survey.is_empty() {
+        data["survey"] = serde_json::json!(last.survey);
+    }
     Report { human, data, rows }
 }
 
@@ -213,6 +220,9 @@ impl Submission<'_> {
             loop {
                 match stream.message().await {
                     Ok(Some(progress)) => {
+                        if !self.request.dry_run {
+                            eprint!("{}", survey(&progress.survey));
+                        }
                         let is_end =
                             matches!(progress.step(), RequestStep::Done | RequestStep::Failed);
                         // The last message is the result, which the caller prints.

@@ -3,6 +3,7 @@
 pub mod confirm;
 pub mod jobs;
 pub mod settings;
+mod survey;
 pub mod text;
 
 use std::io::{self, IsTerminal as _, Write as _};
@@ -16,6 +17,8 @@ use console::Style;
 use crate::cli::Format;
 use crate::exit::CliError;
 use crate::terminal;
+
+pub use survey::survey;
 
 /// The result of a command, in every output format.
 #[derive(Clone, Debug, PartialEq)]

@@ -30,6 +30,7 @@ use crate::backup::control::{BackupControl, RestoreControl};
 use crate::ops::handle::ClusterHandle;
 use crate::ops::handoff::report::HandoffContext;
 use crate::ops::local_control::LocalControl;
+use crate::ops::surveyor::Surveyor;
 use crate::peer::messages::PeerBackend;
 use crate::status::events::Subscribers;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, Propose, ValidateSettings};
@@ -86,6 +87,10 @@ pub struct Dependencies {
     pub repository_setup: Option<Arc<crate::ops::repository_setup::RepositorySetup>>,
     /// Reads the upstream cluster's repository; `None` if none is configured.
     pub upstream: Option<crate::backup::BackupCli>,
+    /// The WAL archive in that repository.
+    pub upstream_archive: Option<crate::backup::WalArchive>,
+    /// Reads this cluster's own archive for a forced failover.
+    pub recoverer: Option<Arc<crate::ops::quorum_recovery::Recoverer>>,
     /// The snapshot files on this member.
     pub snapshots: crate::ops::snapshots::SnapshotStore,
     /// The roles that a paired site logs in with; `None` on a witness.
@@ -97,11 +102,19 @@ pub struct Dependencies {
 }
 
 impl Dependencies {
+    fn surveyor(&self, cluster: &ClusterHandle) -> Surveyor {
+        Surveyor {
+            context: self.handoffs(cluster),
+            recoverer: self.recoverer.clone(),
+        }
+    }
+
     fn handoffs(&self, cluster: &ClusterHandle) -> HandoffContext {
         HandoffContext {
             cluster: cluster.clone(),
             lease: Arc::clone(&self.lease),
             upstream: self.upstream.clone(),
+            upstream_archive: self.upstream_archive.clone(),
         }
     }
 }
@@ -214,6 +227,7 @@ impl Listeners {
         };
         let state = http::HttpState {
             handoffs: deps.handoffs(&cluster),
+            surveyor: deps.surveyor(&cluster),
             cluster: cluster.clone(),
             subscribers: subscribers.clone(),
             lease: Arc::clone(&deps.lease),
@@ -289,6 +303,7 @@ async fn grpc_routers(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
     let mut routes = RoutesBuilder::default();
+    let surveyor = deps.surveyor(&cluster);
     routes.add_service(v1::handoffs_server::HandoffsServer::new(
         grpc::handoffs::HandoffService {
             context: deps.handoffs(&cluster),
@@ -385,6 +400,7 @@ async fn grpc_routers(
         validator: deps.validator,
         forecast: deps.forecast,
         backups: deps.backups,
+        surveyor,
     });
     routes.add_service(admin.clone());
     (deps.extend)(&mut routes);

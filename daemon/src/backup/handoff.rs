@@ -39,7 +39,7 @@ pub enum ProtectionError {
 
 impl BackupCli {
     /// How far a standby at `from` can replay this repository's archive. `None` if the archive ends
-    /// before `from`.
+    /// before `from`. With `is_streamed`, partial segments count.
     ///
     /// # Errors
     /// The archive could not be read within `limit`, or does not continue the standby's history.
@@ -48,12 +48,14 @@ impl BackupCli {
         database: u64,
         major: u32,
         from: WalEnd,
+        is_streamed: bool,
         limit: Duration,
     ) -> Result<Option<SurvivingWal>, CliError> {
         let mut command = self.command("replayable", self.read_credentials.as_ref(), database);
         command.args(["--major", &major.to_string()]);
         command.args(["--timeline", &from.timeline.0.to_string()]);
         command.args(["--from", &from.lsn.to_string()]);
+        command.args(is_streamed.then_some("--streamed"));
         run(command.kill_on_drop(true), limit).await
     }
 }

@@ -15,11 +15,11 @@ mod identity;
 mod inheritance;
 pub(crate) mod jobs;
 mod lazy_repository;
-mod quorum_recovery;
 mod restore;
 mod restore_worker;
 pub mod snapshot;
 mod source;
+mod wal_archive;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -50,8 +50,8 @@ pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
 pub use jobs::mirror::MirrorTask;
 pub use jobs::schedule_runner::ScheduleRunner;
 use lazy_repository::LazyRepository;
-pub use quorum_recovery::{ArchiveLocation, RecoveryArchive, stopped_wal_end};
 pub use restore::{RestorePlanner, RestoreRunner, StandbySource};
+pub use wal_archive::{ArchiveLocation, WalArchive, stopped_wal_end};
 
 /// Rejects the repository of the cluster that this one was restored from. Both have the same system
 /// identifier and may reuse the same epoch and timeline numbers, so they must not share an archive.

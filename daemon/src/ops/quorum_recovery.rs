@@ -12,16 +12,20 @@ use cluster_core::change::invariants;
 use cluster_core::decide::quorum_recovery::{
     self, ArchiveContents, ArchiveState, RecoveryPlan, RecoveryRequest, Refusal, Survivor,
 };
+use cluster_core::decide::survey::{Finding, Survey};
 use cluster_core::model::operations::quorum_recovery::RaftGeneration;
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Incarnation, MemberName, NodeId, PostgresStatus};
+use cluster_core::model::site::{SiteReport, WalEnd};
+use cluster_core::model::{ClusterState, Incarnation, MemberName, NodeId, PostgresStatus};
 use cluster_postgres::{ControlData, Postgres};
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, watch};
 
 use super::OpError;
-use crate::backup::{RecoveryArchive, stopped_wal_end};
+use super::survey::require_consent;
+use crate::backup::{WalArchive, stopped_wal_end};
+use crate::peer::client::Peers;
+use crate::peer::site::SiteClient;
 use crate::raft::recovery::{RaftDirectory, SurvivorClient};
 use crate::raft::{ClusterStore, Identity};
 use crate::reconcile::durable::DurableRecord;
@@ -56,6 +60,16 @@ pub struct Recovery {
     pub plan: RecoveryPlan,
     /// What each survivor reported.
     pub reports: BTreeMap<MemberName, Survivor>,
+    /// The WAL that survives.
+    pub survey: Survey,
+}
+
+/// This member's WAL and its reading of the archive. [`Survivor`] describes the fields.
+struct ReachableWal {
+    data: Option<Incarnation>,
+    position: Option<WalEnd>,
+    archive: ArchiveState,
+    contents: ArchiveContents,
 }
 
 /// This member's part in a recovery.
@@ -71,7 +85,9 @@ pub struct Recoverer {
     /// The durable member record.
     pub durable: DurableRecord,
     /// The WAL archive, if one is configured.
-    pub archive: Option<RecoveryArchive>,
+    pub archive: Option<WalArchive>,
+    /// The credentials for asking the paired site.
+    pub peers: Peers,
     /// The local server; `None` on a witness.
     pub postgres: Option<Postgres>,
     /// Runs the work that touches PostgreSQL's files.
@@ -102,6 +118,7 @@ impl Recoverer {
     pub async fn recover(
         &self,
         request: RecoveryRequest,
+        accepts_wal_loss: bool,
         dry_run: bool,
     ) -> Result<Recovery, RecoveryError> {
         let client = SurvivorClient::new(self.store()?);
@@ -112,12 +129,35 @@ impl Recoverer {
             }
             _ => OpError::Refused(refusal.to_string()),
         })?;
+        let site = Box::pin(self.ask_paired_site(&plan.state)).await;
+        let survey = plan.survey(&reports, site.as_ref().map_err(String::clone));
+        require_consent(&survey, accepts_wal_loss || plan.is_resumed(&reports))?;
         if !dry_run {
             let installed = self.install_all(&client, &plan, &reports).await;
             self.restart_if_staged();
             installed?;
         }
-        Ok(Recovery { plan, reports })
+        Ok(Recovery {
+            plan,
+            reports,
+            survey,
+        })
+    }
+
+    /// Uses the pairing of the plan, which this member may not have applied without a quorum.
+    async fn ask_paired_site(&self, state: &ClusterState) -> Result<SiteReport, String> {
+        let pairing = state.site.pairing.clone().ok_or("it is not paired")?;
+        let fetched = SiteClient::new(&self.peers, pairing).fetch().await;
+        fetched.map_err(|error| error.to_string())
+    }
+
+    /// What this cluster's archive holds, as far as this member can tell.
+    pub(super) async fn survey_archive(&self, state: &ClusterState) -> Finding {
+        if self.postgres.is_none() && self.archive.is_none() {
+            return Finding::Unknown(format!("{} is a witness, which does not read it", self.me));
+        }
+        let own = self.read_wal(state).await;
+        Finding::of_archive(state, &own.archive, &own.contents)
     }
 
     /// The reports of the members that answer, and the errors of the others.
@@ -187,6 +227,23 @@ impl Recoverer {
             }
         }
         let answering = join_all(probes).await.into_iter().flatten().collect();
+        let own = self.read_wal(&log.state).await;
+        Ok(Survivor {
+            node: NodeId(store.identity().node_id),
+            generation: RaftGeneration(store.identity().generation),
+            last_entry: log.last_entry,
+            state: log.state,
+            voters: log.voters,
+            plan: self.directory.current_plan().map_err(storage)?,
+            answering,
+            data: own.data,
+            position: own.position,
+            archive: own.archive,
+            contents: own.contents,
+        })
+    }
+
+    async fn read_wal(&self, state: &ClusterState) -> ReachableWal {
         let (data, position) = self.data_directory();
         let files = self.read_files().await.filter(|_| data.is_some());
         let position = position.or(files.as_ref().and_then(|(_, end)| *end));
@@ -199,22 +256,15 @@ impl Recoverer {
             (position.unwrap_or(checkpoint), control.wal_segment_bytes)
         });
         let (archive, contents) = match &self.archive {
-            Some(archive) => archive.inspect(&log.state, own).await,
+            Some(archive) => archive.inspect(state, own).await,
             None => (ArchiveState::Absent, ArchiveContents::default()),
         };
-        Ok(Survivor {
-            node: NodeId(store.identity().node_id),
-            generation: RaftGeneration(store.identity().generation),
-            last_entry: log.last_entry,
-            state: log.state,
-            voters: log.voters,
-            plan: self.directory.current_plan().map_err(storage)?,
-            answering,
+        ReachableWal {
             data,
             position,
             archive,
             contents,
-        })
+        }
     }
 
     /// The control file, and the end of WAL if the server is stopped.

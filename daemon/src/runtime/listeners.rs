@@ -15,6 +15,7 @@ use crate::backup::control::{BackupControl, RestoreControl};
 use crate::backup::snapshot;
 use crate::ops::local::LocalOperations;
 use crate::ops::quorum_recovery::Recoverer;
+use crate::peer::client::Peers;
 use crate::raft::Inbox;
 use crate::reconcile::leader::forecast::DecisionForecast;
 use crate::sys::secret::AdminToken;
@@ -38,6 +39,11 @@ pub(super) async fn start(parts: &Components<'_>, inbox: &Inbox) -> anyhow::Resu
         parts.status.subscribe(),
         &parts.durable,
         &parts.reexec,
+        Peers::new(
+            config.name.clone(),
+            parts.secret.clone(),
+            Some(parts.tls.client()),
+        ),
         parts.server.as_ref().map(|server| server.0.clone()),
         parts.io_runtime,
     );
@@ -139,6 +145,8 @@ fn dependencies(
                 io_runtime: parts.io_runtime.clone(),
             })
         }),
+        recoverer: Some(Arc::clone(recoverer)),
+        upstream_archive: quorum_recovery::upstream_archive(config),
         upstream: from_config::followed_programs(config),
         snapshots: crate::ops::snapshots::SnapshotStore {
             directory: snapshot::directory(&config.state_dir),

@@ -17,10 +17,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::from_config::read_options;
-use crate::backup::{ArchiveLocation, RecoveryArchive};
+use crate::backup::{ArchiveLocation, WalArchive};
 use crate::config::Config;
 use crate::fencing::lease::now;
 use crate::ops::quorum_recovery::Recoverer;
+use crate::peer::client::Peers;
 use crate::raft::ClusterStore;
 use crate::raft::recovery::RaftDirectory;
 use crate::reconcile::durable::DurableRecord;
@@ -61,15 +62,34 @@ fn archive_location(config: &Config) -> Option<ArchiveLocation> {
         })
 }
 
+/// The archive in the repository of the upstream cluster, which is never written.
+pub(super) fn upstream_archive(config: &Config) -> Option<WalArchive> {
+    let upstream = config.upstream_repository.as_ref()?;
+    let options = Box::new(cluster_backup::Options {
+        credentials: upstream.credentials.clone(),
+        identity: upstream.identity.clone(),
+        ..cluster_backup::Options::default()
+    });
+    Some(WalArchive {
+        location: ArchiveLocation::Repository {
+            location: upstream.repository.clone(),
+            write_options: options.clone(),
+            read_options: options,
+        },
+        scratch: config.state_dir.clone(),
+    })
+}
+
 pub(super) fn recoverer(
     config: &Config,
     status: watch::Receiver<Arc<LocalStatus>>,
     durable: &DurableRecord,
     reexec: &Reexec,
+    peers: Peers,
     postgres: Option<Postgres>,
     io_runtime: &Handle,
 ) -> Arc<Recoverer> {
-    let archive = archive_location(config).map(|location| RecoveryArchive {
+    let archive = archive_location(config).map(|location| WalArchive {
         location,
         scratch: config.state_dir.clone(),
     });
@@ -80,6 +100,7 @@ pub(super) fn recoverer(
         status,
         durable: durable.clone(),
         archive,
+        peers,
         postgres,
         io_runtime: io_runtime.clone(),
         reexec: reexec.clone(),
@@ -136,7 +157,7 @@ async fn superseded_by(recoverer: &Recoverer, store: &ClusterStore) -> RaftGener
 }
 
 /// Marks the repository with the generation of the latest recovery, as soon as it can be written.
-async fn mark_repository(archive: RecoveryArchive, state: Arc<ClusterState>) {
+async fn mark_repository(archive: WalArchive, state: Arc<ClusterState>) {
     while let Err(error) = archive.mark_generation(&state).await {
         let error = format!("{error:#}");
         tracing::warn!(

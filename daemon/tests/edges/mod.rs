@@ -707,6 +707,8 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         restores: None,
         repository_setup: None,
         upstream: None,
+        upstream_archive: None,
+        recoverer: None,
         replication_roles: None,
         snapshots: clusterd::ops::snapshots::SnapshotStore {
             directory: world.snapshots.path().to_owned(),

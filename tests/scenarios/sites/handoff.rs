@@ -26,7 +26,7 @@ echo "$1 $2" >> calls
 /// The exit codes of `clusterctl`.
 pub(super) const REFUSED: i32 = 3;
 const TIMED_OUT: i32 = 5;
-const FAILED: i32 = 7;
+pub(super) const FAILED: i32 = 7;
 
 /// The arguments of the guide's example of a subcommand.
 fn documented(subcommand: &str) -> Result<Vec<&'static str>> {

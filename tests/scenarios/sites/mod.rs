@@ -11,6 +11,7 @@ mod lost_site;
 mod pairing;
 mod quorum_recovery;
 mod rejoin;
+mod survey;
 mod switchover;
 mod switchover_kills;
 mod timeline_gaps;

@@ -65,6 +65,7 @@ impl Context {
             kind,
             description,
             expected_primary: expected_primary.cloned().unwrap_or_default(),
+            accept_wal_loss: false,
         };
         let report = request::submit(&self.client, operation, change, waiting).await?;
         self.write(&report)
@@ -119,7 +120,24 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliE
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError> {
     let to = &args.to;
+    let submit = async |change: &ChangeArgs| {
+        let operation = OperatorRequest {
+            kind: RequestKind::Failover(v1::Failover { to: to.clone() }),
+            description: format!("failover to {to}"),
+            expected_primary: String::new(),
+            accept_wal_loss: args.accept_wal_loss,
+        };
+        request::submit(&context.client, operation, change, args.waiting).await
+    };
     context.warn_of_limitations(Some(to), &args.change).await;
+    if !args.change.dry_run && !context.global.yes {
+        confirm::require_terminal(false, "failover")?;
+        let preview = ChangeArgs {
+            dry_run: true,
+            reason: None,
+        };
+        eprint!("{}", submit(&preview).await?.human);
+    }
     context
         .confirm("failover", &args.change, |status| {
             format!(
@@ -129,16 +147,7 @@ pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError
             )
         })
         .await?;
-    let kind = RequestKind::Failover(v1::Failover { to: to.clone() });
-    context
-        .submit(
-            kind,
-            format!("failover to {to}"),
-            None,
-            &args.change,
-            args.waiting,
-        )
-        .await
+    context.write(&submit(&args.change).await?)
 }
 
 /// Describes the known risk of data loss when failing over to `to`.
@@ -326,6 +335,7 @@ async fn reload_member(
         }),
         description: format!("reload on {name}"),
         expected_primary: String::new(),
+        accept_wal_loss: false,
     };
     let client = direct.as_ref().unwrap_or(&context.client);
     match request::submit(client, operation, &args.change, args.waiting).await {

@@ -31,7 +31,12 @@ pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), Cli
              `clusterctl status`)",
         ));
     }
-    if !set_upstream_cluster(context, &current, "", &args.change, "promote-cluster").await? {
+    let message = v1::ChangeSettingsRequest {
+        accept_wal_loss: args.accept_wal_loss,
+        ..source_change(&current, "", &args.change)
+    };
+    settings::change(context, message, "promote-cluster").await?;
+    if args.change.dry_run {
         return Ok(());
     }
     site_role::wait_for_primary(context, args.timeout).await
@@ -68,7 +73,8 @@ pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), CliEr
             remaining = remaining.max(args.timeout.min(STANDBY_LEADER_TIMEOUT));
         }
         Submitted::Unsupported if args.force => {
-            if !set_upstream_cluster(context, &current, &args.to, change, verb).await? {
+            settings::change(context, source_change(&current, &args.to, change), verb).await?;
+            if change.dry_run {
                 return Ok(());
             }
         }
@@ -95,15 +101,13 @@ fn upstream_cluster(current: &v1::SettingsReply) -> Option<&String> {
     current.settings.as_ref()?.standby_cluster.as_ref()
 }
 
-/// Sets `standby_cluster`. Returns false for a dry run.
-async fn set_upstream_cluster(
-    context: &Context,
+/// The request that sets `standby_cluster`.
+fn source_change(
     current: &v1::SettingsReply,
     to: &str,
     change: &ChangeArgs,
-    verb: &str,
-) -> Result<bool, CliError> {
-    let message = v1::ChangeSettingsRequest {
+) -> v1::ChangeSettingsRequest {
+    v1::ChangeSettingsRequest {
         assignments: vec![v1::Assignment {
             key: "standby_cluster".to_owned(),
             value: to.to_owned(),
@@ -113,7 +117,5 @@ async fn set_upstream_cluster(
         dry_run: change.dry_run,
         expected_revision: Some(current.revision),
         ..v1::ChangeSettingsRequest::default()
-    };
-    settings::change(context, message, verb).await?;
-    Ok(!change.dry_run)
+    }
 }

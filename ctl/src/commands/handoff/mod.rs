@@ -17,7 +17,7 @@ use crate::cli::handoff::{
 };
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Report, confirm};
+use crate::output::{Report, confirm, survey};
 
 use progress::{Session, state_of, unchanged};
 
@@ -232,6 +232,7 @@ async fn database(context: &Context, args: &HandoffDatabase) -> Result<(), CliEr
         warn_of_live_source(report.is_source_primary);
         warn_of_archive(report);
         warn_of_differences(reply.status.as_ref());
+        eprint!("{}", survey(&report.survey));
     }
     let started = reply.status.unwrap_or_default();
     let resolved = session.wait(HandoffStep::Resolution, started).await?;

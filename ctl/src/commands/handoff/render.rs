@@ -4,7 +4,7 @@ use cluster_proto::v1;
 use jiff::Timestamp;
 use serde_json::json;
 
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Align, Paint, Report, survey, table};
 use crate::units::{format_bytes, format_duration, format_timestamp};
 
 /// Formats the time of a commit, with milliseconds.
@@ -64,9 +64,10 @@ pub(super) fn report(report: &v1::HandoffReport, paint: Paint) -> Report {
     cells.extend(archive_row(report));
     let surviving = report.surviving.clone().unwrap_or_default();
     let human = format!(
-        "{}Last commit:     {}\nPosition:        {} on timeline {}\nEstimated loss:  {}\n\
+        "{}{}Last commit:     {}\nPosition:        {} on timeline {}\nEstimated loss:  {}\n\
          Token:           {}\n",
         table("", &columns.map(|name| (name, Align::Left)), &cells, paint),
+        survey(&report.survey),
         time(surviving.last_commit_unix_ms),
         surviving.lsn,
         surviving.timeline,

@@ -104,6 +104,7 @@ async fn request(
         lost: args.lost.clone(),
         are_fenced: args.fenced,
         accept_archive_loss: args.accept_archive_loss,
+        accept_wal_loss: args.accept_wal_loss,
         dry_run,
         by: requester(args.reason.as_deref()),
     })?;
@@ -163,9 +164,23 @@ async fn wait_for_leader(
             let text = format!(
                 "the quorum is recovered, but there is no primary ({cause}); see that \
                  member's log and restart its clusterd to try again, or accept the loss \
-                 with `clusterctl failover --to NAME`"
+                 with `clusterctl failover --to NAME --accept-wal-loss`"
             );
             return Err(CliError::new(ExitKind::Failed, text));
+        }
+        let mut survey = plan.survey.iter();
+        if survey.any(|source| source.kind == "site" && source.state == "unknown")
+            && status
+                .verdicts
+                .iter()
+                .any(|it| it.code == "site-unconfirmed")
+        {
+            return Err(CliError::new(
+                ExitKind::Failed,
+                "the quorum is recovered, but the paired site is unreachable, and may have been \
+                 promoted or have more WAL; restore the link, or verify that it was not promoted \
+                 and run `clusterctl site confirm-active`",
+            ));
         }
         let verdict = status.verdicts.first();
         Ok(verdict.map_or(Progress::Stale, |it| Progress::Waiting(it.text.clone())))

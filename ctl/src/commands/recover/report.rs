@@ -4,7 +4,7 @@ use cluster_proto::json::{extend, format_lsn};
 use cluster_proto::v1;
 use serde_json::json;
 
-use crate::output::{Align, Paint, Report, table};
+use crate::output::{Align, Paint, Report, survey, table};
 
 /// The plan as text.
 pub(super) fn describe(plan: &v1::RecoverQuorumReply, paint: Paint) -> String {
@@ -26,7 +26,8 @@ pub(super) fn describe(plan: &v1::RecoverQuorumReply, paint: Paint) -> String {
     }
     lines.extend(plan.warnings.iter().map(|text| format!("Warning: {text}")));
     let survivors = table("Survivors", &columns, &rows, paint);
-    format!("{survivors}{}\n", lines.join("\n"))
+    let others = survey(plan.survey.iter().filter(|source| source.kind != "member"));
+    format!("{survivors}{others}{}\n", lines.join("\n"))
 }
 
 fn cells(member: &v1::SurvivingMember) -> Vec<String> {

@@ -90,6 +90,7 @@ fn request(change: &ChangeArgs, text: &str) -> Result<v1::ChangeSettingsRequest,
         assignments: input.accept(),
         expected_revision: None,
         restore_revision: None,
+        accept_wal_loss: false,
     })
 }
 

@@ -127,12 +127,7 @@ pub async fn assemble(
     target_timeline: Option<TimelineId>,
     destination: &Path,
 ) -> Result<bool, Error> {
-    let objects = repository.list(&name.partial_folder(system_id)).await?;
-    let mut chunks: Vec<WalChunk> = objects
-        .iter()
-        .filter_map(|object| WalChunk::parse(object))
-        .collect();
-    chunks.sort();
+    let chunks = chunks_of(repository, system_id, name).await?;
     check_no_conflicts(name, &chunks)?;
     let chunks = contiguous_chunks(&chunks);
     let Some(first) = chunks.first() else {
@@ -169,6 +164,28 @@ pub async fn assemble(
     })?;
     wal::rename_into_place(&temporary, destination)?;
     Ok(true)
+}
+
+/// How many bytes of a segment [`assemble`] finds.
+pub(super) async fn streamed_bytes(
+    repository: &Repository,
+    system_id: u64,
+    name: &WalName,
+) -> Result<u64, Error> {
+    let chunks = chunks_of(repository, system_id, name).await?;
+    Ok(contiguous_chunks(&chunks).last().map_or(0, |last| last.to))
+}
+
+async fn chunks_of(
+    repository: &Repository,
+    system_id: u64,
+    name: &WalName,
+) -> Result<Vec<WalChunk>, Error> {
+    let objects = repository.list(&name.partial_folder(system_id)).await?;
+    let chunks = objects.iter().filter_map(|object| WalChunk::parse(object));
+    let mut chunks: Vec<WalChunk> = chunks.collect();
+    chunks.sort();
+    Ok(chunks)
 }
 
 /// Lists the partial WAL chunks of a database.

@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
-use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::parse_history;
+use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::files::if_exists;
 
 use crate::format::lineage::{self, SegmentSize};
 use crate::format::names::{self, WalName};
 use crate::local::history_file;
+use crate::wal::wal_reader::{Segments, end_of_wal};
 use crate::wal::{archive, partial};
 use crate::{Error, Repository, wal};
 
@@ -83,13 +85,85 @@ pub async fn fetch_for_standby(
     if !name.is_segment() {
         return Ok(true);
     }
-    let bytes = std::fs::metadata(destination).map_or(0, |file| file.len());
-    let size = SegmentSize::new(bytes).ok_or_else(|| {
+    keep_unless_forked(repository, system_id, name, target_timeline, destination).await
+}
+
+/// Assembles a segment that is not archived from its streamed chunks. Hides what
+/// [`fetch_for_standby`] hides, and returns false if there is nothing else.
+///
+/// # Errors
+/// See [`partial::assemble`].
+pub async fn fetch_streamed(
+    repository: &Repository,
+    system_id: u64,
+    name: &WalName,
+    target_timeline: TimelineId,
+    destination: &Path,
+) -> Result<bool, Error> {
+    Ok(name.is_segment()
+        && name.timeline() <= target_timeline
+        && partial::assemble(repository, system_id, name, None, destination).await?
+        && keep_unless_forked(repository, system_id, name, target_timeline, destination).await?)
+}
+
+/// Like [`fetch_streamed`], for a `destination` in `pg_wal`. PostgreSQL replaces its own copy of a
+/// segment with the restored one, so that is supplied only if it is longer.
+///
+/// # Errors
+/// Also fails if the end of the local WAL cannot be read.
+pub async fn extend_from_streamed(
+    repository: &Repository,
+    system_id: u64,
+    name: &WalName,
+    target_timeline: TimelineId,
+    destination: &Path,
+) -> Result<bool, Error> {
+    // Read first, because more chunks may arrive.
+    let streamed = partial::streamed_bytes(repository, system_id, name).await?;
+    if streamed == 0
+        || !fetch_streamed(repository, system_id, name, target_timeline, destination).await?
+    {
+        return Ok(false);
+    }
+    let size = size_of(name, destination)?;
+    let number = size.segment(name).map_or(0, |segment| segment.number);
+    let local = Segments {
+        directory: destination.with_file_name("."),
+        timeline: name.timeline(),
+        size: size.bytes(),
+    };
+    let own = if_exists(end_of_wal(&local, size.begin(number)));
+    let own = own
+        .map_err(Error::file("read the WAL in", &local.directory))?
+        .flatten();
+    // The only record that ends in this segment may begin in the previous one, if that still exists.
+    let previous = || end_of_wal(&local, size.begin(number.saturating_sub(1))).ok()?;
+    let is_longer = own.or_else(previous) < Some(Lsn(size.begin(number).0 + streamed));
+    if !is_longer {
+        let _ = std::fs::remove_file(destination);
+    }
+    Ok(is_longer)
+}
+
+fn size_of(name: &WalName, fetched: &Path) -> Result<SegmentSize, Error> {
+    let bytes = std::fs::metadata(fetched).map_or(0, |file| file.len());
+    SegmentSize::new(bytes).ok_or_else(|| {
         Error::Refused(format!(
             "WAL segment {} has an invalid size of {bytes} bytes",
             name.as_str()
         ))
-    })?;
+    })
+}
+
+/// Removes a fetched segment in or before which the target timeline forks. Returns whether it is kept.
+async fn keep_unless_forked(
+    repository: &Repository,
+    system_id: u64,
+    name: &WalName,
+    target_timeline: TimelineId,
+    destination: &Path,
+) -> Result<bool, Error> {
+    let size = size_of(name, destination)?;
     let end = partial::fork_offset(repository, system_id, name, size, Some(target_timeline));
     let is_complete = end.await? >= size.bytes();
     if !is_complete {

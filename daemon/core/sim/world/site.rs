@@ -173,10 +173,11 @@ impl World {
         let (Some(site), host, state) = (&self.site, &self.nodes[node], self.state_of(node)) else {
             return;
         };
-        let copy = |(index, _): &(u64, Data)| DivergedCopy {
+        let copy = |(index, data): &(u64, Data)| DivergedCopy {
             path: String::new(),
             index: *index,
             at_unix_ms: 0,
+            end: Some(data.wal_end()),
         };
         health.diverged_copies = host.postgres.diverged.iter().map(copy).collect();
         let source = state.settings.standby_cluster.as_ref();

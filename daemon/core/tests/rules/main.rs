@@ -41,6 +41,7 @@ mod snapshots;
 mod standby_cluster;
 mod standby_shutdown;
 mod stored_formats;
+mod survey;
 mod survival;
 mod switchover;
 mod sync_status;

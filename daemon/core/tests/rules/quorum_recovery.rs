@@ -25,7 +25,7 @@ use crate::decisions::Fixture;
 type Reports = BTreeMap<MemberName, Survivor>;
 
 /// The databases a (the primary), b and c, and the witnesses d and e.
-fn five_voters() -> ClusterState {
+pub fn five_voters() -> ClusterState {
     let mut state = serving();
     for (node, witness) in [(3, "d"), (4, "e")] {
         let mut member = state.members[&name("a")].clone();
@@ -37,7 +37,7 @@ fn five_voters() -> ClusterState {
     state
 }
 
-fn reports(state: &ClusterState, survivors: &[&str]) -> Reports {
+pub fn reports(state: &ClusterState, survivors: &[&str]) -> Reports {
     let voters: BTreeSet<NodeId> = state.members.values().map(|member| member.node).collect();
     let record = state.quorum_recovery.as_ref();
     let report = |member: &&str| {
@@ -60,7 +60,7 @@ fn reports(state: &ClusterState, survivors: &[&str]) -> Reports {
     survivors.iter().map(report).collect()
 }
 
-fn report<'a>(reports: &'a mut Reports, member: &str) -> &'a mut Survivor {
+pub fn report<'a>(reports: &'a mut Reports, member: &str) -> &'a mut Survivor {
     reports.get_mut(&name(member)).expect("a survivor")
 }
 
@@ -74,13 +74,13 @@ fn request(lost: &[&str]) -> RecoveryRequest {
     }
 }
 
-fn planned(lost: &[&str], reports: &Reports) -> RecoveryPlan {
+pub fn planned(lost: &[&str], reports: &Reports) -> RecoveryPlan {
     let made = plan(&request(lost), reports).expect("a plan");
     assert_eq!(invariants::check(&made.state), Vec::<String>::new());
     made
 }
 
-fn archive(timeline: u32, lsn: u64) -> ArchiveState {
+pub fn archive(timeline: u32, lsn: u64) -> ArchiveState {
     ArchiveState::Ends(WalEnd {
         timeline: TimelineId(timeline),
         lsn: Lsn(lsn),
@@ -269,7 +269,7 @@ fn archived_wal_is_never_lost_silently() {
     );
 }
 
-fn wal_end(timeline: u32, lsn: u64) -> WalEnd {
+pub fn wal_end(timeline: u32, lsn: u64) -> WalEnd {
     WalEnd {
         timeline: TimelineId(timeline),
         lsn: Lsn(lsn),

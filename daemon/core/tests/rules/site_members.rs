@@ -16,7 +16,7 @@ use cluster_core::model::cluster::view::{
 use cluster_core::model::replication::standby_cluster::{REMOTE, RemotePrimary};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::site::{
-    Confirmation, Demotion, DemotionStage, Handoff, Pairing, Side, WalEnd,
+    Confirmation, Demotion, DemotionStage, DivergedCopy, Handoff, Pairing, Side, WalEnd,
 };
 use cluster_core::model::{
     Cause, ClusterState, Epoch, Incarnation, Lsn, MemberName, Phase, PostgresStatus, RequestId,
@@ -79,13 +79,6 @@ impl Member {
     fn finds(&mut self, kind: ConflictKind) {
         let checked_at = NOW;
         self.conflict = Some(SourceConflict { kind, checked_at });
-    }
-
-    fn sees_streaming(&mut self, leader: &str) {
-        let report = report(leader, 1, following(REMOTE, EPOCH));
-        let age = Duration::ZERO;
-        self.reports
-            .insert(name(leader), ReceivedReport::new(report, age));
     }
 
     fn confirms(&mut self, is_frozen: bool) {
@@ -394,14 +387,31 @@ fn standby_leader_keeps_a_copy_then_rewinds_or_clones() {
 }
 
 #[test]
-fn other_members_wait_for_the_standby_leader_and_only_the_former_primary_copies() {
-    for (me, first) in [("a", Action::KeepDiverged), ("c", Action::StopDiverged)] {
+fn other_members_wait_for_the_standby_leader_and_copy_what_it_has_not_kept() {
+    for (me, copied, first) in [
+        ("a", Some(200), Action::KeepDiverged),
+        ("c", Some(200), Action::StopDiverged),
+        ("c", Some(199), Action::KeepDiverged),
+        ("c", None, Action::KeepDiverged),
+    ] {
         let mut member = Member::passive(me, "b");
         member.finds(diverged(Some(150), CopyState::Missing));
         assert_eq!(member.acts(&detached()), Action::Idle);
         assert_eq!(member.acts(&stopped(true)), Action::Idle);
-        member.sees_streaming("b");
-        assert_eq!(member.acts(&detached()), first);
+        let mut leader = report("b", 1, following(REMOTE, EPOCH));
+        let copy = |lsn| DivergedCopy {
+            path: String::new(),
+            index: 1,
+            at_unix_ms: 0,
+            end: Some(WalEnd {
+                lsn: Lsn(lsn),
+                ..END
+            }),
+        };
+        leader.health.diverged_copies.extend(copied.map(copy));
+        let seen = ReceivedReport::new(leader, Duration::ZERO);
+        member.reports.insert(name("b"), seen);
+        assert_eq!(member.acts(&detached()), first, "{me}, {copied:?}");
         member.finds(diverged(Some(150), CopyState::Kept));
         assert_eq!(member.acts(&stopped(true)), rewind("b"));
     }

@@ -258,15 +258,27 @@ impl Postgres {
 fn parse_copy(prefix: &str, path: String) -> Option<DivergedCopy> {
     let (index, at_unix_ms) = path.strip_prefix(prefix)?.split_once('-')?;
     let (index, at_unix_ms) = (index.parse().ok()?, at_unix_ms.parse().ok()?);
+    let origin = fs::read_to_string(Path::new(&path).join(ORIGIN_FILE));
     Some(DivergedCopy {
+        end: origin.ok().and_then(|text| end_in_origin(&text)),
         path,
         index,
         at_unix_ms,
     })
 }
 
-fn origin((incarnation, end): (Incarnation, WalEnd)) -> String {
-    format!("incarnation {incarnation}, end of WAL {end}\n")
+/// The content of [`ORIGIN_FILE`], which is a stored format.
+fn origin((incarnation, WalEnd { timeline, lsn }): (Incarnation, WalEnd)) -> String {
+    format!("incarnation {incarnation}, end of WAL {lsn} on timeline {timeline}\n")
+}
+
+fn end_in_origin(text: &str) -> Option<WalEnd> {
+    let (_, end) = text.trim_end().split_once("end of WAL ")?;
+    let (lsn, timeline) = end.split_once(" on timeline ")?;
+    Some(WalEnd {
+        timeline: TimelineId(timeline.parse().ok()?),
+        lsn: lsn.parse().ok()?,
+    })
 }
 
 /// Everything that a copy of `data` consists of, each directory before its contents.

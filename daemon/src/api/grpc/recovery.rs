@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
 use crate::ops::quorum_recovery::{Recoverer, Recovery, RecoveryError};
+use crate::ops::survey;
 use crate::peer::handshake::{self, Content, Precheck};
 use crate::raft::recovery::MAX_MESSAGE_BYTES;
 use crate::raft::storage::codec;
@@ -100,7 +101,7 @@ impl QuorumRecovery for RecoveryService {
         request: Request<v1::RecoverQuorumRequest>,
     ) -> Result<Response<v1::RecoverQuorumReply>, Status> {
         let message = attributed(request, |message| &mut message.by);
-        let dry_run = message.dry_run;
+        let (dry_run, accepts_loss) = (message.dry_run, message.accept_wal_loss);
         if message.lost.is_empty() || !(message.are_fenced || dry_run) {
             return Err(Status::invalid_argument(
                 "name each lost member and attest that its host is fenced",
@@ -111,14 +112,16 @@ impl QuorumRecovery for RecoveryService {
         }
         let request = RecoveryRequest {
             lost: member_names(&message.lost)?,
-            accept_archive_loss: message.accept_archive_loss,
-            by: message.by,
+            accept_archive_loss: message.accept_archive_loss || accepts_loss,
+            by: survey::with_consent(message.by, accepts_loss),
             unix_ms: now_unix_ms(),
             random: rand::random(),
         };
         let recoverer = Arc::clone(&self.recoverer);
         // A client that disconnects must not cancel the installation.
-        let task = tokio::spawn(async move { Box::pin(recoverer.recover(request, dry_run)).await });
+        let task = tokio::spawn(async move {
+            Box::pin(recoverer.recover(request, accepts_loss, dry_run)).await
+        });
         match task.await.map_err(internal)? {
             Ok(recovery) => Ok(Response::new(reply(&recovery))),
             Err(RecoveryError::NotStarted(error)) => Err(error.into()),
@@ -130,7 +133,11 @@ impl QuorumRecovery for RecoveryService {
 }
 
 fn reply(recovery: &Recovery) -> v1::RecoverQuorumReply {
-    let Recovery { plan, reports } = recovery;
+    let Recovery {
+        plan,
+        reports,
+        survey,
+    } = recovery;
     let record = &plan.record;
     let survivors = reports
         .iter()
@@ -144,9 +151,7 @@ fn reply(recovery: &Recovery) -> v1::RecoverQuorumReply {
         });
     let identity = plan.state.identity.as_ref();
     v1::RecoverQuorumReply {
-        is_resumed: reports
-            .values()
-            .any(|report| report.generation == record.generation),
+        is_resumed: plan.is_resumed(reports),
         generation: identity.map_or(0, |identity| identity.generation.0),
         lost: record.lost.iter().map(ToString::to_string).collect(),
         survivors: survivors.collect(),
@@ -155,6 +160,7 @@ fn reply(recovery: &Recovery) -> v1::RecoverQuorumReply {
         archived_lsn: record.archived.map(|end| end.lsn.0),
         blocks_writes: plan.blocks_writes(),
         warnings: plan.warnings.clone(),
+        survey: survey::encode(survey),
     }
 }
 

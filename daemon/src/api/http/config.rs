@@ -100,7 +100,7 @@ impl HttpState {
             return Ok(plan);
         };
         let (validator, now) = (self.validator.as_ref(), self.lease.now());
-        let planned = settings::plan(
+        let mut planned = settings::plan(
             &self.cluster,
             validator,
             now,
@@ -110,6 +110,8 @@ impl HttpState {
         )
         .await
         .map_err(|problems| bad_request(&problems.join("\n")))?;
+        let reviewed = self.surveyor.review_promotion(&mut planned, false).await;
+        reviewed.map_err(|error| bad_request(&error.to_string()))?;
         plan.warnings
             .extend_from_slice(&planned.durability_reductions);
         plan.warnings.extend_from_slice(&planned.ambiguities);

@@ -68,6 +68,8 @@ pub struct HttpState {
     pub tls: crate::sys::tls::Tls,
     /// The handoff operations.
     pub(super) handoffs: crate::ops::handoff::report::HandoffContext,
+    /// Examines the surviving WAL.
+    pub(super) surveyor: crate::ops::surveyor::Surveyor,
     /// The snapshot files on this member.
     pub snapshots: crate::ops::snapshots::SnapshotStore,
 }

@@ -270,7 +270,7 @@ async fn submit(endpoint: Endpoint, call: Call) -> Response {
         Err(reply) => return reply.into_response(epoch),
     };
     let forecast = http.forecast.as_ref();
-    let (code, text) = writes::handle(endpoint, &body, &http.cluster, forecast, &by).await;
+    let (code, text) = writes::handle(endpoint, &body, &http.surveyor, forecast, &by).await;
     HttpReply::text(code, text).into_response(epoch)
 }
 

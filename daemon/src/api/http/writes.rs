@@ -12,6 +12,8 @@ use serde_json::{Map, Value};
 use super::fields::{is_true, text};
 use super::reply::{TextReply, error_reply, status_code, text_reply, unknown_outcome};
 use crate::ops::handle::{ClusterHandle, WaitOutcome};
+use crate::ops::survey::with_consent;
+use crate::ops::surveyor::Surveyor;
 use crate::ops::{OpError, requests};
 use crate::status::model::{FailoverForecast, LocalStatus, ProposeError};
 use crate::status::topology;
@@ -46,17 +48,18 @@ impl Endpoint {
 pub async fn handle(
     endpoint: Endpoint,
     body: &[u8],
-    cluster: &ClusterHandle,
+    surveyor: &Surveyor,
     forecast: &dyn FailoverForecast,
     by: &str,
 ) -> TextReply {
+    let cluster = &surveyor.context.cluster;
     let body = match parse(endpoint, body) {
         Ok(body) => body,
         Err(reply) => return reply,
     };
     let result = match endpoint {
         Endpoint::Switchover => switchover(&body, cluster, forecast, by).await,
-        Endpoint::Failover => failover(&body, cluster, forecast, by).await,
+        Endpoint::Failover => failover(&body, surveyor, forecast, by).await,
         Endpoint::Restart => restart(&body, cluster, by).await,
         Endpoint::Reload => reload(cluster, by).await,
         Endpoint::Reinitialize => reinitialize(&body, cluster, by).await,
@@ -130,11 +133,12 @@ async fn switchover(
 
 async fn failover(
     body: &Map<String, Value>,
-    cluster: &ClusterHandle,
+    surveyor: &Surveyor,
     forecast: &dyn FailoverForecast,
     by: &str,
 ) -> Result<TextReply, TextReply> {
     let bad = |text| text_reply(StatusCode::BAD_REQUEST, text);
+    let cluster = &surveyor.context.cluster;
     let local_status = cluster.local_status();
     let candidate = candidate_in(body)
         .ok_or_else(|| bad("Failover could be performed only to a specific candidate"))?;
@@ -154,11 +158,18 @@ async fn failover(
             "failover is not possible: no good candidates have been found",
         ));
     }
+    let accepts_loss = body.get("accept_wal_loss") == Some(&Value::Bool(true));
+    let kind = RequestKind::Failover { to: to.clone() };
+    let reviewed = surveyor.review_request("", &kind, accepts_loss).await;
+    reviewed.map_err(|error| {
+        let text = format!("failover is not possible: {error}");
+        (StatusCode::PRECONDITION_FAILED, text)
+    })?;
     let outcome = submit_and_wait(
         cluster,
-        RequestKind::Failover { to: to.clone() },
+        kind,
         SWITCHOVER_TIMEOUT,
-        by,
+        &with_consent(by.to_owned(), accepts_loss),
     )
     .await?;
     switchover_reply("Failover", "failed over", cluster, Some(to), outcome)

@@ -4,18 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::change::feature;
 use cluster_core::decide::leader::site::{
     Survival, UnusableMember, is_source_primary, member_wal, survival,
 };
+use cluster_core::decide::quorum_recovery::ArchiveState;
+use cluster_core::decide::survey::{Finding, Survey};
 use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::site::{Confirmation, SurvivingWal, WalEnd};
+use cluster_core::model::site::{Confirmation, SiteReport, SurvivingWal, WalEnd};
 use cluster_core::model::{MemberName, PostgresStatus};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::time::{Instant, sleep};
 
-use crate::backup::BackupCli;
+use crate::backup::{BackupCli, WalArchive};
 use crate::ops::OpError;
 use crate::ops::handle::ClusterHandle;
 use crate::status::model::LeaseView;
@@ -71,6 +74,7 @@ impl ArchiveWal {
 pub(crate) struct HandoffReport {
     pub survival: Survival,
     pub archive: ArchiveWal,
+    pub survey: Survey,
     pub is_source_primary: bool,
 }
 
@@ -100,6 +104,7 @@ impl HandoffReport {
                 contact_unix_ms: loss.contact_unix_ms,
             }),
             is_source_primary: self.is_source_primary,
+            survey: crate::ops::survey::encode(&self.survey),
         }
     }
 }
@@ -128,8 +133,10 @@ pub struct HandoffContext {
     pub cluster: ClusterHandle,
     /// Provides the monotonic clock for the age of reports.
     pub lease: Arc<dyn LeaseView>,
-    /// Reads the upstream cluster's repository, if one is configured.
+    /// Verifies and dates what a standby can replay from the upstream repository, if there is one.
     pub upstream: Option<BackupCli>,
+    /// Finds where the WAL in that repository ends.
+    pub upstream_archive: Option<WalArchive>,
 }
 
 /// The standby leader, as a reader of the upstream archive.
@@ -138,13 +145,44 @@ struct ArchiveReader {
     position: WalEnd,
     major: Option<u32>,
     has_restore_command: bool,
+    /// Whether its release replays streamed partial segments.
+    replays_streamed: bool,
 }
 
 impl HandoffContext {
-    fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
+    pub(crate) fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
         self.cluster
             .local_status()
             .with_view(self.lease.now(), query)
+    }
+
+    /// Where the upstream archive ends, whether or not a standby can replay it that far.
+    pub(crate) async fn survey_archive(&self, database: u64, limit: Duration) -> Finding {
+        let Some(archive) = &self.upstream_archive else {
+            let cause = "not examined, because no [standby_cluster] repository is configured";
+            return Finding::Unknown(cause.to_owned());
+        };
+        match Box::pin(archive.inspect_upstream(database, limit)).await {
+            ArchiveState::Absent => Finding::Unaffected("it has no WAL"),
+            ArchiveState::Ends(end) => Finding::Ends(end),
+            ArchiveState::Unreadable(cause) => Finding::Unknown(cause),
+        }
+    }
+
+    /// The survey for a promotion of this site that replays the archive up to `replayed`.
+    pub(crate) fn survey(&self, archive: Finding, replayed: Option<WalEnd>) -> Survey {
+        let site = self.paired_site();
+        let site = site.as_ref().map_err(String::clone);
+        self.with_view(|view| Survey::of_promotion(view, site, archive, replayed))
+    }
+
+    /// The paired site's recent report, or why there is none.
+    pub(crate) fn paired_site(&self) -> Result<SiteReport, String> {
+        let report = self.with_view(|view| view.site.other().cloned());
+        report.ok_or_else(|| match &self.cluster.local_status().other_site.error {
+            Some(error) => error.to_string(),
+            None => "it has not answered yet".to_owned(),
+        })
     }
 
     /// Reports the state that would survive on the chosen members.
@@ -165,7 +203,15 @@ impl HandoffContext {
             Duration::ZERO => ARCHIVE_TIMEOUT,
             limit => limit.min(MAX_ARCHIVE_TIMEOUT),
         };
-        let archive = self.read_archive(database, limit).await?;
+        // In this order, so that an archive that still grows does not seem to have a gap.
+        let deadline = Instant::now() + limit;
+        let archived = self.survey_archive(database, limit / 2).await;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let archive = self.read_archive(database, remaining).await?;
+        let archived = match archive.wal() {
+            Some(wal) if Some(wal.end) > archived.end() => Finding::Ends(wal.end),
+            Some(_) | None => archived,
+        };
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let mut survival = self.survival(&chosen, archive.wal())?;
         while !has_searched(&survival, &first) && Instant::now() < deadline {
@@ -173,6 +219,7 @@ impl HandoffContext {
             survival = self.survival(&chosen, archive.wal())?;
         }
         Ok(HandoffReport {
+            survey: self.survey(archived, Some(survival.confirmation.end)),
             survival,
             archive,
             is_source_primary: self.with_view(is_source_primary),
@@ -251,7 +298,13 @@ impl HandoffContext {
             let cause = format!("the standby leader, {}, is not reading it", reader.name);
             return Ok(ArchiveWal::Failed(cause));
         };
-        let read = upstream.replayable(database, major, reader.position, limit);
+        let read = upstream.replayable(
+            database,
+            major,
+            reader.position,
+            reader.replays_streamed,
+            limit,
+        );
         Ok(match read.await {
             Ok(Some(wal)) => ArchiveWal::Replayable(wal),
             Ok(None) => ArchiveWal::Behind,
@@ -277,5 +330,6 @@ fn archive_reader(view: &ClusterView) -> Option<ArchiveReader> {
         position: member_wal(view, name).ok()?.replayed.end,
         major: report.server_version.map(|version| version / 10_000),
         has_restore_command: standby.archive_silent_for_ms.is_some(),
+        replays_streamed: report.health.feature_version >= Some(feature::SITE_CONTINUITY),
     })
 }

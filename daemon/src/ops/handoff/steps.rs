@@ -97,6 +97,11 @@ impl HandoffContext {
         if let Some(reason) = objection(time, oldest, report.archive.error()) {
             return Err(OpError::Refused(reason));
         }
+        if let Some(objection) = report.survey.objection().filter(|_| oldest.is_none()) {
+            return Err(OpError::Refused(format!(
+                "{objection}; or state the acceptable loss with --oldest-acceptable"
+            )));
+        }
         self.start_resolution(confirmation, true, change).await?;
         Ok(Some(report))
     }

@@ -95,6 +95,15 @@ impl ActionExecutor {
                 }
             }
         }
+        // Partial segments are only for a standby leader that does not stream.
+        let is_streamed = upstream.only_named;
+        let followed = followed.map(|line| {
+            if is_streamed {
+                line + " --streamed"
+            } else {
+                line
+            }
+        });
         let restore_command = match from {
             _ if followed.is_some() => followed,
             WalFrom::Primary => None,

@@ -67,22 +67,22 @@ impl LocalWal {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use cluster_core::model::TimelineId;
 
     use super::*;
 
     const PAGE: usize = 8192;
-    const SEGMENT: usize = 1 << 20;
-    const COMMIT: u8 = 0x00;
+    pub const SEGMENT: usize = 1 << 20;
+    pub const COMMIT: u8 = 0x00;
     const ABORT: u8 = 0x20;
     /// 2000-01-01 in Unix milliseconds.
     const EPOCH: u64 = 946_684_800_000;
 
     /// WAL indexed by LSN, from segment 1 on.
-    struct Wal {
-        bytes: Vec<u8>,
-        previous: u64,
+    pub struct Wal {
+        pub bytes: Vec<u8>,
+        pub previous: u64,
     }
 
     impl Wal {
@@ -105,7 +105,7 @@ mod tests {
         }
 
         /// Appends the end of a transaction, `ms` after PostgreSQL's epoch, and returns its end.
-        fn transaction(&mut self, info: u8, ms: u64) -> Lsn {
+        pub fn transaction(&mut self, info: u8, ms: u64) -> Lsn {
             let mut body = vec![255, 8];
             body.extend((ms * 1000 + 999).to_ne_bytes());
             let mut record = (24 + body.len() as u32).to_ne_bytes().to_vec();

@@ -1,7 +1,8 @@
 //! Finds how far a standby can replay the archive.
 //!
-//! Segments are fetched as its `restore_command` fetches them, so partial segments do not count.
+//! Segments are fetched as its `restore_command` fetches them.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::{fs, io};
 
@@ -16,7 +17,7 @@ use crate::format::lineage::{Segment, SegmentSize, TimelineSpan};
 use crate::format::names::WalName;
 use crate::wal::archive::Archive;
 use crate::wal::wal_reader::{Record, Segments};
-use crate::wal::{standby, wal_reader};
+use crate::wal::{partial, standby, wal_reader};
 use crate::{Error, Repository};
 
 /// The archived WAL that continues from a standby's replay position.
@@ -28,10 +29,13 @@ struct Continuation {
     newest: TimelineId,
     path: Vec<TimelineSpan>,
     from: Lsn,
+    counts_streamed: bool,
+    /// The last segment that was assembled from streamed chunks. WAL may end anywhere in it.
+    assembled: Cell<Option<u64>>,
 }
 
 /// The WAL that a standby has once it has replayed the archive from `from` up to the first missing
-/// segment. `None` if the archive ends before `from`.
+/// segment. `None` if the archive ends before `from`. `counts_streamed` includes partial segments.
 ///
 /// # Errors
 /// The archive is unreadable or damaged, or does not continue the standby's history.
@@ -40,12 +44,17 @@ pub async fn replayable(
     database: u64,
     major: u32,
     from: WalEnd,
+    counts_streamed: bool,
 ) -> Result<Option<SurvivingWal>, Error> {
     let archive = Archive::read(repository, database).await?;
     if let Some(problem) = archive.problems.first() {
         return Err(Error::Refused(problem.clone()));
     }
-    let Some(size) = archive.segment_size(repository).await? else {
+    let size = match archive.segment_size(repository).await? {
+        None if counts_streamed => partial::segment_size(repository, database).await?,
+        size => size,
+    };
+    let Some(size) = size else {
         return Ok(None);
     };
     let newest = standby::newest(repository, database, from.timeline).await?;
@@ -62,6 +71,8 @@ pub async fn replayable(
         newest,
         path: lineage::path(&archive.histories, newest),
         from: from.lsn,
+        counts_streamed,
+        assembled: Cell::new(None),
     };
     let search = tokio::task::spawn_blocking(move || continuation.read());
     search.await.map_err(|_| Error::Aborted("the WAL search"))?
@@ -92,7 +103,7 @@ impl Continuation {
         }
     }
 
-    /// Extends `found` by the records that start in a segment. False if it is not archived.
+    /// Extends `found` by the records that start in a segment. False if the archive ends in or before it.
     fn read_segment(
         &self,
         files: &Segments,
@@ -106,6 +117,9 @@ impl Continuation {
         let fetch = |number: u64| self.fetch(number, &file(number)).map(drop);
         let mut visit = |record: &Record| self.append(record, found);
         if !wal_reader::visit_segment(files, number, &fetch, events::needs_body, &mut visit)? {
+            if self.assembled.get() >= Some(number) {
+                return Ok(false);
+            }
             return Err(io::Error::other("it contains an invalid record"));
         }
         fs::remove_file(file(number))?;
@@ -147,10 +161,65 @@ impl Continuation {
             return Ok(true);
         }
         let name = WalName::parse(&self.name(number)).map_err(io::Error::other)?;
-        let fetching =
-            standby::fetch_for_standby(&self.repository, self.database, &name, self.newest, to);
-        Handle::current()
-            .block_on(fetching)
-            .map_err(io::Error::other)
+        let (repository, database, newest) = (&self.repository, self.database, self.newest);
+        let whole = standby::fetch_for_standby(repository, database, &name, newest, to);
+        let is_whole = Handle::current()
+            .block_on(whole)
+            .map_err(io::Error::other)?;
+        if is_whole || !self.counts_streamed {
+            return Ok(is_whole);
+        }
+        let streamed = standby::fetch_streamed(repository, database, &name, newest, to);
+        let is_found = Handle::current()
+            .block_on(streamed)
+            .map_err(io::Error::other)?;
+        if is_found {
+            self.assembled.set(Some(number));
+        }
+        Ok(is_found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_core::model::Epoch;
+
+    use super::*;
+    use crate::restore::target::last_commit::tests::{COMMIT, SEGMENT, Wal};
+
+    #[tokio::test]
+    async fn a_streamed_segment_extends_a_standby_and_never_shortens_it() {
+        let mut wal = Wal {
+            bytes: vec![0; SEGMENT],
+            previous: 0,
+        };
+        let ends = [1, 2, 3].map(|ms| wal.transaction(COMMIT, ms));
+        // XLP_LONG_HEADER
+        wal.bytes[SEGMENT + 2] = 2;
+        let until = |end: Lsn| wal.bytes[SEGMENT..end.0 as usize].to_vec();
+        let directory = tempfile::tempdir().expect("a directory");
+        let location = directory.path().join("repository").display().to_string();
+        let repository = Repository::open(&location).expect("a repository");
+        let name = WalName::parse("000000010000000000000001").expect("a name");
+        let pushed = partial::push(&repository, 7, Epoch(1), (&name, 0), until(ends[1])).await;
+        pushed.expect("a chunk");
+
+        let (timeline, to) = (TimelineId(1), directory.path().join("RECOVERYXLOG"));
+        let fetched = standby::extend_from_streamed(&repository, 7, &name, timeline, &to).await;
+        assert!(fetched.expect("a standby without the segment"));
+        for (lsn, is_extended) in ends.into_iter().zip([true, false, false]) {
+            let found = replayable(&repository, 7, 15, WalEnd { timeline, lsn }, true).await;
+            let found = found.expect("readable WAL").map(|wal| wal.end.lsn);
+            assert_eq!(found, Some(ends[1]).filter(|end| *end >= lsn));
+
+            let mut local = until(lsn);
+            local.resize(SEGMENT, 0);
+            fs::write(directory.path().join(name.as_str()), local).expect("a segment");
+            let fetched = standby::extend_from_streamed(&repository, 7, &name, timeline, &to).await;
+            assert_eq!(
+                (fetched.expect("a fetch"), to.exists()),
+                (is_extended, is_extended)
+            );
+        }
     }
 }

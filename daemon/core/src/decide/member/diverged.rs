@@ -2,7 +2,7 @@
 //!
 //! A different database, or a primary that is only behind, is refused. Diverged data is rewound or
 //! cloned, but only after the site has kept a copy: the standby leader makes it, and the other members
-//! wait until the standby leader follows the source again.
+//! wait until the standby leader follows the source again. One that has more WAL makes its own.
 
 use std::time::Duration;
 
@@ -134,14 +134,21 @@ fn is_leader(view: &MemberView) -> bool {
     view.state.standby_leader.as_ref() == Some(view.me)
 }
 
-/// Whether this member must copy its data first. The former primary may have commits that the standby
-/// leader lacks.
+/// Whether this member must copy its data first. It may have commits that the standby leader lacks,
+/// if it was the primary or the standby leader before.
 fn needs_copy(view: &MemberView, divergence: &Divergence) -> bool {
     let was_primary = view.state.latest_epoch.as_ref().is_some_and(|epoch_state| {
         epoch_state.holder == *view.me && Some(epoch_state.incarnation) == view.durable.incarnation
     });
     let is_waived = divergence.found_at_index < view.state.site.discarded_before;
-    (is_leader(view) || was_primary) && !is_waived && divergence.copy != CopyState::Kept
+    let others = view.reports.keys().filter(|name| *name != view.me);
+    let is_copied_elsewhere = others
+        .filter_map(|name| view.recent(name))
+        .flat_map(|report| &report.health.diverged_copies)
+        .any(|copy| copy.end.is_some_and(|end| end.includes(divergence.end)));
+    (is_leader(view) || was_primary || !is_copied_elsewhere)
+        && !is_waived
+        && divergence.copy != CopyState::Kept
 }
 
 fn shortage(view: &MemberView, divergence: &Divergence) -> Option<String> {

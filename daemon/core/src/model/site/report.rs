@@ -173,4 +173,7 @@ pub struct DivergedCopy {
     pub index: u64,
     /// When the copy was made, in Unix milliseconds.
     pub at_unix_ms: u64,
+    /// The end of its WAL. Absent before feature version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end: Option<WalEnd>,
 }

@@ -1,7 +1,7 @@
 //! Builds the replies of the admin service.
 
 use cluster_core::model::operations::request::Step;
-use cluster_core::model::{CataloguedBackup, RequestKind};
+use cluster_core::model::{CataloguedBackup, RequestId, RequestKind};
 use cluster_proto::v1;
 use tonic::{Response, Status};
 
@@ -69,12 +69,33 @@ pub(super) async fn send_progress(
             notes: Vec::new(),
             epoch: local_status.state.epoch().0,
             busy,
+            survey: Vec::new(),
         };
         let has_ended = matches!(request.step, Step::Ended(_));
         if sender.send(Ok(message)).await.is_err() || has_ended {
             return;
         }
         copying = matches!(kind, RequestKind::Reinit { .. }).then_some(request);
+    }
+}
+
+/// The first progress message of a request.
+pub(super) fn accepted(
+    cluster: &ClusterHandle,
+    id: &RequestId,
+    kind: &RequestKind,
+    survey: Vec<v1::WalSource>,
+) -> v1::AskProgress {
+    v1::AskProgress {
+        request_id: id.to_string(),
+        step: v1::RequestStep::Accepted.into(),
+        to: kind
+            .named_member()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        epoch: cluster.local_status().state.epoch().0,
+        survey,
+        ..v1::AskProgress::default()
     }
 }
 

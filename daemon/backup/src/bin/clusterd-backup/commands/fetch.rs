@@ -42,6 +42,9 @@ pub struct Flags {
     /// Follow the newest archived timeline that descends from --timeline.
     #[arg(long, requires = "standby")]
     newest: bool,
+    /// Supply the streamed start of a segment that is not archived, if the standby has less of it.
+    #[arg(long, requires = "standby")]
+    streamed: bool,
     /// Name the last segment that recovery replays. A later one that cannot be read counts as
     /// missing.
     #[arg(long, value_name = "SEGMENT")]
@@ -149,9 +152,13 @@ async fn fetch_for_standby(
         } else {
             timeline
         };
-        let fetching =
-            standby::fetch_for_standby(&repository, archive.database, name, timeline, path);
-        anyhow::Ok(fetching.await?)
+        let database = archive.database;
+        let whole = standby::fetch_for_standby(&repository, database, name, timeline, path);
+        let streamed = standby::extend_from_streamed(&repository, database, name, timeline, path);
+        anyhow::Ok(
+            Box::pin(whole).await?
+                || flags.streamed && name.is_segment() && Box::pin(streamed).await?,
+        )
     };
     let reason = match tokio::time::timeout(STANDBY_LIMIT, fetched).await {
         Ok(Ok(is_found)) => return is_found,

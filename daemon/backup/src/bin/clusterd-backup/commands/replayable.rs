@@ -27,6 +27,9 @@ pub struct Flags {
     /// Start at this replay position.
     #[arg(long)]
     from: Lsn,
+    /// Count the streamed start of a segment that is not archived.
+    #[arg(long)]
+    streamed: bool,
 }
 
 /// Prints the end of the replayable WAL as JSON, or `null` if the archive ends before the start.
@@ -36,7 +39,14 @@ pub async fn run(flags: &Flags) -> Result<()> {
         timeline: TimelineId(flags.timeline),
         lsn: flags.from,
     };
-    let wal = replayable(&repository, flags.database, flags.major, from).await?;
+    let wal = replayable(
+        &repository,
+        flags.database,
+        flags.major,
+        from,
+        flags.streamed,
+    )
+    .await?;
     println!("{}", serde_json::to_string(&wal)?);
     Ok(())
 }

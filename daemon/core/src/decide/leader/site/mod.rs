@@ -24,6 +24,7 @@ pub use demotion::{advance_demotion, probed_obstacle};
 pub use gate::RETURNING_AFTER;
 pub use handoff::advance_handoff;
 pub use location::stale_pairing;
+pub(in crate::decide) use readiness::end_of;
 pub use report::{remote_probe, site_report};
 pub use survival::{
     EstimatedLoss, MemberWal, Survival, UnusableMember, is_source_primary, member_wal, survival,

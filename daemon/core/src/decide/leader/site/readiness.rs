@@ -18,7 +18,7 @@ const MAX_LAG: Duration = Duration::from_secs(600);
 const MAX_FAILED_CHECKS: usize = 20;
 
 /// The WAL that a member has flushed, as far as its report shows.
-pub(super) fn end_of(report: &MemberReport) -> Option<WalEnd> {
+pub(in crate::decide) fn end_of(report: &MemberReport) -> Option<WalEnd> {
     let (timeline, lsn) = match &report.postgres {
         PostgresStatus::Primary(primary) => (primary.timeline, primary.flushed),
         PostgresStatus::Standby(standby) => {

@@ -44,11 +44,7 @@ impl ArchiveContents {
 
     /// The end of the newest timeline that has WAL.
     pub fn end(&self) -> Option<WalEnd> {
-        self.timelines.iter().rev().find_map(|timeline| {
-            let lsn = timeline.ranges.last()?.last_record;
-            let timeline = timeline.id;
-            Some(WalEnd { timeline, lsn })
-        })
+        self.timelines.iter().rev().find_map(ArchivedTimeline::end)
     }
 }
 
@@ -63,6 +59,13 @@ pub struct ArchivedTimeline {
     pub ranges: Vec<WalRange>,
 }
 
+impl ArchivedTimeline {
+    pub(super) fn end(&self) -> Option<WalEnd> {
+        let (timeline, lsn) = (self.id, self.ranges.last()?.last_record);
+        Some(WalEnd { timeline, lsn })
+    }
+}
+
 /// Archived WAL without a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalRange {
@@ -75,7 +78,7 @@ pub struct WalRange {
 }
 
 /// One survivor's data and its view of the archive.
-pub(super) struct Reader<'a> {
+pub(in crate::decide) struct Reader<'a> {
     pub name: &'a MemberName,
     pub has_data: bool,
     pub position: Option<WalEnd>,
@@ -85,7 +88,7 @@ pub(super) struct Reader<'a> {
 
 /// What a recovery takes from the archive.
 #[derive(Debug, Default)]
-pub(super) struct Replay {
+pub(in crate::decide) struct Replay {
     /// The position that the new primary must reach.
     pub end: Option<WalEnd>,
     /// The timelines on the way there that the ledger lacks, oldest first, each with its fork.
@@ -176,7 +179,7 @@ fn ranges_of(timelines: &[ArchivedTimeline], id: TimelineId) -> &[WalRange] {
 }
 
 /// Follows the cluster's latest history as far as any survivor can.
-pub(super) fn plan_replay(state: &ClusterState, readers: &[Reader]) -> Replay {
+pub(in crate::decide) fn plan_replay(state: &ClusterState, readers: &[Reader]) -> Replay {
     let all = readers.iter().flat_map(Reader::timelines);
     let highest = all.map(|timeline| timeline.id).max();
     let best = readers.iter().max_by_key(|reader| reader.end());

@@ -1,5 +1,5 @@
-//! The WAL archive's part in a quorum recovery: what it holds, the WAL that a survivor lacks, and
-//! the marker that stops earlier Raft generations from deleting.
+//! Reads what a WAL archive holds, for every survey of surviving WAL. For a quorum recovery, also
+//! fetches the WAL that a survivor lacks, and stops earlier Raft generations from deleting.
 
 mod fetch;
 mod inspect;
@@ -14,7 +14,7 @@ use cluster_backup::storage::identity;
 use cluster_backup::{Options, Repository};
 use cluster_core::decide::quorum_recovery::{ArchiveContents, ArchiveState};
 use cluster_core::model::site::WalEnd;
-use cluster_core::model::{ClusterState, Ledger};
+use cluster_core::model::{ClusterState, Ledger, TimelineId};
 use cluster_postgres::Postgres;
 
 use super::require_own_repository;
@@ -47,16 +47,16 @@ pub enum ArchiveLocation {
     },
 }
 
-/// A member's WAL archive, reopened for each operation.
+/// A WAL archive, reopened for each operation.
 #[derive(Clone)]
-pub struct RecoveryArchive {
+pub struct WalArchive {
     /// The archive.
     pub location: ArchiveLocation,
     /// Where a downloaded segment is examined.
     pub scratch: PathBuf,
 }
 
-impl RecoveryArchive {
+impl WalArchive {
     /// The system identifier under which this cluster archives here, if it does.
     fn database(&self, state: &ClusterState) -> Option<u64> {
         let is_own = match &self.location {
@@ -82,6 +82,30 @@ impl RecoveryArchive {
             return (ArchiveState::Absent, ArchiveContents::default());
         };
         let (cluster, ledger) = (identity.id.0.clone(), state.ledger.clone());
+        self.read(database, cluster, ledger, own, READ_TIMEOUT)
+            .await
+    }
+
+    /// Reads the archive of the cluster that this standby cluster follows.
+    pub async fn inspect_upstream(&self, database: u64, limit: Duration) -> ArchiveState {
+        // Only the end counts, so no older timeline is read and no fork is traced.
+        let ledger = Ledger {
+            base: TimelineId(u32::MAX),
+            entries: Vec::new(),
+        };
+        self.read(database, String::new(), ledger, None, limit)
+            .await
+            .0
+    }
+
+    async fn read(
+        &self,
+        database: u64,
+        cluster: String,
+        ledger: Ledger,
+        own: Option<(WalEnd, u64)>,
+        limit: Duration,
+    ) -> (ArchiveState, ArchiveContents) {
         let scratch = self.scratch.clone();
         let read = move |source: Source| async move {
             let scratch = tempfile::tempdir_in(scratch)?;
@@ -94,7 +118,7 @@ impl RecoveryArchive {
             };
             inspection.read().await
         };
-        match self.run(database, false, READ_TIMEOUT, read).await {
+        match self.run(database, false, limit, read).await {
             Ok(contents) => {
                 let end = contents.end();
                 (

@@ -1,19 +1,18 @@
 //! Plans the recovery from a permanent loss of the Raft majority, from what each survivor reports.
 
-mod archive;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use super::survey::archive::{ArchiveContents, ArchiveState, ArchivedTimeline, WalRange};
+use super::survey::archive::{Reader, plan_replay};
+use super::survey::{Finding, Survey};
 use crate::change::Rejected;
 pub use crate::change::handlers::quorum_recovery::{RecoverySpec, recover};
 use crate::model::operations::quorum_recovery::{QuorumRecovery, RaftGeneration};
 use crate::model::settings::Mode;
-use crate::model::site::WalEnd;
+use crate::model::site::{SiteReport, WalEnd};
 use crate::model::{ClusterState, Epoch, Incarnation, MemberKind, MemberName, NodeId, TimelineId};
-pub use archive::{ArchiveContents, ArchiveState, ArchivedTimeline, WalRange};
-use archive::{Reader, plan_replay};
 
 /// The epochs that are left to the lost majority, beyond the last one in the state or the archive.
 pub const EPOCHS_SKIPPED: u64 = 1000;
@@ -87,6 +86,48 @@ impl RecoveryPlan {
     /// Whether `strict` mode requires more standbys than survive, so that no primary can open.
     pub fn blocks_writes(&self) -> bool {
         blocks_writes(&self.state)
+    }
+
+    /// Whether an earlier request has stored this plan on a survivor.
+    pub fn is_resumed(&self, reports: &BTreeMap<MemberName, Survivor>) -> bool {
+        let mut all = reports.values();
+        all.any(|report| report.generation == self.record.generation)
+    }
+
+    /// The WAL that survives. `site` is the paired site's report, or why there is none. A new plan
+    /// needs consent if the survey has an objection.
+    pub fn survey(
+        &self,
+        reports: &BTreeMap<MemberName, Survivor>,
+        site: Result<&SiteReport, String>,
+    ) -> Survey {
+        let survivors = || {
+            reports
+                .iter()
+                .filter(|(name, _)| self.replaces.contains_key(*name))
+        };
+        let members = survivors().map(|(name, report)| {
+            let finding = match (report.data, report.position) {
+                (None, _) => Finding::Unaffected("it has no usable data directory"),
+                (Some(_), Some(end)) => Finding::Ends(end),
+                (Some(_), None) => Finding::Unknown("its end of WAL could not be read".to_owned()),
+            };
+            (name.clone(), finding)
+        });
+        let readings = survivors().map(|(_, report)| &report.archive);
+        let archive = readings.map(|archive| match archive {
+            _ if self.state.settings.standby_cluster.is_some() => {
+                Finding::Unaffected("a standby cluster does not archive")
+            }
+            // Unlike a failover, a recovery may adopt timelines that the ledger lacks.
+            ArchiveState::Ends(end) => Finding::Ends(*end),
+            ArchiveState::Absent | ArchiveState::Unreadable(_) => {
+                Finding::of_archive(&self.state, archive, &ArchiveContents::default())
+            }
+        });
+        let archive = archive.max_by_key(|it| (it.end(), matches!(it, Finding::Unknown(_))));
+        let archive = archive.unwrap_or_else(|| Finding::Unknown("no survivor read it".to_owned()));
+        Survey::of_recovery(&self.state, members, site, archive)
     }
 }
 
