@@ -10,7 +10,7 @@ use crate::debian::Machine;
 use crate::debian::admin::{ctl, psql};
 
 const HANDOFF: &str = "handoff database --reason 'site lost' --timeout 2min";
-/// The number of rows that the passive site gets ahead of a lagging standby.
+/// The number of rows by which the primary gets ahead of a server that is cut off.
 const LEAD_ROWS: usize = 20;
 
 impl Run {
@@ -51,7 +51,13 @@ impl Run {
 
     fn lose_site(&mut self, promotion: Promotion) -> Result<()> {
         let lost = self.pair.active.hosts.clone();
+        // The link fails first, so that the site returns with commits that the other lacks.
+        let others = self.pair.passive.hosts.iter();
+        let link = Cut::Peers(others.map(|host| host.address().to_owned()).collect());
+        lost.iter().try_for_each(|host| host.cut(&link))?;
+        self.await_writes(LEAD_ROWS)?;
         lost.iter().try_for_each(Machine::power_off)?;
+        lost.iter().try_for_each(Machine::heal)?;
         self.record_survivors(&self.pair.passive.hosts.clone())?;
         self.pair.passive.ctl(match promotion {
             Promotion::Handoff => HANDOFF,
