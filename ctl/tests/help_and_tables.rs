@@ -8,10 +8,11 @@ use cluster_proto::v1;
 use clusterctl::cli::{Arguments, ChangeArgs, Diff, Format, SetSettings, Wait};
 use clusterctl::commands::backup::{dr, snapshot};
 use clusterctl::commands::cluster::{operations, schedule as scheduled, wait};
-use clusterctl::commands::inspect::{doctor, explain, history, list, overview, status};
+use clusterctl::commands::inspect::{doctor, explain, history, overview, status};
 use clusterctl::commands::member::membership;
 use clusterctl::commands::settings;
 use clusterctl::commands::settings::{edit, revisions};
+use clusterctl::output::members;
 use clusterctl::output::{Paint, Report};
 
 /// 2026-11-22 00:00:00 UTC.
@@ -371,7 +372,7 @@ fn planned() -> v1::Status {
 fn shows_scheduled_actions() {
     let status = planned();
     let notes = ["n2 would become primary".to_owned()];
-    let mut text = in_every_format(&list::list(&status, Paint::plain()));
+    let mut text = in_every_format(&members::list(&status, Paint::plain()));
     let screen = status::render(&status, None, NOW, Paint::plain());
     text.push_str(&screen.text(Format::Table).expect("can be written"));
     for dry_run in [true, false] {
@@ -386,14 +387,14 @@ fn list_in_every_format() {
     let view = healthy_cluster();
     assert_golden(
         "list.txt",
-        &in_every_format(&list::list(&view, Paint::plain())),
+        &in_every_format(&members::list(&view, Paint::plain())),
     );
 }
 
 #[test]
 fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
     let mut status = healthy_cluster();
-    let short = list::list(&status, Paint::plain()).human;
+    let short = members::list(&status, Paint::plain()).human;
     assert!(!short.contains("Scheduled restart"), "{short}");
     let member = &mut status.members[0];
     member.pending_restart = true;
@@ -403,7 +404,7 @@ fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
         to: "1GB".to_owned(),
         ..Default::default()
     }];
-    let long = list::extended(&status, Paint::plain()).human;
+    let long = members::extended(&status, Paint::plain()).human;
     for wanted in ["Scheduled restart", "Tags", "shared_buffers", "1GB"] {
         assert!(long.contains(wanted), "{wanted}: {long}");
     }
@@ -504,7 +505,7 @@ fn list_shows_degraded_cluster() {
     let view = degraded_cluster();
     assert_golden(
         "list_bad_night.txt",
-        &list::list(&view, Paint::plain()).human,
+        &members::list(&view, Paint::plain()).human,
     );
 }
 
@@ -513,7 +514,7 @@ fn list_before_bootstrap() {
     let view = v1::Status::default();
     assert_golden(
         "list_unformed.txt",
-        &list::list(&view, Paint::plain()).human,
+        &members::list(&view, Paint::plain()).human,
     );
 }
 
@@ -822,7 +823,10 @@ fn snapshots_in_every_format() {
 #[test]
 fn topology_is_a_tree() {
     let view = healthy_cluster();
-    assert_golden("topology.txt", &list::topology(&view, Paint::plain()).human);
+    assert_golden(
+        "topology.txt",
+        &members::topology(&view, Paint::plain()).human,
+    );
 }
 
 #[test]
@@ -1146,7 +1150,7 @@ fn wait_lists_unmet_conditions() {
 #[test]
 fn plain_output_has_no_color_codes() {
     let view = healthy_cluster();
-    let plain = list::list(&view, Paint::plain()).human;
+    let plain = members::list(&view, Paint::plain()).human;
     assert!(!plain.contains('\u{1b}'));
     assert!(
         !status::render(&view, None, NOW, Paint::plain())
@@ -1236,6 +1240,6 @@ fn list_shows_an_ipv6_host_without_brackets() {
     let mut status = healthy_cluster();
     let addresses = status.members[0].addresses.as_mut().expect("addresses");
     addresses.postgres = "[fd00::1]:5432".to_owned();
-    let report = list::list(&status, Paint::plain());
+    let report = members::list(&status, Paint::plain());
     assert_eq!(report.data[0]["Host"], "fd00::1");
 }

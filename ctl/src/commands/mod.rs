@@ -33,7 +33,7 @@ use crate::cli::{
 use crate::client::Client;
 use crate::client::config::ClientConfig;
 use crate::exit::CliError;
-use crate::output::{Paint, Report};
+use crate::output::{Paint, Report, members};
 use crate::units::format_timestamp;
 
 /// State shared by all commands.
@@ -119,9 +119,9 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 .show(args.watch, async |context| {
                     let status = context.status().await?;
                     let mut report = if args.extended {
-                        inspect::list::extended(&status, context.paint)
+                        members::extended(&status, context.paint)
                     } else {
-                        inspect::list::list(&status, context.paint)
+                        members::list(&status, context.paint)
                     };
                     if args.timestamp {
                         report.human =
@@ -134,10 +134,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Topology(watch) => {
             context
                 .show(watch, async |context| {
-                    Ok(inspect::list::topology(
-                        &context.status().await?,
-                        context.paint,
-                    ))
+                    Ok(members::topology(&context.status().await?, context.paint))
                 })
                 .await
         }

@@ -2,6 +2,7 @@
 
 pub mod confirm;
 pub mod jobs;
+pub mod members;
 pub mod settings;
 mod survey;
 pub mod text;

@@ -32,7 +32,7 @@ impl Context {
         let status = self.status().await?;
         eprint!(
             "{}",
-            crate::commands::inspect::list::list(&status, crate::output::Paint::plain()).human
+            crate::output::members::list(&status, crate::output::Paint::plain()).human
         );
         confirm::prompt(&question(&status))
     }

@@ -7,6 +7,8 @@ use crate::model::{ClusterState, MemberName, RecoverySetting, SettingsChange};
 
 use super::command::{Command, Rejected};
 
+pub use crate::model::site::SITE_CONTINUITY;
+
 /// The first release, which does not report a feature version.
 const FIRST: u32 = 1;
 
@@ -44,10 +46,6 @@ pub const SHARED_BACKUP: u32 = 8;
 
 /// From this version on, members read backups with manifest version 3, and compare relation files.
 pub const STREAMED_BACKUPS: u32 = 9;
-
-/// From this version on, paired sites keep each other current, and every promotion of a site ends
-/// with the same steps.
-pub const SITE_CONTINUITY: u32 = 10;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {

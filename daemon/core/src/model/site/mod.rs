@@ -27,7 +27,7 @@ pub use demotion::{Demotion, DemotionStage, Offer};
 pub use drift::{Comparison, Difference, Impact};
 pub use handoff::{Confirmation, Handoff, HandoffStep, StepState};
 pub use location::{AddressList, Location, Tracking};
-pub use origin::RoleSetup;
+pub use origin::{RoleSetup, SITE_CONTINUITY};
 pub use report::{
     Contact, DivergedCopy, Lag, RemoteProbe, RemoteServer, ReportVersion, SiteReport, SiteView,
 };

@@ -2,10 +2,13 @@
 //!
 //! The ledger cannot tell, because it is as empty for a promoted standby cluster as for a new one.
 
-use crate::change::feature::SITE_CONTINUITY;
 use crate::model::cluster::history::EventKind;
 use crate::model::cluster::history::stored_text;
 use crate::model::{Cause, ClusterState, Epoch, Incarnation, MemberName};
+
+/// From this feature version on, paired sites keep each other current, and every promotion of a site
+/// ends with the same steps.
+pub const SITE_CONTINUITY: u32 = 10;
 
 /// What a new primary must do about the roles in its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use cluster_core::model::cluster::address::Address;
 
-use crate::output::{Align, Paint, Report, table, text};
+use super::{Align, Paint, Report, table, text};
 use crate::units::format_timestamp;
 
 /// A column. `title` is its table heading and `name` its key in JSON, YAML and TSV.
