@@ -278,10 +278,6 @@ fn standby_cluster_bootstraps_and_follows_from_repository_alone() -> Result<()> 
         member.kill_host()?;
     }
     wait_rows(&passive, &all, "5")?;
-    wait_until("the whole archive to be replayed", WAIT_TIMEOUT, || {
-        let checked = passive.ctl(&["promote-cluster", "--dry-run"]);
-        checked.map_err(|error| format!("{error:#}"))
-    })?;
     passive.ctl(&["promote-cluster", "--reason", "lost", "--yes"])?;
     let new = passive.wait_healthy(WAIT_TIMEOUT)?;
     passive.sql(new, "INSERT INTO t VALUES (6)")?;

@@ -400,7 +400,7 @@ pub struct Failover {
     /// Promote this member
     #[arg(long, value_name = "MEMBER", alias = "candidate")]
     pub to: String,
-    /// Proceed although another member, the paired site or the archive has more WAL
+    /// Proceed although the paired site has more WAL than every reachable member
     #[arg(long)]
     pub accept_wal_loss: bool,
     /// Dry run and reason.
@@ -432,7 +432,7 @@ pub struct DemoteCluster {
 /// Arguments of `promote-cluster`.
 #[derive(Clone, Debug, Args)]
 pub struct PromoteCluster {
-    /// Proceed although the paired site or the upstream archive has more WAL
+    /// Proceed although the paired site has more WAL and no primary
     #[arg(long)]
     pub accept_wal_loss: bool,
     /// Dry run and reason.

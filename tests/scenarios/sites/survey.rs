@@ -113,8 +113,8 @@ fn a_handoff_replays_streamed_wal_on_a_later_timeline() -> Result<()> {
     })?;
     first.members[0].kill_host()?;
 
-    let promote = ["promote-cluster", "--yes"];
-    fails(second, &promote, REFUSED, "`clusterctl handoff database`")?;
+    let shown = second.ctl(&["promote-cluster", "--dry-run"])?;
+    ensure!(shown.contains("the new primary would lack"), "{shown}");
     second.ctl(&["handoff", "database", "--yes", "--timeout", "90s"])?;
     let rows = second.sql(0, COUNT)?;
     ensure!(rows == ["3"], "{rows:?}");

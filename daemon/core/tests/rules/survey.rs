@@ -75,12 +75,12 @@ fn a_recovery_objects_only_to_a_passive_site_beyond_the_survivors_and_the_archiv
 }
 
 #[test]
-fn a_forced_failover_names_the_most_advanced_source() {
+fn a_forced_failover_objects_only_to_a_paired_site_beyond_every_member() {
     for (c, other, archived, words) in [
         (300, 300, archive(2, 300), None),
-        (400, 400, archive(2, 400), Some("failover --to c")),
+        (400, 400, archive(2, 400), None),
         (400, 500, archive(2, 300), Some("handoff database")),
-        (400, 500, archive(2, 600), Some("the WAL archive has")),
+        (300, 300, archive(2, 600), None),
         (300, 300, archive(9, 600), None),
         (300, 300, ArchiveState::Unreadable(String::new()), None),
     ] {
@@ -90,6 +90,7 @@ fn a_forced_failover_names_the_most_advanced_source() {
             Survey::of_failover(view, &name("b"), Ok(&site(2, other)), found)
         });
         assert_objects(&survey, words);
+        assert_eq!(survey.discards(&survey.sources[2]), c > 300);
         let lost = &survey.sources[0].finding;
         assert_eq!(*lost, Finding::Unknown("unreachable".to_owned()));
     }
@@ -101,7 +102,7 @@ fn a_forced_failover_names_the_most_advanced_source() {
 }
 
 #[test]
-fn a_promotion_objects_to_archived_wal_that_it_does_not_replay() {
+fn a_promotion_objects_to_a_gap_in_the_archive_and_to_a_stopped_site() {
     let mut fixture = without_primary(200, 300);
     fixture.state.settings.standby_cluster = Some("db1:5432".parse().expect("an address"));
     let live = SiteReport {
@@ -110,7 +111,7 @@ fn a_promotion_objects_to_archived_wal_that_it_does_not_replay() {
     };
     for (other, archived, replayed, words) in [
         (&live, 300, None, None),
-        (&live, 400, None, Some("handoff database")),
+        (&live, 400, None, None),
         (&live, 400, Some(400), None),
         (&live, 500, Some(400), Some("missing segments")),
         (&site(2, 900), 300, None, Some("site switchover")),

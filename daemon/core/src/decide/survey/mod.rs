@@ -143,8 +143,9 @@ impl Survey {
         survey
     }
 
-    /// A forced failover keeps only the WAL of its target. While the primary runs, every position
-    /// changes, and the operator has chosen this over a switchover.
+    /// A forced failover keeps only the WAL of its target, and is itself the consent to lose the rest
+    /// of this cluster's WAL. Only the paired site can object, and not while the primary runs,
+    /// because every position changes then.
     pub fn of_failover(
         view: &ClusterView,
         to: &MemberName,
@@ -156,21 +157,20 @@ impl Survey {
         let is_running =
             primary.is_some_and(|it| matches!(it.postgres, PostgresStatus::Primary(_)));
         // The request for an unreachable target fails by itself.
-        let remedy = |text: String| (!is_running && view.fresh(to).is_some()).then_some(text);
+        let remedy = (!is_running && view.fresh(to).is_some()).then(|| HAND_OFF.to_owned());
         let mut survey = Survey {
             kept: member_finding(view, to).end(),
             ..Survey::default()
         };
         for (name, _) in state.databases() {
-            let text = format!("run `clusterctl failover --to {name}`");
             let finding = member_finding(view, name);
-            survey.add(Place::Member(name.clone()), finding, remedy(text));
+            survey.add(Place::Member(name.clone()), finding, None);
         }
         let finding = Finding::of_site(state, site);
-        survey.add_site(state, finding, remedy(HAND_OFF.to_owned()));
-        let text = "start the member that wrote it, or restore a new cluster from the repository \
-                    (`[bootstrap.restore]`)";
-        survey.add(Place::Archive, archive, remedy(text.to_owned()));
+        // A member that has as much is easier to promote than the other site.
+        let has_most = survey.ends().max() < finding.end();
+        survey.add_site(state, finding, remedy.filter(|_| has_most));
+        survey.add(Place::Archive, archive, None);
         survey
     }
 
@@ -193,11 +193,8 @@ impl Survey {
                     `clusterctl site switchover` on it";
         let finding = Finding::of_site(view.state, site);
         survey.add_site(view.state, finding, is_stopped.then(|| text.to_owned()));
-        let text = match replayed {
-            None => "run `clusterctl handoff database`, which replays it",
-            Some(_) => "return the missing segments to the archive (see `clusterd-backup audit`)",
-        };
-        survey.add(Place::Archive, archive, Some(text.to_owned()));
+        let text = "return the missing segments to the archive (see `clusterd-backup audit`)";
+        survey.add(Place::Archive, archive, replayed.map(|_| text.to_owned()));
         survey
     }
 
