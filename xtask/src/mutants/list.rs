@@ -238,6 +238,10 @@ pub const ROWS: &[Row] = &[
         "sites::mutants::an_unread_archive_is_caught",
     ),
     schedules(
+        "RecoveryIgnoresPairedSite",
+        "sites::mutants::a_paired_site_that_is_not_asked_is_caught",
+    ),
+    schedules(
         "RecoverySkipsNoTimelines",
         "sites::mutants::timelines_that_are_not_skipped_are_caught",
     ),

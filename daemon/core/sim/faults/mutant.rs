@@ -69,6 +69,8 @@ pub enum Mutant {
     StaleQuorumProvesNoLoss,
     /// A quorum recovery does not read the WAL archive.
     RecoveryIgnoresArchive,
+    /// A quorum recovery does not ask the paired site for its WAL.
+    RecoveryIgnoresPairedSite,
     /// A quorum recovery continues after the last timeline id that it knows.
     RecoverySkipsNoTimelines,
     /// A survivor accepts the plan of a second, racing recovery.

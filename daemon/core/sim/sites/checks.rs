@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use cluster_core::change::command::{Grant, SiteCommand};
 use cluster_core::change::{Applied, Command};
+use cluster_core::model::operations::quorum_recovery::RaftGeneration;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::site::{DemotionStage, Offer, SiteState, WalEnd};
 use cluster_core::model::{ClusterState, RequestId, RequestKind, TimelineId};
@@ -29,6 +30,8 @@ pub struct Checks {
     pub waits: BTreeSet<&'static str>,
     /// For each site, the position that an operator was last told would survive a handoff.
     pub confirmed: [Option<WalEnd>; 2],
+    /// For each recovery plan without consent to a loss, the WAL that the paired site reported.
+    pub paired_ends: BTreeMap<RaftGeneration, WalEnd>,
     /// For each demotion and handoff, the commit that the next primary must have.
     promised: BTreeMap<RequestId, WalEnd>,
     /// A site began a term without consent, and the other has not been fenced since.

@@ -5,7 +5,7 @@ use cluster_core::model::site::HandoffStep;
 use super::checks::{LAST_COPY, LOST_COMMIT, OFFER_REUSED, SUPERSEDED_OPENS, TWIN_TIMELINE};
 use super::deployment::{Deployment, Profile};
 use super::recovery_checks::{
-    ARCHIVE_IGNORED, FALSELY_LOSSLESS, LOST_HOST_GRANTS, TWO_GENERATIONS,
+    ARCHIVE_IGNORED, FALSELY_LOSSLESS, LOST_HOST_GRANTS, PAIRED_SITE_IGNORED, TWO_GENERATIONS,
 };
 use super::{run, variable};
 use crate::faults::mutant::Mutant;
@@ -152,6 +152,15 @@ fn an_unread_archive_is_caught() {
         Profile::Recovery,
         Mutant::RecoveryIgnoresArchive,
         ARCHIVE_IGNORED,
+    );
+}
+
+#[test]
+fn a_paired_site_that_is_not_asked_is_caught() {
+    must_be_caught(
+        Profile::PairedRecovery,
+        Mutant::RecoveryIgnoresPairedSite,
+        PAIRED_SITE_IGNORED,
     );
 }
 

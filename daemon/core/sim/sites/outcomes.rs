@@ -34,6 +34,7 @@ pub enum Outcome {
     RecoveredWithoutLoss,
     UnknownTimelineReplayed,
     ArchiveLossAccepted,
+    PairedLossAccepted,
     FirstPrimaryForced,
     RecoveryResumed,
     RacingPlanRefused,

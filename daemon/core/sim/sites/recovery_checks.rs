@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use cluster_core::change::invariants;
+use cluster_core::decide::leader::site::site_report;
 use cluster_core::decide::quorum_recovery::{
     ArchiveState, RecoveryPlan, RecoveryRequest, Refusal, Survivor, plan,
 };
@@ -19,6 +20,7 @@ use crate::world::postgres::Data;
 
 pub const FALSELY_LOSSLESS: &str = "no loss was reported, but an acknowledged commit is lost";
 pub const ARCHIVE_IGNORED: &str = "archived WAL is left behind without consent";
+pub const PAIRED_SITE_IGNORED: &str = "the paired site's WAL is left behind without consent";
 pub const EPOCH_REUSED: &str = "the lost hosts used an epoch of the new generation";
 pub const TWO_GENERATIONS: &str = "a survivor has joined two generations";
 pub const LOST_HOST_GRANTS: &str = "the lost hosts chose a primary within reach of a survivor";
@@ -53,6 +55,7 @@ impl Deployment {
         let mut made = planned.map_err(refused).ok()?;
         if recovery.moved.is_empty() {
             self.check_plan(&made, &reports);
+            self.survey(recovery.site, &made, &reports);
             self.mutate(&mut made, &reports);
         } else {
             self.checks.reach(Outcome::RecoveryResumed);
@@ -97,6 +100,29 @@ impl Deployment {
                 .map_or(ArchiveState::Absent, ArchiveState::Ends),
             contents,
         })
+    }
+
+    /// Asks the paired site for its WAL. The operator accepts the loss that the survey objects to.
+    fn survey(&mut self, own: usize, plan: &RecoveryPlan, reports: &Reports) {
+        if self.sites.len() == 1 || !self.reaches_other(own) {
+            return;
+        }
+        let other = self.sites[1 - own]
+            .world
+            .query_leader(site_report)
+            .flatten();
+        let seen = other.as_ref();
+        let seen = seen.filter(|_| self.mutant != Mutant::RecoveryIgnoresPairedSite);
+        let survey = plan.survey(reports, seen.ok_or_else(String::new));
+        if survey.objection().is_some() {
+            return self.checks.reach(Outcome::PairedLossAccepted);
+        }
+        let follows = other.filter(|other| other.is_passive && other.term == plan.state.site.term);
+        let end = follows.and_then(|other| other.end);
+        let generation = plan.record.generation;
+        self.checks
+            .paired_ends
+            .extend(end.map(|end| (generation, end)));
     }
 
     fn mutate(&self, made: &mut RecoveryPlan, reports: &Reports) {
@@ -180,6 +206,8 @@ impl Deployment {
             let is_kept = site.last_commit.is_none_or(|last| chosen.contains(last));
             checks.require(is_kept, FALSELY_LOSSLESS);
         }
+        let paired = checks.paired_ends.get(&plan.record.generation).copied();
+        checks.require(paired <= Some(chosen.wal_end()), PAIRED_SITE_IGNORED);
         let mut warnings = plan.warnings.iter();
         let is_accepted = warnings.any(|text| text.starts_with("the WAL archive"));
         let latest = site.last_commit.map(|last| last.timeline);
