@@ -7,9 +7,10 @@ use cluster_core::change::command::{Grant, SiteCommand};
 use cluster_core::change::feature::SITE_CONTINUITY;
 use cluster_core::decide::explain::{Outcome, checks};
 use cluster_core::decide::member::slots::SlotStep;
+use cluster_core::model::backup::objectives::objectives;
 use cluster_core::model::backup::snapshot::Origin;
 use cluster_core::model::settings::{Mode, Role};
-use cluster_core::model::site::{Confirmation, HandoffStep, RoleSetup, Side};
+use cluster_core::model::site::{Confirmation, HandoffStep, RoleSetup, Side, StepState};
 use cluster_core::model::{
     Cause, ClusterId, ClusterState, Epoch, Estimate, Generation, Lsn, NodeId, PostgresStatus,
     TimelineId,
@@ -275,4 +276,27 @@ fn a_lost_quorum_names_the_recovery_and_its_precondition() {
     ] {
         assert!(problem.remedy.contains(words), "{}", problem.remedy);
     }
+}
+
+#[test]
+fn the_first_backup_of_a_promoted_site_counts_for_the_backup_age() {
+    let mut site = upgraded(passive(Way::Switchover));
+    let grant = promote(&mut site, Way::Switchover);
+    open(site.state(), &grant);
+    let age = |state: &ClusterState| {
+        let mut all = objectives(state, None, None, 5000).into_iter();
+        all.find(|it| it.name == "backup-age")?.measured_ms
+    };
+    assert_eq!(age(site.state()), None);
+    let handoff = site.state().site.handoff.as_mut().expect("a handoff");
+    for (step, at_unix_ms) in [
+        (HandoffStep::Promotion, 1000),
+        (HandoffStep::Protection, 4000),
+    ] {
+        let detail = String::new();
+        handoff
+            .steps
+            .insert(step, StepState::Done { at_unix_ms, detail });
+    }
+    assert_eq!(age(site.state()), Some(4000));
 }

@@ -11,7 +11,9 @@ use cluster_core::change::command::SiteCommand;
 use cluster_core::model::backup::restore_time;
 use cluster_core::model::cluster::history::stored_text::NOT_TESTED;
 use cluster_core::model::site::{Handoff, HandoffStep};
-use cluster_core::model::{Assignment, ClusterState, Epoch, Settings, SettingsChange, TimelineId};
+use cluster_core::model::{
+    Assignment, ClusterState, Epoch, RunKind, Settings, SettingsChange, TimelineId,
+};
 use cluster_host::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -200,12 +202,16 @@ fn expects_backups(state: &ClusterState) -> bool {
         || copied.iter().any(|it| it.key.ends_with("backup_schedule"))
 }
 
-/// The other site's settings for which this site still has the default.
+/// The other site's settings for which this site still has the default, or the schedule that
+/// `backup enable` has set. Such a schedule is never turned off.
 fn missing_settings(own: &Settings, other: &BTreeMap<String, String>) -> Vec<Assignment> {
     let own: BTreeMap<String, String> = own.rows().into_iter().collect();
     let defaults: BTreeMap<String, String> = Settings::default().rows().into_iter().collect();
     let is_missing = |key: &String, value: &String| {
-        own.get(key) == defaults.get(key) && own.get(key) != Some(value)
+        let (own, default) = (own.get(key), defaults.get(key));
+        let kind = RunKind::ALL.into_iter().find(|kind| kind.key() == key);
+        let is_initial = kind.is_some_and(|it| own.is_some_and(|own| own == it.initial_schedule()));
+        (own == default || is_initial && default != Some(value)) && own != Some(value)
     };
     let missing = other.iter().filter(|(key, value)| is_missing(key, value));
     let assign = |(key, value): (&String, &String)| Assignment {
@@ -234,5 +240,20 @@ mod tests {
         let missing = missing_settings(&own, &BTreeMap::from(other));
         let keys: Vec<&str> = missing.iter().map(|it| it.key.as_str()).collect();
         assert_eq!(keys, ["verify_schedule"]);
+    }
+
+    #[test]
+    fn an_initial_schedule_is_replaced_but_not_turned_off() {
+        for kind in RunKind::ALL {
+            let key = kind.key().to_owned();
+            let initial = BTreeMap::from([(key.clone(), kind.initial_schedule().to_owned())]);
+            let (change, _) =
+                SettingsChange::read(&missing_settings(&Settings::default(), &initial));
+            let own = change.applied_to(&Settings::default());
+            for (value, copied) in [("every 6h", 1), ("off", 0)] {
+                let other = BTreeMap::from([(key.clone(), value.to_owned())]);
+                assert_eq!(missing_settings(&own, &other).len(), copied, "{key}");
+            }
+        }
     }
 }

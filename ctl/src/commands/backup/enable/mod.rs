@@ -4,6 +4,7 @@
 mod input;
 mod members;
 
+use cluster_core::model::RunKind;
 use cluster_core::model::settings::literal;
 use cluster_core::model::settings::repository::BackupSetup;
 use cluster_host::clock::now_unix_ms;
@@ -186,11 +187,12 @@ async fn has_backups(context: &Context, status: &v1::Status, location: &str) -> 
 /// The defaults for the schedules that are off, and a note for each that no member could run.
 fn schedules(settings: &v1::SettingsReply, access: &Access) -> (Rows, Vec<String>) {
     let (mut rows, mut notes) = (Vec::new(), Vec::new());
-    for (key, default, is_possible) in [
-        (BACKUP, "daily 02:00", true),
-        (VERIFY, "weekly sun 04:00", access.can_read),
-        (PRUNE, "daily 05:00", access.can_prune),
+    for (kind, is_possible) in [
+        (RunKind::Backup, true),
+        (RunKind::Verify, access.can_read),
+        (RunKind::Prune, access.can_prune),
     ] {
+        let (key, default) = (kind.key(), kind.initial_schedule());
         if !is_possible {
             notes.push(format!(
                 "{key} cannot run, because no member has the private key or the permission for it; \

@@ -75,7 +75,7 @@ pub fn objectives(
 
     let protection = handoff_test_restore(state);
     let restore = last_restore(state, protection);
-    let backup = state.stored_backup();
+    let backup = newest_backup(state, protection.is_some());
     let verification = state.newest_success(RunKind::Verify);
     let scheduled_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
     let verified_at = scheduled_at
@@ -108,11 +108,10 @@ pub fn objectives(
         evaluate(
             "backup-age",
             limits.backup_age_ms,
-            backup.map(|run| Measured::Since(run.began_unix_ms)),
-            match backup.and_then(|run| run.ended()) {
-                Some((_, BackupOutcome::Stored { id, .. })) => id.clone(),
-                Some(_) | None => "no scheduled backup is stored".to_owned(),
-            },
+            backup.map(|(began, _)| Measured::Since(began)),
+            backup
+                .map_or("no scheduled backup is stored", |(_, name)| name)
+                .to_owned(),
             ObjectiveStatus::Breached,
             now_unix_ms,
         ),
@@ -218,6 +217,23 @@ fn failover_objective(state: &ClusterState, now_unix_ms: u64) -> Objective {
         objective.verdict = missing;
     }
     objective
+}
+
+/// The start and name of the newest scheduled backup, or of the one that has protected a promoted
+/// site. That one began after the promotion.
+fn newest_backup(state: &ClusterState, is_protected: bool) -> Option<(u64, &str)> {
+    let scheduled = state.stored_backup().and_then(|run| match run.ended()? {
+        (_, BackupOutcome::Stored { id, .. }) => Some((run.began_unix_ms, id.as_str())),
+        _ => None,
+    });
+    let handoff = state.site.handoff.as_ref().filter(|_| is_protected);
+    let promoted = handoff.and_then(|it| match it.steps.get(&HandoffStep::Promotion)? {
+        StepState::Done { at_unix_ms, .. } => {
+            Some((*at_unix_ms, "after the promotion of this site"))
+        }
+        StepState::Running { .. } | StepState::Failed { .. } => None,
+    });
+    scheduled.max(promoted)
 }
 
 /// The end time and result of the test restore that completed the latest handoff.

@@ -61,6 +61,15 @@ impl RunKind {
         }
     }
 
+    /// The schedule that `clusterctl backup enable` sets if there is none.
+    pub fn initial_schedule(self) -> &'static str {
+        match self {
+            RunKind::Backup => "daily 02:00",
+            RunKind::Verify => "weekly sun 04:00",
+            RunKind::Prune => "daily 05:00",
+        }
+    }
+
     /// The configured schedule for this kind.
     pub fn schedule(self, settings: &Settings) -> &Recurrence {
         match self {
