@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Command, feature};
-use cluster_core::decide::leader::site::{continuity_warnings, probed_obstacle};
+use cluster_core::decide::leader::site::probed_obstacle;
 use cluster_core::decide::member::diverged::lacks_space;
 use cluster_core::decide::site_role::{self, Progress};
 use cluster_core::model::cluster::lease::BootTime;
@@ -239,10 +239,7 @@ fn begin(
     Ok(RolePlan {
         demotion: Some(id),
         changes,
-        warnings: site_role::slot_warning(view)
-            .into_iter()
-            .chain(continuity_warnings(view))
-            .collect(),
+        warnings: site_role::application_warnings(view),
         notes,
         obstacle,
         target: Some(to),
@@ -256,11 +253,7 @@ pub(crate) fn promotion(view: &ClusterView, id: RequestId, by: &str) -> RolePlan
     let note = required.map(|end| format!("the new primary must have all WAL up to {end}"));
     let by = by.to_owned();
     RolePlan {
-        warnings: [
-            site_role::promotion_warnings(view),
-            continuity_warnings(view),
-        ]
-        .concat(),
+        warnings: site_role::promotion_warnings(view),
         notes: note.into_iter().collect(),
         ..RolePlan::new(SiteCommand::Promote { id, required, by })
     }

@@ -212,7 +212,8 @@ fn unfinished(id: &str, stage: &str, is_in_doubt: bool) -> String {
     } else {
         format!(
             "request {id} has not finished ({stage}) and is still running; follow it with \
-             `clusterctl site status` or abort it with `clusterctl site abort`"
+             `clusterctl site status` on both sites. Until the other site has taken over, \
+             `clusterctl site abort` ends it"
         )
     }
 }

@@ -61,6 +61,7 @@ pub async fn run(context: &Context, args: &Recover) -> Result<(), CliError> {
     if let (Some(epoch), Some(archived)) = (&status.reign, plan.archived_lsn)
         && Cause::from_text(&epoch.reason) == Cause::QuorumRecovery
         && epoch.start_lsn < archived
+        && status.standby_cluster.is_none()
     {
         plan.warnings.push(format!(
             "the archived WAL from {} to {} was not replayed; only a restore from the repository \
@@ -164,7 +165,7 @@ async fn wait_for_leader(
             let text = format!(
                 "the quorum is recovered, but there is no primary ({cause}); see that \
                  member's log and restart its clusterd to try again, or accept the loss \
-                 with `clusterctl failover --to NAME --accept-wal-loss`"
+                 with `clusterctl failover --to NAME`"
             );
             return Err(CliError::new(ExitKind::Failed, text));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::leader::site::{advance_demotion, remote_probe};
+use super::leader::site::{advance_demotion, continuity_warnings, remote_probe};
 use super::reason::Reason;
 use super::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
@@ -112,7 +112,13 @@ pub fn omission_problem(view: &ClusterView) -> Option<String> {
 /// the warning of [`crate::model::Settings::durability_warnings`].
 pub fn promotion_warnings(view: &ClusterView) -> Vec<String> {
     let warnings = source_warning(view).into_iter();
-    warnings.chain(slot_warning(view)).collect()
+    warnings.chain(application_warnings(view)).collect()
+}
+
+/// What would not work as before once the passive site is promoted. Either site may ask.
+pub fn application_warnings(view: &ClusterView) -> Vec<String> {
+    let warnings = slot_warning(view).into_iter();
+    warnings.chain(continuity_warnings(view)).collect()
 }
 
 fn source_warning(view: &ClusterView) -> Option<String> {
@@ -142,9 +148,8 @@ fn source_warning(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// What the operator must know about the logical slots before the other site, or this one, is
-/// promoted.
-pub fn slot_warning(view: &ClusterView) -> Option<String> {
+/// Names the logical slots that this site declares or has.
+fn slot_warning(view: &ClusterView) -> Option<String> {
     let state = view.state;
     let declared = state.settings.slots.iter();
     let declared = declared.filter(|(_, slot)| **slot != PermanentSlot::Physical);
@@ -218,8 +223,8 @@ pub fn switchover_target(state: &ClusterState) -> Result<RemotePrimary, String> 
         Err(text.to_owned())
     } else {
         Err(format!(
-            "this site is passive; run the switchover on the active site, {}, with its admin \
-             token: clusterctl --endpoints {} site switchover",
+            "this site is passive; run the switchover on a host of the active site, {}, or add its \
+             admin token and CA to: clusterctl --endpoints {} site switchover",
             pairing.other_name,
             pairing.other_peers.join(",")
         ))

@@ -1,6 +1,7 @@
 //! Describes the steps of a handoff and what the operator does next.
 
-use cluster_core::decide::leader::site::{continuity_warnings, is_source_primary};
+use cluster_core::decide::leader::site::is_source_primary;
+use cluster_core::decide::site_role::application_warnings;
 use cluster_core::model::site::{Handoff, HandoffStep, StepState};
 use cluster_proto::v1;
 
@@ -48,7 +49,7 @@ impl HandoffContext {
             next_command: next_command(handoff, is_passive),
             is_unprotected: handoff.is_some() && local.state.site.is_unprotected(),
             warnings: if is_passive {
-                local.with_view(self.lease.now(), continuity_warnings)
+                local.with_view(self.lease.now(), application_warnings)
             } else {
                 Vec::new()
             },

@@ -14,7 +14,21 @@ pub(super) fn group(status: &v1::Status, problems: &mut Vec<v1::Problem>) {
         fold_into_lost_quorum(problems);
     }
     fold_into_missing_primary(status, problems);
+    fold_into_lost_source(status, problems);
     merge_members(problems);
+}
+
+/// Without the active site, the standby leader has no server to connect to.
+fn fold_into_lost_source(status: &v1::Status, problems: &mut Vec<v1::Problem>) {
+    let is_lost = problems.iter().any(|it| it.code == "active-site-lost");
+    let Some(leader) = status.standby_leader().filter(|_| is_lost) else {
+        return;
+    };
+    problems.retain(|problem| {
+        let code = problem.code.as_str();
+        let follows = ["postgres", "last-action"].contains(&code);
+        problem.member != leader.name || !(follows || CONNECTION_CHECKS.contains(&code))
+    });
 }
 
 /// Without a quorum, the state of every unreachable member is unknown.
@@ -57,7 +71,7 @@ fn fold_into_missing_primary(status: &v1::Status, problems: &mut Vec<v1::Problem
     let is_outage = |problem: &v1::Problem| {
         matches!(&*problem.code, "primary" | "failover-blocked") || sites::is_wait(&problem.code)
     };
-    if !problems.iter().any(is_outage) {
+    if has_quorum(status) && !problems.iter().any(is_outage) {
         return;
     }
     let is_running = |name: &str| {

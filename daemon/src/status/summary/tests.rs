@@ -106,6 +106,8 @@ fn a_member_that_is_unknown_or_down_on_purpose_is_not_healthy() {
 fn a_stale_view_is_unavailable_even_if_it_names_a_primary() {
     let mut status = cluster(&[check("", "quorum", Failed), check("n3", "daemon", Unknown)]);
     status.voters_up = 1;
+    let consequences = ["postgres", "replication-login"].map(|name| check("n2", name, Failed));
+    status.checks.extend(consequences);
     let summary = assert_verdict(&status, "unavailable", &["quorum"]);
     assert!(summary.problems[0].cause.ends_with("unreachable: n3"));
     assert!(summary.headline.contains("out of date"));
@@ -263,6 +265,7 @@ fn a_passive_site_names_the_handoff_only_when_the_active_one_is_silent() {
         }),
         ..Default::default()
     });
+    status.checks.push(check("n1", "last-action", Failed));
     let codes = ["active-site-lost", "site-lag-unknown"];
     let remedy = assert_verdict(&status, "degraded", &codes).problems[0]
         .remedy
@@ -274,7 +277,7 @@ fn a_passive_site_names_the_handoff_only_when_the_active_one_is_silent() {
         contact: "reachable".to_owned(),
         ..Default::default()
     });
-    assert_verdict(&status, "degraded", &codes[1..]);
+    assert_verdict(&status, "degraded", &["last-action", codes[1]]);
 }
 
 #[test]

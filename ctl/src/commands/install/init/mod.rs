@@ -318,7 +318,7 @@ fn report(existing: &Existing, status: &v1::Status, join_string: &str, changed: 
         existing.name, existing.cluster
     );
     if let Some(path) = &password_file {
-        let _ = writeln!(human, "\nThe password is in {path}.");
+        let _ = writeln!(human, "\nThe initial password is in {path}.");
     }
     let header = ["member", "changed", "join_string", "dsn"].map(str::to_owned);
     let row = [

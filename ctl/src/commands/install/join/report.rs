@@ -43,7 +43,7 @@ pub(super) async fn joined(
     }
     let password_file = password_file.map(|path| path.display().to_string());
     let password = password_file.as_ref().map_or_else(String::new, |path| {
-        format!("\nThe password is in {path} on each database host.\n")
+        format!("\nThe initial password is in {path} on each database host.\n")
     });
     let (cluster, verb) = (&status.cluster, if changed { "now" } else { "already" });
     Ok(Report {

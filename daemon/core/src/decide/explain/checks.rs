@@ -135,7 +135,12 @@ fn lost_quorum_remedy(view: &ClusterView) -> String {
     );
     if let (Some(pairing), None) = (&state.site.pairing, &state.settings.standby_cluster) {
         let name = &pairing.other_name;
-        text += &format!(", or stop this site and run `clusterctl handoff database` on {name}");
+        let other = view.site.other();
+        text += &if other.is_some_and(|other| other.term > state.site.term) {
+            format!("; this site then follows {name}, which has been promoted")
+        } else {
+            format!(", or stop this site and run `clusterctl handoff database` on {name}")
+        };
     }
     text
 }
