@@ -174,6 +174,14 @@ fn feature_version_8() -> Result<()> {
 }
 
 #[test]
+fn feature_version_10() -> Result<()> {
+    check::<change::StampedCommand>("feature-10/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-10/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-10/member_report", Policy::Extensible)?;
+    check::<model::site::SiteReport>("feature-10/site_report", Policy::Extensible)
+}
+
+#[test]
 fn feature_version_9() -> Result<()> {
     check::<model::MemberReport>("feature-9/member_report", Policy::Extensible)?;
     check::<backup::Manifest>("feature-9/backup_manifest", Policy::Extensible)?;
