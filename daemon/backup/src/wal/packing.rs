@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::stale_pages::WithoutStalePages;
 use crate::codec::compress::FrameWriter;
 use crate::codec::encrypt::EncryptingWriter;
 use crate::format::digest::HashingReader;
@@ -84,7 +85,8 @@ pub(super) async fn pack(
 }
 
 fn pack_into(to: Packed, path: &Path, key: Option<&Recipient>) -> io::Result<(Packed, String)> {
-    let mut content = BufReader::with_capacity(64 << 10, HashingReader::new(File::open(path)?));
+    let file = BufReader::with_capacity(64 << 10, File::open(path)?);
+    let mut content = HashingReader::new(WithoutStalePages::new(file)?);
     let mut frames = FrameWriter::adaptive(EncryptingWriter::begin(to, key)?)?.with_frame(FRAME);
     io::copy(&mut content, &mut frames)?;
     let mut packed = frames.finish()?.finish()?;
@@ -94,7 +96,7 @@ fn pack_into(to: Packed, path: &Path, key: Option<&Recipient>) -> io::Result<(Pa
         .num_permits()
         .saturating_sub(packed.content.len());
     drop(packed.memory.split(unused));
-    Ok((packed, content.into_inner().end().hash))
+    Ok((packed, content.end().hash))
 }
 
 #[cfg(test)]
