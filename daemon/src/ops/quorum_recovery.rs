@@ -148,7 +148,7 @@ impl Recoverer {
     async fn ask_paired_site(&self, state: &ClusterState) -> Result<SiteReport, String> {
         let pairing = state.site.pairing.clone().ok_or("it is not paired")?;
         let fetched = SiteClient::new(&self.peers, pairing).fetch().await;
-        fetched.map_err(|error| error.to_string())
+        fetched.or_else(|error| error.surviving_wal())
     }
 
     /// What this cluster's archive holds, as far as this member can tell.

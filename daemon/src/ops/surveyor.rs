@@ -77,7 +77,8 @@ impl Surveyor {
         let survey = context.survey(archive, None);
         require_consent(&survey, accepts_loss)?;
         let lines = survey.sources.iter().map(|source| survey.describe(source));
-        plan.notes.extend(lines.map(|it| format!("WAL of {it}")));
+        plan.notes
+            .extend(lines.map(|it| format!("surviving WAL in {it}")));
         Ok(())
     }
 }

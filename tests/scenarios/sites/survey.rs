@@ -84,6 +84,48 @@ fn the_rows_that_only_the_paired_site_has_are_never_discarded_silently() -> Resu
 }
 
 #[test]
+fn a_promotion_does_not_overlook_a_survivor_without_a_quorum() -> Result<()> {
+    let first = ClusterBuilder::new("minority-first").members(2, 1);
+    let mut sites = Sites::paired(first, one_member("minority-second"))?;
+    let primary = sites.first.wait_healthy(WAIT_TIMEOUT)?;
+    sites.cut_link()?;
+    sites
+        .first
+        .sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
+    wait_rows(&sites.first, 1 - primary, "t", 1)?;
+    for lost in [2, primary] {
+        sites.first.members[lost].kill_host()?;
+    }
+    wait_until("the loss of the quorum", WAIT_TIMEOUT, || {
+        let status = sites
+            .first
+            .status()
+            .unwrap_or_else(|error| format!("{error:#}"));
+        status
+            .contains("cannot reach a quorum")
+            .then_some(())
+            .ok_or(status)
+    })?;
+    sites.heal_link()?;
+
+    let (passive, objection) = (&sites.second, "minority-first has WAL up to");
+    wait_for_output(
+        passive,
+        &["promote-cluster", "--dry-run"],
+        REFUSED,
+        objection,
+    )?;
+    fails(
+        passive,
+        &["handoff", "database", "--yes"],
+        REFUSED,
+        objection,
+    )?;
+    passive.ctl(&["promote-cluster", "--accept-wal-loss", "--dry-run"])?;
+    sites.finish()
+}
+
+#[test]
 fn a_handoff_replays_streamed_wal_on_a_later_timeline() -> Result<()> {
     let first = one_member("streamed-first").repository_with("stream_interval = \"250ms\"\n");
     let mut sites = Sites::make(first, one_member("streamed-second"))?;

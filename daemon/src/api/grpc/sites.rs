@@ -7,11 +7,29 @@ use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
 use crate::ops::sites::SitePairing;
-use crate::peer::site::PollError;
+use crate::peer::site::{PollError, position_without_quorum};
+use crate::status::model::LocalStatus;
 use crate::status::topology;
 
 pub(in crate::api) struct SiteService {
     pub pairing: SitePairing,
+}
+
+impl SiteService {
+    /// The reply of a member without a quorum: its end of WAL, which a promotion must not overlook.
+    fn position(
+        &self,
+        status: &LocalStatus,
+        request: &v1::SiteReportRequest,
+    ) -> Result<v1::SiteReportReply, Status> {
+        let signed = status.state.site.pairing.as_ref().and_then(|pairing| {
+            let report = status.with_view(self.pairing.lease.now(), site_report)?;
+            let position = position_without_quorum(&report.term, report.end?);
+            let key = &self.pairing.key;
+            key.reply(pairing, request, || position, false).ok()
+        });
+        signed.ok_or_else(|| Status::unavailable("the member has no quorum"))
+    }
 }
 
 #[tonic::async_trait]
@@ -50,7 +68,7 @@ impl v1::sites_server::Sites for SiteService {
             self.pairing.lease.now(),
         );
         if !topology::is_current(&status, now) {
-            return Err(Status::unavailable("the member has no quorum"));
+            return self.position(&status, request.get_ref()).map(Response::new);
         }
         let Some(pairing) = &status.state.site.pairing else {
             return Err(Status::not_found("this cluster is not paired"));

@@ -179,10 +179,11 @@ impl HandoffContext {
     /// The paired site's recent report, or why there is none.
     pub(crate) fn paired_site(&self) -> Result<SiteReport, String> {
         let report = self.with_view(|view| view.site.other().cloned());
-        report.ok_or_else(|| match &self.cluster.local_status().other_site.error {
-            Some(error) => error.to_string(),
-            None => "it has not answered yet".to_owned(),
-        })
+        match (report, &self.cluster.local_status().other_site.error) {
+            (Some(report), _) => Ok(report),
+            (None, Some(error)) => error.surviving_wal(),
+            (None, None) => Err("it has not answered yet".to_owned()),
+        }
     }
 
     /// Reports the state that would survive on the chosen members.

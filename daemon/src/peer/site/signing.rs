@@ -7,7 +7,7 @@
 //! During a rotation of the cluster secret, a message is also signed with the key of the alternate
 //! secret. In a reply, that signature covers the current key, which the other site then stores.
 
-use cluster_core::model::site::{Pairing, Side, SiteReport};
+use cluster_core::model::site::{Pairing, Side, SiteReport, SiteTerm, WalEnd};
 use cluster_proto::v1;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
@@ -19,6 +19,8 @@ const REPLY: &[u8] = b"clusterd site reply 1";
 const ALTERNATE_REPLY: &[u8] = b"clusterd site reply and key 1";
 const KEY_PURPOSE: &str = "site signing key 1";
 const NONCE_BYTES: usize = 32;
+/// Precedes a position, so that no release can decode it as a report.
+const NO_QUORUM: &[u8] = b"no quorum ";
 
 /// A cluster's signing key. Every member derives the same one from the cluster secret.
 pub struct SiteKey {
@@ -120,6 +122,12 @@ pub(super) fn new_key(
     Some(key.clone())
 }
 
+/// What a member without a quorum signs instead of a report.
+pub fn position_without_quorum(term: &SiteTerm, end: WalEnd) -> Vec<u8> {
+    let position = serde_json::to_vec(&(term, end)).expect("a position has only string keys");
+    [NO_QUORUM, &position].concat()
+}
+
 /// Verifies and decodes the other site's reply to the request with `nonce`.
 pub(super) fn open_reply(
     pairing: &Pairing,
@@ -131,8 +139,14 @@ pub(super) fn open_reply(
         let fields: [&[u8]; 4] = [REPLY, nonce, &flag, &reply.report];
         verify(pairing, &fields, &reply.signature)?;
     }
-    serde_json::from_slice(&reply.report)
-        .map_err(|error| PollError::NoAnswer(format!("could not decode its report: {error}")))
+    let invalid = |error: serde_json::Error| {
+        PollError::NoAnswer(format!("could not decode its report: {error}"))
+    };
+    if let Some(position) = reply.report.strip_prefix(NO_QUORUM) {
+        let (term, end) = serde_json::from_slice(position).map_err(invalid)?;
+        return Err(PollError::NoQuorum(term, end));
+    }
+    serde_json::from_slice(&reply.report).map_err(invalid)
 }
 
 /// Verifies a signature of the other site.
