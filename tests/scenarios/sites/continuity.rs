@@ -1,5 +1,5 @@
 //! After a site change, the application's login, the hooks, the slots and the backups work as
-//! before, or the operator is told.
+//! before, or the loss is reported.
 
 use std::fs;
 

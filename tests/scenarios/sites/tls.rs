@@ -38,7 +38,8 @@ fn require_new_stream(active: &Cluster, passive: &Cluster, sslmode: &str) -> Res
     active.sql(0, "BEGIN READ WRITE; INSERT INTO t VALUES (1); COMMIT")?;
     let rows = active.sql(0, "SELECT count(*) FROM t")?.concat();
     wait_true(passive, &format!("SELECT count(*) = {rows} FROM t"))?;
-    let verifies = format!("SELECT conninfo ~ 'sslmode={sslmode}' FROM pg_stat_wal_receiver");
+    // After a timeline switch, the view can show `primary_conninfo` as it was written, with quotes.
+    let verifies = format!("SELECT conninfo ~ 'sslmode=''?{sslmode}' FROM pg_stat_wal_receiver");
     wait_true(passive, &verifies)?;
     let encrypted = "SELECT bool_and(ssl) AND count(*) = 2 \
                      FROM pg_stat_replication JOIN pg_stat_ssl USING (pid)";
