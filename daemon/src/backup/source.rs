@@ -1,13 +1,28 @@
-//! Checks this member's data before a backup or a snapshot copies it.
+//! Locks and checks this member's data before a backup or a snapshot copies it.
 
 use std::sync::Arc;
 
 use cluster_core::decide::leader::runner::{CopyJob, has_intact_alternative};
+use cluster_core::model::site::HandoffStep;
 use cluster_postgres::{Postgres, ScrubError};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, MutexGuard, watch};
 
 use super::error::BackupError;
 use crate::status::model::LocalStatus;
+
+/// Takes the lock for one copy, or returns `None` if another is running. The first backup of a
+/// promoted site is awaited instead, because it starts by itself.
+pub(crate) async fn lock<'a>(
+    backup_lock: &'a Mutex<()>,
+    status: &watch::Receiver<Arc<LocalStatus>>,
+) -> Option<MutexGuard<'a, ()>> {
+    let state = Arc::clone(&status.borrow().state);
+    let handoff = state.site.handoff.as_ref();
+    if handoff.is_some_and(|handoff| handoff.is_running(HandoffStep::Protection)) {
+        return Some(backup_lock.lock().await);
+    }
+    backup_lock.try_lock().ok()
+}
 
 /// The findings that mark the copy. Fails if the data is corrupt and an intact member can run the job.
 pub(crate) async fn findings(

@@ -125,10 +125,9 @@ impl SnapshotJob {
         let state = || Arc::clone(&context.status.borrow().state);
         let recipients = self.recipients(&state())?;
         let began_unix_ms = now_signed_ms();
-        let _guard = context
-            .backup_lock
-            .try_lock()
-            .map_err(|_| SnapshotError::Busy(context.me.clone()))?;
+        let _guard = source::lock(&context.backup_lock, &context.status)
+            .await
+            .ok_or_else(|| SnapshotError::Busy(context.me.clone()))?;
         self.require_disk_space(postgres).await?;
         let findings = source::findings(postgres, &context.status, CopyJob::Snapshot).await?;
         let spool = context.directory.join(steps::spool(&self.id));

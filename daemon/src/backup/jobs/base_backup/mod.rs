@@ -81,10 +81,9 @@ impl Backups {
     }
 
     async fn take(self, by: String, requested: RequestedBackupType) -> Result<Stored, BackupError> {
-        let _guard = self
-            .backup_lock
-            .try_lock()
-            .map_err(|_| BackupError::Busy(self.me.clone()))?;
+        let _guard = source::lock(&self.backup_lock, &self.status)
+            .await
+            .ok_or_else(|| BackupError::Busy(self.me.clone()))?;
         let result = Box::pin(self.take_locked(&by, requested)).await;
         let has_advanced = self
             .progress
