@@ -131,24 +131,22 @@ fn wait_calls(hooks: &Path, at_least: usize) -> Result<()> {
     })
 }
 
-/// The daemon of `OTHER` is down, so step 5 waits for it.
-fn after_the_promotion(site: &mut Cluster, hooks: &Path) -> Result<()> {
-    let promoted = wait_steps(site, "done done done done running")?;
+/// The steps start by themselves. Step 5 waits for the daemon of `OTHER`, step 6 for the hook, and
+/// step 7 fails until the repository returns from `away`.
+fn after_the_promotion(site: &mut Cluster, hooks: &Path, away: &Path) -> Result<()> {
+    let promoted = wait_steps(site, "done done done done running running")?;
+    wait_calls(hooks, 1)?;
     kill_and_restart(site, CHOSEN)?;
     site.members[OTHER].start()?;
-    wait_steps(site, "done done done done done pending").context("step 5")?;
-
-    let primary = site.wait_healthy(WAIT_TIMEOUT)?;
-    start(site, primary, "migrate", &json!({}))?;
-    wait_calls(hooks, 1)?;
-    kill_and_restart(site, primary)?;
+    wait_steps(site, "done done done done done running").context("step 5")?;
     wait_calls(hooks, 2).context("step 6 runs again")?;
     fs::write(hooks.join("release"), "")?;
-    wait_steps(site, "done done done done done done pending").context("step 6")?;
+    wait_steps(site, "done done done done done done failed").context("step 6")?;
 
     // A backup begins with a checkpoint.
-    let primary = site.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = site.wait_primary(WAIT_TIMEOUT)?;
     suspend(site, primary, "checkpointer")?;
+    fs::rename(away, site.repository())?;
     start(site, primary, "protect", &json!({}))?;
     let query = "SELECT count(*) > 0 FROM pg_stat_activity \
                  WHERE wait_event IN ('CheckpointStart', 'CheckpointDone')";
@@ -185,8 +183,11 @@ fn a_killed_daemon_restarts_the_handoff_before_the_promotion_and_one_step_after_
 
     before_the_promotion(second)?;
     second.members[OTHER].kill_daemon()?;
+    let away = second.folder.join("away");
+    second.expect_error("repository");
+    fs::rename(second.repository(), &away)?;
     first.members[0].kill_host()?;
-    after_the_promotion(second, hooks.path())?;
+    after_the_promotion(second, hooks.path(), &away)?;
 
     let primary = second.wait_healthy(WAIT_TIMEOUT)?;
     second.sql(primary, "INSERT INTO t VALUES (2)")?;

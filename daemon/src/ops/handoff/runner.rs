@@ -245,14 +245,19 @@ mod tests {
     #[test]
     fn an_initial_schedule_is_replaced_but_not_turned_off() {
         for kind in RunKind::ALL {
-            let key = kind.key().to_owned();
-            let initial = BTreeMap::from([(key.clone(), kind.initial_schedule().to_owned())]);
-            let (change, _) =
-                SettingsChange::read(&missing_settings(&Settings::default(), &initial));
-            let own = change.applied_to(&Settings::default());
+            let with = |value: &str| {
+                let assignment = Assignment {
+                    key: kind.key().to_owned(),
+                    value: value.to_owned(),
+                    member: None,
+                };
+                let (change, _) = SettingsChange::read(&[assignment]);
+                change.applied_to(&Settings::default())
+            };
+            let own = with(kind.initial_schedule());
             for (value, copied) in [("every 6h", 1), ("off", 0)] {
-                let other = BTreeMap::from([(key.clone(), value.to_owned())]);
-                assert_eq!(missing_settings(&own, &other).len(), copied, "{key}");
+                let other = with(value).rows().into_iter().collect();
+                assert_eq!(missing_settings(&own, &other).len(), copied, "{kind:?}");
             }
         }
     }
