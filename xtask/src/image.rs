@@ -1,62 +1,108 @@
-//! Builds the minimal system image from which the installation tests boot their hosts.
+//! Builds the minimal system images from which the installation tests boot their hosts.
 //!
-//! The image has the machine's own distribution release, so it can run binaries built here. The
-//! hosts have no network access, so the packages that the tests install are in apt's cache.
+//! The hosts have no network access, so the packages that the tests install are in apt's cache.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
 use crate::run::{find_program, run, target_folder};
 use crate::{apt, root};
 
-/// Names the image's directory for the tests.
-pub const VARIABLE: &str = "MATRIARCH_IMAGE";
+const BASE: &str = "systemd,systemd-sysv,dbus,python3,sudo,iproute2,procps,curl";
 
-const INSTALLED: &str = "systemd,systemd-sysv,dbus,python3,python3-apt,sudo,iproute2,procps,curl";
-const CACHED: &str = "postgresql haproxy pgbouncer";
+/// Debian 13's archives are also signed with Debian 12's keys, so Debian 12's keyring suffices.
+const DEBIAN_KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
-/// The image's root directory.
-pub fn root_folder() -> PathBuf {
-    target_folder().join("image/root")
+/// The contents and the location of an image.
+pub struct Image {
+    /// Names the image's directory for the tests.
+    pub variable: &'static str,
+    folder: &'static str,
+    /// The code name of a Debian release. `None` is the machine's own distribution release.
+    release: Option<&'static str>,
+    /// Installed in addition to [`BASE`].
+    installed: &'static str,
+    /// The arguments of each `apt-get install --download-only`.
+    cached: &'static [&'static str],
 }
 
-/// Builds the image unless it is current.
-pub fn build() -> Result<()> {
-    let folder = target_folder().join("image");
-    let (image, stamp) = (root_folder(), folder.join("contents"));
-    let release = release()?;
-    let contents = format!("{release} {INSTALLED} {CACHED}\n");
-    if fs::read_to_string(&stamp).is_ok_and(|built| built == contents) {
-        return Ok(());
+/// The machine's own distribution release, which is sure to run binaries built here.
+pub const NATIVE: Image = Image {
+    variable: "MATRIARCH_IMAGE",
+    folder: "image",
+    release: None,
+    installed: "python3-apt",
+    cached: &["--install-recommends postgresql haproxy pgbouncer"],
+};
+
+/// Debian 13, whose PgBouncer the endpoint needs, with the drivers of the test applications.
+pub const DEBIAN_13: Image = Image {
+    variable: "MATRIARCH_IMAGE_13",
+    folder: "image-13",
+    release: Some("trixie"),
+    installed: "python3-psycopg,python3-psycopg-pool,python3-asyncpg,nodejs,node-pg,\
+                default-jre-headless,libpostgresql-jdbc-java,libhikaricp-java",
+    cached: &[
+        "--install-recommends postgresql pgbouncer keepalived",
+        // Only the application benchmark installs these.
+        "--no-install-recommends patroni python3-etcd etcd-server haproxy",
+    ],
+};
+
+impl Image {
+    /// The image's root directory.
+    pub fn root_folder(&self) -> PathBuf {
+        target_folder().join(self.folder).join("root")
     }
-    if find_program("mmdebstrap").is_none() {
-        apt::install(&["mmdebstrap"])?;
+
+    /// Builds the image unless it is current.
+    pub fn build(&self) -> Result<()> {
+        let folder = target_folder().join(self.folder);
+        let (image, stamp) = (self.root_folder(), folder.join("contents"));
+        let release = match self.release {
+            Some(name) => name.to_owned(),
+            None => native_release()?,
+        };
+        let installed = format!("{BASE},{}", self.installed);
+        let contents = format!("{release} {installed} {}\n", self.cached.join(" "));
+        if fs::read_to_string(&stamp).is_ok_and(|built| built == contents) {
+            return Ok(());
+        }
+        if find_program("mmdebstrap").is_none() {
+            apt::install(&["mmdebstrap"])?;
+        }
+        fs::create_dir_all(&folder)
+            .with_context(|| format!("could not create {}", folder.display()))?;
+        // An interrupted build may have left /dev and /proc mounted below the image.
+        let mut remove = root::command("rm");
+        remove.args(["-rf", "--one-file-system"]).arg(&image);
+        run(remove)?;
+        let mut bootstrap = root::command("mmdebstrap");
+        if self.release.is_some() {
+            if !Path::new(DEBIAN_KEYRING).exists() {
+                apt::install(&["debian-archive-keyring"])?;
+            }
+            bootstrap.arg(format!("--keyring={DEBIAN_KEYRING}"));
+        }
+        bootstrap
+            .args(["--quiet", "--variant=minbase", "--skip=cleanup/apt"])
+            .arg(format!("--include={installed}"))
+            .arg("--customize-hook=chroot \"$1\" apt-get clean");
+        for arguments in self.cached {
+            bootstrap.arg(format!(
+                "--customize-hook=chroot \"$1\" apt-get install -qq --download-only {arguments}"
+            ));
+        }
+        bootstrap.arg(&release).arg(&image);
+        run(bootstrap).with_context(|| format!("could not build the image of {release}"))?;
+        fs::write(&stamp, contents).with_context(|| format!("could not write {}", stamp.display()))
     }
-    fs::create_dir_all(&folder)
-        .with_context(|| format!("could not create {}", folder.display()))?;
-    // An interrupted build may have left /dev and /proc mounted below the image.
-    let mut remove = root::command("rm");
-    remove.args(["-rf", "--one-file-system"]).arg(&image);
-    run(remove)?;
-    let mut bootstrap = root::command("mmdebstrap");
-    bootstrap
-        .args(["--quiet", "--variant=minbase", "--skip=cleanup/apt"])
-        .arg(format!("--include={INSTALLED}"))
-        .arg("--customize-hook=chroot \"$1\" apt-get clean")
-        .arg(format!(
-            "--customize-hook=chroot \"$1\" apt-get install -qq --download-only \
-             --install-recommends {CACHED}"
-        ))
-        .arg(&release)
-        .arg(&image);
-    run(bootstrap).context("could not build the image for the installation tests")?;
-    fs::write(&stamp, contents).with_context(|| format!("could not write {}", stamp.display()))
 }
 
 /// The code name of the machine's distribution release.
-fn release() -> Result<String> {
+fn native_release() -> Result<String> {
     let text = fs::read_to_string("/etc/os-release").context("could not read /etc/os-release")?;
     let name = text
         .lines()

@@ -39,6 +39,8 @@ pub enum Need {
     Lintian,
     /// The system image of the installation tests.
     Image,
+    /// The Debian 13 image of the endpoint's tests.
+    Debian13Image,
     /// The linter for shell scripts.
     Shellcheck,
     /// The Nagios plugin for Patroni.
@@ -61,7 +63,7 @@ impl Need {
             | Need::CheckPatroni
             | Need::LibpqHeaders
             | Need::Python => &[],
-            Need::Image => &[("systemd-nspawn", "systemd-container")],
+            Need::Image | Need::Debian13Image => &[("systemd-nspawn", "systemd-container")],
             Need::Hosts => &[
                 ("ip", "iproute2"),
                 ("nft", "nftables"),
@@ -133,7 +135,8 @@ impl Need {
                 micromamba::install("seaweedfs=4.18", &seaweedfs)
             }
             Need::RecentPatroni => fetch_patroni(),
-            Need::Image => image::build(),
+            Need::Image => image::NATIVE.build(),
+            Need::Debian13Image => image::DEBIAN_13.build(),
             Need::Integrations if !grafana.join("bin/python").exists() => {
                 fetch_python("python3", &grafana, &GRAFANA)
             }

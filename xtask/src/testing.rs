@@ -124,6 +124,7 @@ fn install(all: bool, names: &[&str]) -> Result<()> {
         ("majors::postgres_14_", Need::Major(14)),
         ("install::", Need::Packaging),
         ("install::", Need::Image),
+        ("install::endpoint::", Need::Debian13Image),
         ("install::package::lintian", Need::Lintian),
     ] {
         if all || names.iter().any(|name| name.starts_with(prefix)) {
@@ -169,7 +170,9 @@ fn run_as_root(
 ) -> Option<Counts> {
     let mut command = nextest_command(options, selected, tests);
     command.env("MATRIARCH_OBJECT_STORE", setup::object_store());
-    command.env(image::VARIABLE, image::root_folder());
+    for image in [image::NATIVE, image::DEBIAN_13] {
+        command.env(image.variable, image.root_folder());
+    }
     if !options.all && std::env::var_os("MATRIARCH_PG_BINS").is_none() {
         command.env(
             "MATRIARCH_PG_BINS",

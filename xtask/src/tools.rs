@@ -154,7 +154,7 @@ pub fn on_package(tool: &str, arguments: &[String]) -> Result<()> {
     build("dev", tool)?;
     let mut command = built_tool("debug", tool);
     command.env(dist::PACKAGE_VARIABLE, dist::test_package()?);
-    command.env(image::VARIABLE, image::root_folder());
+    command.env(image::NATIVE.variable, image::NATIVE.root_folder());
     command.args(arguments);
     root::use_memory(&mut command);
     run(command)

@@ -13,6 +13,7 @@ use crate::wait_until;
 
 /// A shell pattern. Debian's wrappers in `PATH` would start Perl for every query.
 pub const BIN: &str = "/usr/lib/postgresql/*/bin";
+/// Runs the command after it as the user `postgres`.
 pub const AS_POSTGRES: &str = "setpriv --reuid postgres --regid postgres --init-groups";
 const COPY: &str = "/var/lib/postgresql/copy";
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);

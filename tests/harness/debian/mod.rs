@@ -1,9 +1,9 @@
 //! Fresh Debian hosts for the installation tests: systemd containers with their own addresses, on
 //! which nothing of Matriarch or PostgreSQL is installed.
 
-pub(crate) mod admin;
+pub mod admin;
 mod machine;
-pub(crate) mod status;
+pub mod status;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -53,6 +53,15 @@ pub struct Machines {
 impl Machines {
     /// Creates and boots the hosts. They get the addresses 10.77.0.1, 10.77.0.2 and so on.
     pub fn boot(names: &[&str]) -> Result<Self> {
+        let machines = Self::empty("MATRIARCH_IMAGE")?;
+        for name in names {
+            machines.add(name)?;
+        }
+        Ok(machines)
+    }
+
+    /// Creates the network, for hosts of the image that `image_variable` names.
+    fn empty(image_variable: &str) -> Result<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(1);
         sweep()?;
         let number = NUMBER.fetch_add(1, Ordering::SeqCst);
@@ -71,29 +80,33 @@ impl Machines {
             cgroup: group.join("clients"),
         };
         fs::create_dir_all(&clients.cgroup).context("create a cgroup (requires root)")?;
-        let machines = Self {
+        Ok(Self {
             prefix,
             folder,
             group,
             network,
             clients,
-            layers: vec![prepared("MATRIARCH_IMAGE")?],
+            layers: vec![prepared(image_variable)?],
             all: Mutex::default(),
             _reaper: reaper,
-        };
-        for name in names {
-            machines.add(name)?;
-        }
-        Ok(machines)
+        })
     }
 
     /// Runs `script` on a fresh host, of which every host added later is a copy.
     pub fn from_template(script: &str) -> Result<Self> {
-        let mut machines = Self::boot(&[])?;
-        let template = machines.add("template")?;
+        Self::empty("MATRIARCH_IMAGE")?.with_template(script)
+    }
+
+    /// Like [`Self::from_template`], on Debian 13 with the drivers of the test applications.
+    pub fn debian_13(template_script: &str) -> Result<Self> {
+        Self::empty("MATRIARCH_IMAGE_13")?.with_template(template_script)
+    }
+
+    fn with_template(mut self, script: &str) -> Result<Self> {
+        let template = self.add("template")?;
         template.sh(script)?;
-        machines.layers.insert(0, template.into_layer()?);
-        Ok(machines)
+        self.layers.insert(0, template.into_layer()?);
+        Ok(self)
     }
 
     /// Removes the hosts without printing their journals.

@@ -13,10 +13,12 @@ use super::admin::ctl;
 pub struct Status(Value);
 
 impl Status {
+    /// Asks the member on `host`.
     pub fn read(host: &Machine) -> Result<Self> {
         Ok(Self(serde_json::from_str(&ctl(host, "status -o json")?)?))
     }
 
+    /// Whether the verdict is HEALTHY.
     pub fn is_healthy(&self) -> bool {
         self.0["summary"]["verdict"] == "healthy"
     }
@@ -27,10 +29,12 @@ impl Status {
         found.context("the status names no primary")
     }
 
+    /// Whether `member` could be promoted.
     pub fn is_eligible(&self, member: &str) -> bool {
         items(&self.0["candidates"]).any(|it| it["member"] == member && it["is_eligible"] == true)
     }
 
+    /// Whether any member needs a restart to apply a parameter.
     pub fn has_pending_restart(&self) -> bool {
         items(&self.0["members"]).any(|member| member["pending_restart"] == true)
     }
@@ -41,6 +45,7 @@ impl Status {
         problems.map(|problem| text(&problem["remedy"])).collect()
     }
 
+    /// Whether a problem has this code.
     pub fn has_problem(&self, code: &str) -> bool {
         !self.remedies(code).is_empty()
     }
