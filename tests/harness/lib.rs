@@ -5,6 +5,7 @@
 //! and a cgroup each); no daemon code is linked in. Requires root. Everything a test creates is
 //! removed afterwards, even if the test is killed.
 
+pub mod applications;
 pub mod clients;
 pub mod cluster;
 pub mod debian;

@@ -137,6 +137,8 @@ fn automation_is_rust() {
             .is_some_and(|end| end == "sh" || end == "py")
             || file.starts_with("scripts")
     };
-    let scripts: Vec<_> = files().into_iter().filter(is_script).collect();
+    let mut scripts: Vec<_> = files().into_iter().filter(is_script).collect();
+    // These are not automation: they test the Python drivers.
+    scripts.retain(|file| !file.starts_with("tests/harness/applications/programs"));
     assert!(scripts.is_empty(), "move to xtask/: {scripts:?}");
 }

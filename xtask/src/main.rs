@@ -7,6 +7,7 @@ mod apt;
 mod campaign;
 mod dist;
 mod image;
+mod lints;
 mod majors;
 mod micromamba;
 mod mutants;

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{find_program, run, target_folder};
-use crate::{apt, image, majors, micromamba, nextest, root};
+use crate::{apt, image, lints, majors, micromamba, nextest, root};
 
 /// External software that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,8 @@ pub enum Need {
     Debian13Image,
     /// The linter for shell scripts.
     Shellcheck,
+    /// Ruff, ESLint, and what compiles the Java application.
+    ApplicationLinters,
     /// The Nagios plugin for Patroni.
     CheckPatroni,
     /// Ansible and its linter.
@@ -73,7 +75,7 @@ impl Need {
                 ("openssl", "openssl"),
             ],
             Need::Haproxy => &[("haproxy", "haproxy")],
-            Need::Jdbc => &[("javac", "default-jdk-headless")],
+            Need::Jdbc | Need::ApplicationLinters => &[("javac", "default-jdk-headless")],
             Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
             Need::SeaweedFs => &[("curl", "curl")],
             Need::RecentPatroni => &[("etcd", "etcd-server")],
@@ -110,6 +112,9 @@ impl Need {
             Need::Jdbc if !Path::new("/usr/share/java/postgresql.jar").exists() => {
                 vec!["libpostgresql-jdbc-java"]
             }
+            Need::ApplicationLinters if !Path::new(lints::HIKARI).exists() => {
+                vec!["libhikaricp-java"]
+            }
             _ => Vec::new(),
         };
         for (executable, package) in self.executables() {
@@ -134,6 +139,7 @@ impl Need {
             Need::SeaweedFs if !seaweedfs.join("bin/weed").exists() => {
                 micromamba::install("seaweedfs=4.18", &seaweedfs)
             }
+            Need::ApplicationLinters => fetch_linters(),
             Need::RecentPatroni => fetch_patroni(),
             Need::Image => image::NATIVE.build(),
             Need::Debian13Image => image::DEBIAN_13.build(),
@@ -199,6 +205,14 @@ fn fetch_object_store() -> Result<()> {
         &target_folder().join("object-store"),
         &OBJECT_STORE,
     )
+}
+
+fn fetch_linters() -> Result<()> {
+    let ruff = lints::ruff_folder();
+    if !ruff.join("bin/ruff").exists() {
+        fetch_python("python3", &ruff, &lints::RUFF)?;
+    }
+    lints::fetch_eslint()
 }
 
 /// Installs a newer Patroni than the distribution's, where user postgres can run it.

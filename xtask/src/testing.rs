@@ -12,7 +12,7 @@ use crate::run::{cargo, repository, run};
 use crate::selection::{self, DEFAULT_SCENARIOS};
 use crate::setup::{self, Need};
 use crate::targets::{self, Test};
-use crate::{dist, image, majors, previous, root, tools};
+use crate::{dist, image, lints, majors, previous, root, tools};
 
 /// Options of `cargo xtask test`.
 #[derive(Args, Default)]
@@ -52,7 +52,7 @@ pub fn check() -> ExitCode {
 
 /// Installs what the default set needs, or what `all` tests need.
 pub fn setup(all: bool) -> Result<()> {
-    install(all, &selection::listed(&read_list()?))
+    install_with_linters(all, &selection::listed(&read_list()?))
 }
 
 fn test_set(options: &Options, phases: &mut Phases) -> Option<Counts> {
@@ -62,13 +62,20 @@ fn test_set(options: &Options, phases: &mut Phases) -> Option<Counts> {
     // Installation mostly waits for the network and the disk, and the build needs none of it.
     let mut background = Phases::default();
     let tests = std::thread::scope(|scope| {
-        scope.spawn(|| background.run("installation", || install(options.all, &listed)));
+        scope.spawn(|| {
+            background.run("installation", || {
+                install_with_linters(options.all, &listed)
+            })
+        });
         lint_and_build(phases)
     });
     phases.add_concurrent(background);
     let tests = tests?;
     phases.run("shellcheck", dist::check_scripts);
     phases.run("ansible-lint", check_ansible);
+    phases.run("ruff", lints::check_python);
+    phases.run("eslint", lints::check_javascript);
+    phases.run("javac", lints::check_java);
     // Also with `--all`, so that it cannot pass where the default set would fail.
     let declared = phases.record(targets::declared())?;
     phases.record(selection::check_default(&tests, &listed, &declared));
@@ -114,6 +121,11 @@ fn check_ansible() -> Result<()> {
         .stdin(Stdio::null())
         .env("LC_ALL", "C.UTF-8");
     run(lint)
+}
+
+fn install_with_linters(all: bool, names: &[&str]) -> Result<()> {
+    install(all, names)?;
+    setup::install(&[Need::ApplicationLinters])
 }
 
 /// Installs the common software, and what only some scenarios need: `all`, or those in `names`.

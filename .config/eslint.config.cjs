@@ -1,0 +1,4 @@
+// For the test applications.
+const js = require("@eslint/js");
+
+module.exports = [js.configs.recommended, { languageOptions: { sourceType: "commonjs" } }];

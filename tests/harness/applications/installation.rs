@@ -1,0 +1,111 @@
+//! A copy of the client programs on a host, which run as transient systemd units.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use anyhow::{Context, Result, ensure};
+
+use super::attempts::{self, Attempt};
+use crate::debian::Machine;
+
+macro_rules! sources {
+    ($($file:literal),*) => { [$(($file, include_str!(concat!("programs/", $file)))),*] };
+}
+
+const SOURCES: [(&str, &str); 7] = sources!(
+    "HikariClient.java",
+    "asyncpg_client.py",
+    "attempts.py",
+    "node_client.js",
+    "prober.py",
+    "psycopg_client.py",
+    "query.py"
+);
+
+/// The programs, their logs and the name of their table.
+#[derive(Debug)]
+pub struct Installation {
+    host: Machine,
+    /// Names the table, the directory and the units, so that several copies can run at once.
+    pub name: String,
+    password: String,
+}
+
+impl Installation {
+    pub fn create(host: &Machine, password: &str) -> Result<Self> {
+        static NUMBER: AtomicU32 = AtomicU32::new(1);
+        let installation = Self {
+            host: host.clone(),
+            name: format!("clients_{}", NUMBER.fetch_add(1, Ordering::SeqCst)),
+            password: password.trim().to_owned(),
+        };
+        fs::create_dir_all(installation.path("")).context("create the clients' directory")?;
+        for (file, text) in SOURCES {
+            fs::write(installation.path(file), text).with_context(|| format!("write {file}"))?;
+        }
+        Ok(installation)
+    }
+
+    /// Runs one statement, and returns a line for each row.
+    pub fn query(&self, target: &str, sql: &str) -> Result<String> {
+        let (name, login) = (&self.name, self.login());
+        let (target, sql) = (quote(target.trim()), quote(sql));
+        self.host.sh(&format!(
+            "{login} timeout 60 python3 /srv/{name}/query.py {target} {sql}"
+        ))
+    }
+
+    /// Starts `command` under the name `program`.
+    pub fn start(&self, program: &str, command: &str, target: &str) -> Result<()> {
+        let (name, login, target) = (&self.name, self.login(), quote(target.trim()));
+        let files = format!("/srv/{name}/{program}");
+        self.host.sh(&format!(
+            "systemd-run --quiet --collect --unit={name}-{program} --working-directory=/srv/{name} \
+             -p StandardOutput=append:{files}.log -p StandardError=append:{files}.stderr \
+             -p 'ExecStopPost=touch {files}.exited' --expand-environment=no \
+             env {login} TABLE={name} TARGET={target} {command}"
+        ))?;
+        Ok(())
+    }
+
+    /// Stops every program.
+    pub fn stop(&self) -> Result<()> {
+        let stop = format!("systemctl stop '{}-*'", self.name);
+        self.host.sh(&stop).map(drop)
+    }
+
+    /// The attempts that a program has ended so far.
+    pub fn attempts(&self, program: &str) -> Result<Vec<Attempt>> {
+        attempts::parse(&self.read(&format!("{program}.log")))
+    }
+
+    /// Fails if a program has exited, which must not pass for a hang.
+    pub fn ensure_running(&self, program: &str) -> Result<()> {
+        ensure!(
+            !self.path(&format!("{program}.exited")).exists(),
+            "the {program} client exited: {}",
+            self.read(&format!("{program}.stderr"))
+        );
+        Ok(())
+    }
+
+    fn login(&self) -> String {
+        let password = quote(&self.password);
+        format!("PGUSER=app PGDATABASE=app PGPASSWORD={password}")
+    }
+
+    /// A file does not exist until its program has started.
+    fn read(&self, file: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.path(file)).unwrap_or_default()).into_owned()
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.host.root().join("srv").join(&self.name).join(file)
+    }
+}
+
+/// Makes `text` one word for the shell.
+pub fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
