@@ -1,5 +1,6 @@
 //! The benchmarks and campaigns that `cargo xtask` builds and runs as root.
 
+mod applications;
 mod backups;
 mod failover;
 mod health;
@@ -17,6 +18,7 @@ use clap::Parser;
 /// Run a benchmark or a campaign on real clusters.
 #[derive(Parser)]
 enum Tool {
+    BenchApplications(applications::Arguments),
     BenchBackup(backups::Arguments),
     BenchFailover(failover::Arguments),
     BenchRoles(roles::Arguments),
@@ -29,6 +31,7 @@ enum Tool {
 
 fn main() -> Result<ExitCode> {
     match Tool::parse() {
+        Tool::BenchApplications(arguments) => applications::run(&arguments)?,
         Tool::BenchBackup(arguments) => backups::run(arguments)?,
         Tool::BenchFailover(arguments) => failover::run(arguments)?,
         Tool::BenchRoles(arguments) => roles::run(arguments)?,

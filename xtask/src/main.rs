@@ -147,6 +147,12 @@ struct Simulate {
 
 #[derive(Subcommand)]
 enum Bench {
+    /// Compare the errors and stalls that four drivers see with Matriarch's endpoint and with Patroni.
+    Applications {
+        /// Pass arguments to the benchmark, such as `--system matriarch --event silent` or `--planned`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Compare switchovers and failovers with Patroni and an unmanaged script, by a fixed method.
     Roles {
         /// Pass arguments to the benchmark, such as `--size large --rounds 3`, `--event host-lost`,
@@ -198,6 +204,9 @@ fn main() -> ExitCode {
         Command::Check => return testing::check(),
         Command::Fix => tools::fix(),
         Command::Simulate(args) => tools::simulate(&args),
+        Command::Bench {
+            what: Bench::Applications { arguments },
+        } => tools::bench_applications(&arguments),
         Command::Bench {
             what: Bench::Roles { arguments },
         } => tools::release_tool("bench-roles", &arguments),

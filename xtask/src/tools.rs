@@ -1,11 +1,12 @@
 //! Builds and runs the developer tools: simulation, demo, benchmarks and chaos.
 
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::run::{cargo, repository, run, target_folder};
+use crate::run::{capture_stdout, cargo, repository, run, target_folder};
 use crate::setup::{self, Need};
 use crate::{Simulate, dist, image, previous, root};
 
@@ -89,6 +90,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         "bench-failover" => needs.extend([Need::LibpqHeaders, Need::Haproxy]),
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.extend([Need::Pgbackrest, Need::SeaweedFs]),
+        "bench-applications" => needs.push(Need::Debian13Image),
         "health" | "sites" => needs.extend([Need::Packaging, Need::Image]),
         _ => {}
     }
@@ -158,6 +160,29 @@ pub fn on_package(tool: &str, arguments: &[String]) -> Result<()> {
     command.args(arguments);
     root::use_memory(&mut command);
     run(command)
+}
+
+/// Runs the application benchmark on the package in `MATRIARCH_PACKAGE`, or else on one of the
+/// release binaries.
+pub fn bench_applications(arguments: &[String]) -> Result<()> {
+    let tool = "bench-applications";
+    build_release(tool, arguments)?;
+    let mut command = built_tool("release", tool);
+    if std::env::var_os(dist::PACKAGE_VARIABLE).is_none() {
+        command.env(dist::PACKAGE_VARIABLE, release_package()?);
+    }
+    command.env(image::DEBIAN_13.variable, image::DEBIAN_13.root_folder());
+    command.args(arguments);
+    run(command)
+}
+
+fn release_package() -> Result<PathBuf> {
+    let mut dist = cargo(&["xtask", "dist", "--allow-changes", "--binaries"]);
+    dist.arg(target_folder().join("release"));
+    let printed = capture_stdout(dist)?;
+    let packages = printed.lines().filter(|line| line.ends_with(".deb"));
+    let package = packages.map(PathBuf::from).find(|path| path.is_file());
+    package.context("`cargo xtask dist` printed no package")
 }
 
 fn built_tool(profile: &str, tool: &str) -> Command {

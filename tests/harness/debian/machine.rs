@@ -128,6 +128,28 @@ impl Machine {
         Host::run(remove).map(drop)
     }
 
+    /// Drops the host's packets and cuts the power, so that no peer sees a connection close.
+    pub fn power_off_silently(&self) -> Result<()> {
+        self.cut(&Cut::All)?;
+        self.power_off()?;
+        // The namespace outlives the host, and would still answer ARP requests, also for a VIP.
+        self.change_addresses(&["flush"])
+    }
+
+    /// Undoes [`Self::power_off_silently`].
+    pub fn reconnect_and_power_on(&self) -> Result<()> {
+        self.change_addresses(&["add", &format!("{}/24", self.address())])?;
+        self.heal()?;
+        self.power_on()
+    }
+
+    fn change_addresses(&self, arguments: &[&str]) -> Result<()> {
+        let mut ip = Command::new("ip");
+        ip.args(["-4", "-n", self.namespace()?, "address"]);
+        ip.args(arguments).args(["dev", "eth0"]);
+        Host::run(ip).map(drop)
+    }
+
     /// Cuts the power and removes the host's data, which frees its memory.
     pub fn destroy(&self) -> Result<()> {
         self.power_off()?;

@@ -10,6 +10,19 @@ use crate::programs;
 
 /// Describes the CPU, kernel, load and PostgreSQL version. `runs` lists what ran on the machine.
 pub fn machine(runs: &str, major: Option<u32>) -> String {
+    let server = programs::postgres_bin(major)
+        .ok()
+        .and_then(|bin| {
+            let mut command = Command::new(bin.join("postgres"));
+            orphans::output(command.arg("--version")).ok()
+        })
+        .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        .unwrap_or_default();
+    machine_with_server(runs, &server)
+}
+
+/// Like [`machine`], for a PostgreSQL version that is not installed on the machine itself.
+pub fn machine_with_server(runs: &str, server: &str) -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let cpu = read("/proc/cpuinfo");
@@ -23,14 +36,6 @@ pub fn machine(runs: &str, major: Option<u32>) -> String {
         .unwrap_or("unknown CPU")
         .trim()
         .to_owned();
-    let server = programs::postgres_bin(major)
-        .ok()
-        .and_then(|bin| {
-            let mut command = Command::new(bin.join("postgres"));
-            orphans::output(command.arg("--version")).ok()
-        })
-        .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-        .unwrap_or_default();
     let date = Command::new("date").args(["-u", "+%Y-%m-%d"]).output();
     let date = date.map(|out| String::from_utf8_lossy(&out.stdout).trim().to_owned());
     let kernel = read("/proc/sys/kernel/osrelease");

@@ -6,7 +6,7 @@
 mod pairs;
 mod plain;
 mod report;
-mod statistics;
+pub mod statistics;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
