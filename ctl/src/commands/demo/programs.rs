@@ -9,7 +9,7 @@ use nix::unistd::Uid;
 
 use crate::cli::demo::Demo;
 use crate::cli::install::HostArgs;
-use crate::commands::install::host::{Postgres, process};
+use crate::commands::install::host::{Postgres, systemd};
 use crate::exit::{CliError, ExitKind};
 
 /// What the demo needs from this host.
@@ -63,8 +63,8 @@ impl Programs {
         let Some(backup) = self.backup.as_mut().filter(|_| Uid::effective().is_root()) else {
             return Ok(None);
         };
-        let mut probe = process::command_as(&self.account.name, backup.as_path())?;
-        if process::finish(probe.arg("--help"))?.is_success {
+        // Running it is no test: setpriv still has root's capabilities when it executes a program.
+        if systemd::permits(&self.account.name, "-x", backup)? {
             return Ok(None);
         }
         let copy = directory.join("clusterd-backup");
