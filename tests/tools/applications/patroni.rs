@@ -142,12 +142,12 @@ impl<'a> Patroni<'a> {
         Ok(serde_json::from_str(&self.hosts.application.sh(&curl)?)?)
     }
 
+    /// `patronictl` selects members by their state in etcd, which lags behind their own.
     fn count_pending_restarts(&self) -> Result<usize> {
-        let mut count = 0;
-        for member in 0..MEMBERS.len() {
-            count += usize::from(self.get(member, "/patroni")?["pending_restart"] == true);
-        }
-        Ok(count)
+        let cluster = self.get(0, "/cluster")?;
+        let members = cluster["members"].as_array().context("no members")?;
+        let pending = members.iter().filter(|it| it["pending_restart"] == true);
+        Ok(pending.count())
     }
 }
 
