@@ -42,7 +42,7 @@ pub const DEBIAN_13: Image = Image {
     variable: "MATRIARCH_IMAGE_13",
     folder: "image-13",
     release: Some("trixie"),
-    installed: "python3-psycopg,python3-psycopg-pool,python3-asyncpg,nodejs,node-pg,\
+    installed: "python3-apt,python3-psycopg,python3-psycopg-pool,python3-asyncpg,nodejs,node-pg,\
                 default-jre-headless,libpostgresql-jdbc-java,libhikaricp-java",
     cached: &[
         "--install-recommends postgresql pgbouncer keepalived",

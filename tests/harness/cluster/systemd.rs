@@ -223,8 +223,8 @@ pub(crate) fn boot_command(host: &Host, root: &Path, machine: &str) -> Command {
     command.args(["--quiet", "--boot", "--register=no", "--keep-unit"]);
     command.args(["--settings=no", "--console=passive", "--link-journal=no"]);
     command.args(["--resolv-conf=off", "--timezone=off"]);
-    // Unlike a real host, a container allows neither locked memory nor `pidfd_getfd` by default.
-    command.arg("--capability=CAP_IPC_LOCK");
+    // Unlike a real host, a container denies locked memory, new addresses and `pidfd_getfd` by default.
+    command.arg("--capability=CAP_IPC_LOCK,CAP_NET_ADMIN");
     command.arg("--system-call-filter=pidfd_getfd");
     command.arg(format!("--directory={}", root.display()));
     command.arg(format!("--machine={machine}"));

@@ -226,7 +226,7 @@ impl Machine {
             .arg(self.root.join("var/log/journal"))
             .args(["--no-pager", "--quiet", "--output=cat"])
             .arg(format!("--lines={lines}"))
-            .args(["--unit=clusterd.service", "--unit=clusterd-guard.service"]);
+            .arg("--unit=clusterd*.service");
         Host::run(read).unwrap_or_else(|error| format!("{error:#}"))
     }
 }
