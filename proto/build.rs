@@ -13,7 +13,7 @@ use tonic_prost_build::Builder;
 /// Messages whose JSON has only their fields.
 const PLAIN: &str = "\
     Advisory Archive ArchiveAudit Backup Blocked Blocked.Missing Busy Candidate Confirming \
-    Credential Drill Dsn Event Explanation.Line Forgotten HandoffLoss HandoffMember HandoffStatus \
+    Credential Drill Dsn EndpointMember EndpointStatus Event Explanation.Line Forgotten HandoffLoss HandoffMember HandoffStatus \
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
     Job Operation Operations PrimaryChange \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
@@ -44,6 +44,9 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("Candidate", OPTIONAL, "limitations is_switchover_target"),
     ("Check", NULLABLE, "member message remedy"),
     ("Drill", SKIP, "timeout_ms"),
+    ("Dsn", SKIP, "servers"),
+    ("EndpointMember", SKIP, "peer"),
+    ("EndpointStatus", SKIP, "bundle verifies_servers"),
     ("Event", LSN, "lsn"),
     ("Event", NULLABLE, "member outcome"),
     ("Event", SKIP, "outage_ms"),

@@ -10,6 +10,7 @@
 //! | `raft` | The replicated cluster state |
 //! | `notify` | Callbacks, webhooks and PgBouncer |
 //! | `reconcile` | The leader and member control loops |
+//! | `endpoint` | This host's PgBouncer and virtual IP address |
 //! | `backup` | WAL archiving, base backups, restores and snapshots |
 //! | `takeover` | Adoption of a PostgreSQL server that is already running |
 //! | `certificates` | The built-in certificate authority and certificate renewal |
@@ -23,6 +24,7 @@ pub mod audit;
 pub mod backup;
 pub mod certificates;
 pub mod config;
+pub mod endpoint;
 pub mod fencing;
 pub mod notify;
 pub mod ops;

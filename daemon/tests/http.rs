@@ -685,12 +685,21 @@ async fn the_dsn_finds_the_primary_by_itself() {
     let world = World::new(board("b", standby(true, 0x3ff_0000)));
     let running = serve(&world, None, None).await;
     let dsn = get(running.http, "/dsn").await.body;
+    let timeouts =
+        "connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=8000";
     assert_eq!(
         dsn,
-        "host=10.0.0.2,10.0.0.1 port=5432,5432 dbname=postgres target_session_attrs=read-write\n"
+        format!(
+            "host=10.0.0.2,10.0.0.1 port=5432,5432 dbname=postgres target_session_attrs=read-write {timeouts}\n"
+        )
     );
     let dsn = get(running.http, "/dsn?role=primary").await.body;
-    assert_eq!(dsn, "host=10.0.0.2 port=5432 dbname=postgres\n");
+    assert_eq!(
+        dsn,
+        format!("host=10.0.0.2 port=5432 dbname=postgres {timeouts}\n")
+    );
+    assert_eq!(get(running.http, "/dsn?role=endpoint").await.code, 503);
+    assert_eq!(get(running.http, "/endpoint").await.code, 503);
     assert_eq!(get(running.http, "/dsn?role=king").await.code, 400);
 }
 

@@ -43,6 +43,9 @@ paths:
   /asynchronous:
     $ref: "#/components/pathItems/HealthCheck"
     summary: "Same as `/async`"
+  /endpoint:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: "The endpoint's pooler on this host accepts clients. It holds them if there is no primary"
   /read-only-sync:
     $ref: "#/components/pathItems/HealthCheck"
     summary: "Leader or synchronous replica"
@@ -151,7 +154,7 @@ paths:
     get:
       summary: "Return a libpq connection string"
       parameters:
-        - {name: role, in: query, schema: {type: string}, description: "`any` (default), `primary` or `replica`"}
+        - {name: role, in: query, schema: {type: string}, description: "`any` (default), `primary`, `replica` or `endpoint`"}
       responses:
         "200":
           description: "The connection string"

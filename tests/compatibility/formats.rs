@@ -182,6 +182,13 @@ fn feature_version_10() -> Result<()> {
 }
 
 #[test]
+fn feature_version_11() -> Result<()> {
+    check::<change::StampedCommand>("feature-11/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-11/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-11/member_report", Policy::Extensible)
+}
+
+#[test]
 fn feature_version_9() -> Result<()> {
     check::<model::MemberReport>("feature-9/member_report", Policy::Extensible)?;
     check::<backup::Manifest>("feature-9/backup_manifest", Policy::Extensible)?;

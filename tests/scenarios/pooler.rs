@@ -293,7 +293,11 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
     for round in 0..rounds {
         let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
         let begin = clock();
-        cluster.ctl(&["switchover", "--yes"])?;
+        // The daemon pauses the poolers, whether or not the command waits.
+        match round % 2 {
+            0 => cluster.ctl(&["switchover", "--yes"])?,
+            _ => cluster.ctl(&["switchover", "--yes", "--no-wait"])?,
+        };
         let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
         // New clients are served immediately, so PgBouncer was not resumed too early.
         let before = counted(cluster, host)?;

@@ -14,7 +14,7 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 fn psql(cluster: &Cluster, conninfo: &str, sql: &str) -> Result<String> {
     let mut psql = cluster.clients.command(Path::new("psql"));
     let conninfo =
-        format!("{conninfo} user=postgres password={PASSWORD} dbname=postgres connect_timeout=2");
+        format!("user=postgres password={PASSWORD} dbname=postgres connect_timeout=2 {conninfo}");
     psql.args([&conninfo, "-AtXc", sql]);
     Ok(Host::run(psql)?.trim().to_owned())
 }
@@ -50,8 +50,10 @@ fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
         }
     })?;
     cluster.members[primary].kill_host()?;
+    // HAProxy holds a connection that arrives before there is a new primary.
+    let held = psql(&cluster, &format!("{write} connect_timeout=25"), server)?;
     let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
-    goes_to_primary(new, &cluster)?;
+    assert_eq!(held, cluster.members[new].host.address);
     drop(proxy);
     cluster.finish()
 }

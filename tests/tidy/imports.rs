@@ -15,7 +15,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "daemon/src",
-        "sys peer status fencing raft config notify reconcile backup takeover certificates audit ops api runtime",
+        "sys peer status fencing raft config notify reconcile endpoint backup takeover certificates audit ops api runtime",
     ),
     ("ctl/src", "terminal exit units cli client output commands"),
 ];
@@ -34,6 +34,10 @@ const FORBIDDEN: &[(&str, &str)] = &[
     (
         "daemon/backup/src",
         "clusterd clusterd_guard cluster_proto openraft",
+    ),
+    (
+        "daemon/pooler/src",
+        "clusterd cluster_postgres clusterd_guard",
     ),
     ("proto/src", "cluster_core clusterd_guard"),
     ("daemon/src/sys", "cluster_postgres"),

@@ -13,7 +13,7 @@ pub const GROUPS: &[(&str, &str)] = &[
     ("Back up and restore", "backup restore snapshot dr"),
     ("Run a second site", "site handoff promote-cluster demote-cluster"),
     ("Secure", "tls token access audit"),
-    ("Connect and script", "dsn query wait completions version"),
+    ("Connect and script", "endpoint dsn query wait completions version"),
 ];
 
 /// Commands that remain for scripts and Patroni's users, each with the one to learn instead.
@@ -64,6 +64,7 @@ pub const EXAMPLES: &[&str] = &[
     "cancel switchover",
     "cancel schedule",
     "local log-level debug",
+    "local probe /primary",
     "failover --to db2 --dry-run",
     "reinit db3 --from-backup",
     "scrub --status",
@@ -91,7 +92,12 @@ pub const EXAMPLES: &[&str] = &[
     "token create deploy --role operator --expires-in 30d",
     "access whoami",
     "audit list --since 12h",
+    "endpoint enable --vip 10.0.0.100 --name db.example.com",
+    "endpoint status",
+    "endpoint invite shop",
+    "endpoint attach STRING --passfile .pgpass",
     "dsn --role replica",
+    "dsn --pooled --form jdbc --dbname app",
     "query -c 'SELECT now()'",
     "wait --healthy --timeout 5min",
     "completions bash",

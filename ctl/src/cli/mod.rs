@@ -7,6 +7,7 @@ pub mod completions;
 pub mod demo;
 pub mod dr_report;
 pub mod drill;
+pub mod endpoint;
 pub mod handoff;
 pub mod help;
 pub mod install;
@@ -196,6 +197,8 @@ pub enum Command {
     Dsn(Dsn),
     /// Run psql against a member (default: the primary)
     Query(Query),
+    /// Give applications one address that hides switchovers
+    Endpoint(endpoint::Endpoint),
     /// Manage the built-in certificate authority and TLS
     Tls(tls::Tls),
     /// Collect diagnostics from every member into a support bundle
@@ -800,11 +803,34 @@ pub struct Scrub {
 }
 
 /// Arguments of `dsn`.
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct Dsn {
     /// Select the members to connect to
     #[arg(long, value_enum, default_value = "any", value_name = "ROLE")]
     pub role: DsnRole,
+    /// Connect through the endpoint's PgBouncer
+    #[arg(long, conflicts_with = "role")]
+    pub pooled: bool,
+    /// Print the string in this form
+    #[arg(long, value_enum, default_value = "libpq", value_name = "FORM")]
+    pub form: DsnForm,
+    /// Name this database (default: postgres)
+    #[arg(long, value_name = "DATABASE")]
+    pub dbname: Option<String>,
+    /// Name this role
+    #[arg(long, value_name = "ROLE")]
+    pub user: Option<String>,
+}
+
+/// The syntax of a connection string.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum DsnForm {
+    /// Keywords and values
+    Libpq,
+    /// A postgresql:// URL
+    Url,
+    /// A URL for the JDBC driver
+    Jdbc,
 }
 
 /// The members that a connection string points to.
@@ -1110,6 +1136,8 @@ pub enum LocalCommand {
     MayRestart,
     /// Change the daemon's log level until it restarts
     LogLevel(LogLevel),
+    /// Send an HTTP health check, for keepalived (exit code 0: passed, 8: failed, 4: no response)
+    Probe(Probe),
 }
 
 /// Arguments of `local leave`.
@@ -1125,6 +1153,16 @@ pub struct Leave {
     /// Record this reason in the history
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
+}
+
+/// Arguments of `local probe`.
+#[derive(Clone, Debug, Args)]
+pub struct Probe {
+    /// The path, such as /primary or /endpoint
+    pub path: String,
+    /// Send it to this HTTP address
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8008")]
+    pub address: String,
 }
 
 /// Arguments of `local log-level`.

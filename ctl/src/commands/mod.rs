@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod completions;
 pub mod demo;
 pub mod drill;
+pub mod endpoint;
 pub mod handoff;
 pub mod import_patroni;
 pub mod inspect;
@@ -104,6 +105,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Init(args) => return Box::pin(install::init(&global, args)).await,
         Command::Join(args) => return Box::pin(install::join::run(&global, args)).await,
         Command::Local(args) => return member::local::run(&global, args).await,
+        Command::Endpoint(args) => return Box::pin(endpoint::run(global, &args.command)).await,
         Command::Snapshot(Snapshot {
             command: SnapshotCommand::Restore(args),
         }) => return Err(backup::snapshot::restore(args)),
@@ -233,7 +235,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Version => inspect::info::version(&context).await,
         Command::Completions(_) => Ok(()),
         Command::Bundle(args) => inspect::bundle::run(&context, &args).await,
-        Command::Logs(_) => Ok(()),
+        Command::Logs(_) | Command::Endpoint(_) => Ok(()),
         Command::Local(_) | Command::ImportPatroni(_) | Command::Demo(_) => Ok(()),
     }
 }

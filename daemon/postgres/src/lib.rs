@@ -19,6 +19,7 @@ pub mod logging;
 mod marker;
 mod options;
 pub mod parameters;
+mod poolers;
 mod postmaster;
 mod prewarm;
 mod provision;
@@ -68,6 +69,7 @@ pub use options::{
     MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, SourceAuthority, StopMode,
     Upstream,
 };
+pub use poolers::{ENDPOINT_GROUP, OpenTransaction};
 pub use postmaster::Postmaster;
 pub use prewarm::{PrewarmError, PrewarmOutcome, Prewarmer};
 pub use provision::basebackup::ExpectedSource;

@@ -346,6 +346,9 @@ pub struct ConfigInputs {
     /// The networks and host names of the paired site's servers, for `pg_hba.conf`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paired_networks: Vec<String>,
+    /// The hosts of the endpoint's poolers, including this one. Empty if it is off.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pooler_hosts: Vec<MemberAddress>,
     /// The names of the permanent slots, for which `max_replication_slots` must have room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub permanent_slots: Vec<String>,
@@ -378,6 +381,7 @@ impl Default for ConfigInputs {
             access: AccessLines::default(),
             members: Vec::new(),
             paired_networks: Vec::new(),
+            pooler_hosts: Vec::new(),
             permanent_slots: Vec::new(),
             restore_command: None,
             archive_command: None,

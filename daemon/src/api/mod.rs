@@ -95,6 +95,8 @@ pub struct Dependencies {
     pub snapshots: crate::ops::snapshots::SnapshotStore,
     /// The roles that a paired site logs in with; `None` on a witness.
     pub replication_roles: Option<crate::ops::sites::ReplicationRoles>,
+    /// Instructs the poolers.
+    pub coordinator: crate::notify::pgbouncer::Coordinator,
     /// Records changes, downloads and refusals.
     pub audit: AuditLog,
     /// Adds further gRPC services, such as Raft's.
@@ -304,6 +306,12 @@ async fn grpc_routers(
         .build_v1()?;
     let mut routes = RoutesBuilder::default();
     let surveyor = deps.surveyor(&cluster);
+    let poolers = grpc::poolers::PoolerService {
+        cluster: cluster.clone(),
+        lease: Arc::clone(&deps.lease),
+        coordinator: deps.coordinator.clone(),
+    };
+    routes.add_service(v1::poolers_server::PoolersServer::new(poolers.clone()));
     routes.add_service(v1::handoffs_server::HandoffsServer::new(
         grpc::handoffs::HandoffService {
             context: deps.handoffs(&cluster),
@@ -319,7 +327,12 @@ async fn grpc_routers(
             grpc::events::EventsService { subscribers },
         ))
         .add_service(v1::peer_server::PeerServer::with_interceptor(
-            grpc::peer::PeerService::new(cluster.clone(), options.secret.clone(), deps.peer),
+            grpc::peer::PeerService::new(
+                cluster.clone(),
+                options.secret.clone(),
+                deps.peer,
+                poolers,
+            ),
             crate::peer::handshake::Precheck(options.secret.clone()),
         ))
         .add_service(v1::snapshots_server::SnapshotsServer::new(

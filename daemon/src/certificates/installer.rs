@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::tls::TlsCommand;
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::security::tls::{Installed, TlsMode, TlsState};
+use cluster_core::model::security::tls::{Installed, TlsMode};
 use cluster_core::model::site::{AddressList, Pairing};
 use cluster_core::model::{Addresses, ClusterState, MemberName, NodeId};
 use cluster_host::clock::now_unix_ms;
@@ -33,7 +33,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between two standbys' restarts of the WAL receiver, so that one keeps acknowledging.
 const STAGGER: Duration = Duration::from_millis(700);
 
-/// The task that makes this member follow the cluster's [`TlsState`].
+/// The task that makes this member follow the cluster's TLS state.
 pub struct CertificateInstaller {
     /// This member's name.
     pub me: MemberName,
@@ -119,7 +119,7 @@ impl CertificateInstaller {
             return Ok(true);
         }
         let known = progress.listeners.as_ref().or(progress.on_disk.as_ref());
-        let (wanted, renewal) = self.wanted(tls, known);
+        let (wanted, renewal) = self.wanted(state, known);
         self.install_for_listeners(&wanted, progress).await?;
         let installing = self.install_for_postgres(state, &wanted, progress);
         let Some(skips_postgres) = Box::pin(installing).await? else {
@@ -151,11 +151,12 @@ impl CertificateInstaller {
     }
 
     /// What the listeners should use, and whether a renewal that was due succeeded.
-    fn wanted(&self, tls: &TlsState, known: Option<&Saved>) -> (Saved, anyhow::Result<()>) {
+    fn wanted(&self, state: &ClusterState, known: Option<&Saved>) -> (Saved, anyhow::Result<()>) {
+        let tls = &state.security.tls;
         let Some(signing) = &tls.signing else {
             return (Saved::default(), Ok(()));
         };
-        let (hosts, now) = (host_names(&self.me, &self.addresses), now_unix_ms());
+        let (hosts, now) = (host_names(&self.me, &self.addresses, state), now_unix_ms());
         let mut server = known.and_then(|saved| saved.server.clone());
         server = server.filter(|server| tls.authorities().any(|it| it.id == server.issuer));
         let mut renewal = Ok(());
@@ -297,7 +298,7 @@ fn are_names_verifiable(state: &ClusterState, pairing: &Pairing, major: Major) -
 }
 
 /// The names under which clients reach this member.
-fn host_names(me: &MemberName, addresses: &Addresses) -> Vec<String> {
+fn host_names(me: &MemberName, addresses: &Addresses, state: &ClusterState) -> Vec<String> {
     let advertised = [
         &addresses.peer,
         &addresses.http,
@@ -308,7 +309,13 @@ fn host_names(me: &MemberName, addresses: &Addresses) -> Vec<String> {
         .into_iter()
         .filter_map(|address| Some(address.parse::<Address>().ok()?.host().to_owned()));
     let local = [me.as_str(), "localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let names: BTreeSet<String> = advertised.chain(local).collect();
+    let endpoint = state
+        .settings
+        .endpoint
+        .iter()
+        .filter(|_| !addresses.postgres.is_empty());
+    let shared = endpoint.flat_map(|endpoint| endpoint.hosts());
+    let names: BTreeSet<String> = advertised.chain(local).chain(shared).collect();
     names.into_iter().collect()
 }
 

@@ -28,6 +28,10 @@ const STOP_BUDGET: Duration = Duration::from_secs(30);
 /// How long a stopping standby waits to be removed from the sync quorum. Enough for the five steps
 /// of a quorum change, and short enough that a stalled cluster does not block a host shutdown.
 const LEAVE_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the new primary may take to admit clients after the switchover has ended.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the endpoint's services may take to stop.
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for `pg_controldata`, which hangs on a stalled disk.
 const CONTROL_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 /// A shorter value that is only suspected to be a secret, such as `app.port`, is masked under its
@@ -72,6 +76,8 @@ pub struct LocalOperations {
     pub leaving: watch::Sender<bool>,
     /// The configured callbacks.
     pub callbacks: Callbacks,
+    /// Instructs the poolers.
+    pub coordinator: crate::notify::pgbouncer::Coordinator,
     /// Logging control.
     pub telemetry: Telemetry,
     /// The effective configuration, with secrets masked.
@@ -182,7 +188,17 @@ impl LocalControl for LocalOperations {
         let summary = if is_primary(&state, &self.me) {
             // A failed switchover must not block the host's shutdown. The stop below releases the
             // epoch, and the remaining members fail over.
-            match self.switch_over(by, limit).await {
+            self.coordinator
+                .set_deadline(Some(tokio::time::Instant::now() + limit / 2));
+            let switched = self.switch_over(by, limit).await;
+            self.coordinator.set_deadline(None);
+            if switched.is_ok() {
+                // This host's poolers pass their held transactions to the new primary first.
+                let mut status = self.status.clone();
+                let is_open = status.wait_for(|it| it.has_open_primary(it.refreshed_at));
+                let _ = tokio::time::timeout(OPEN_TIMEOUT, is_open).await;
+            }
+            match switched {
                 Ok(text) => text,
                 Err(why) => format!("switchover failed ({why})"),
             }
@@ -200,6 +216,14 @@ impl LocalControl for LocalOperations {
         self.callbacks.before_stop().await;
         let stopping = async move { postgres.stop_permanently(STOP_BUDGET).await };
         let stopped = self.io_runtime.spawn(stopping).await;
+        let is_closed = status.wait_for(|it| {
+            it.own
+                .health
+                .endpoint
+                .as_ref()
+                .is_none_or(|it| !it.is_started)
+        });
+        let _ = tokio::time::timeout(ENDPOINT_TIMEOUT, is_closed).await;
         match stopped.map_err(|error| OpError::Refused(error.to_string()))? {
             Ok(_) => Ok(format!(
                 "{summary}; PostgreSQL is stopped until clusterd starts again"

@@ -105,6 +105,7 @@ pub async fn plan(
     let (mut change, mut problems) = parse_update(&local_status.state, update);
     let kept_slot = keep_pairing_slot(&local_status.state, &mut change);
     let kept_repository = super::repository_setup::keep_repository(before, &mut change);
+    let kept_endpoint = keep_endpoint(before, update, &mut change);
     let next = change.applied_to(before);
     let is_promotion = before.standby_cluster.is_some() && next.standby_cluster.is_none();
     if is_promotion && !removes_source(update) {
@@ -145,7 +146,12 @@ pub async fn plan(
     }
     problems.dedup();
     let mut notes = notes(&local_status, now, &next);
-    notes.extend(kept_slot.into_iter().chain(kept_repository));
+    notes.extend(
+        kept_slot
+            .into_iter()
+            .chain(kept_repository)
+            .chain(kept_endpoint),
+    );
     if problems.is_empty() && before.affects_postgres(&next) {
         let validation = validator.validate_settings(&next).await;
         problems.extend(validation.problems);
@@ -240,6 +246,23 @@ fn keep_pairing_slot(state: &ClusterState, change: &mut SettingsChange) -> Optio
     given
         .is_none()
         .then(|| format!("slot {name} is kept, because it retains WAL for {other}"))
+}
+
+/// Keeps an older file or revision from taking the applications' address away, or bringing it back.
+fn keep_endpoint(
+    before: &Settings,
+    update: &SettingsUpdate,
+    change: &mut SettingsChange,
+) -> Option<String> {
+    let whole = change.whole.as_mut()?;
+    let is_named = SettingsChange::read(update.assignments())
+        .0
+        .endpoint
+        .is_some();
+    (!is_named && whole.endpoint != before.endpoint).then(|| {
+        whole.endpoint.clone_from(&before.endpoint);
+        "endpoint is kept; `clusterctl endpoint enable` and `disable` change it".to_owned()
+    })
 }
 
 /// Whether `next` demotes a cluster that has data, or promotes a paired site.

@@ -276,6 +276,26 @@ impl Peers {
         Ok(reply.answer)
     }
 
+    /// Returns the member's instruction for a pooler, once it has changed or a heartbeat is due.
+    ///
+    /// # Errors
+    /// No usable answer within `limit`.
+    pub async fn poll_primary(
+        &self,
+        to: Target<'_>,
+        poll: v1::PollPrimaryRequest,
+        limit: Duration,
+    ) -> Result<v1::PoolerInstruction, Error> {
+        let body = v1::PeerPollRequest {
+            header: Some(self.header(to)),
+            poll: Some(poll),
+        };
+        let send = |mut client: Client, request: Request<v1::PeerPollRequest>| async move {
+            client.poll_primary(request).await
+        };
+        self.call(to, "Peer/PollPrimary", body, limit, send).await
+    }
+
     fn header(&self, to: Target<'_>) -> v1::PeerHeader {
         v1::PeerHeader {
             cluster_id: to.identity.id.to_string(),

@@ -19,6 +19,16 @@ pub fn member_addresses(me: &MemberName, state: &ClusterState) -> Vec<MemberAddr
         .collect()
 }
 
+/// The addresses of all database members while they run the endpoint's poolers.
+pub fn pooler_hosts(state: &ClusterState) -> Vec<MemberAddress> {
+    let members = state
+        .databases()
+        .filter(|_| state.settings.endpoint.is_some());
+    members
+        .filter_map(|(name, member)| hba_address(name, &member.addresses.postgres))
+        .collect()
+}
+
 fn hba_address(name: &MemberName, address: &str) -> Option<MemberAddress> {
     let address: Address = address.parse().ok()?;
     Some(MemberAddress {

@@ -16,7 +16,7 @@ use crate::fencing::guard_client::Guard;
 use crate::fencing::lease::now;
 use crate::fencing::supervisor::GuardSupervisor;
 use crate::notify::callbacks::Callbacks;
-use crate::notify::pgbouncer::PgBouncers;
+use crate::notify::pgbouncer::{Coordinator, ListedPoolers};
 use crate::raft::Reserve;
 use crate::reconcile::durable::DurableRecord;
 use crate::runtime::deferred::DeferredBackend;
@@ -47,7 +47,8 @@ pub(super) struct Components<'a> {
     pub(super) backups: Option<backup::Backups>,
     pub(super) planner: Option<backup::RestorePlanner>,
     pub(super) callbacks: Callbacks,
-    pub(super) poolers: PgBouncers,
+    pub(super) poolers: ListedPoolers,
+    pub(super) coordinator: Coordinator,
     pub(super) reexec: Reexec,
     pub(super) reserve: Reserve,
 }
@@ -64,7 +65,7 @@ impl<'a> Components<'a> {
     ) -> anyhow::Result<Self> {
         let (config, prepared) = (inputs.config, inputs.prepared);
         let callbacks = start_callbacks(&config, &shutdown)?;
-        let poolers = PgBouncers::open(config.pgbouncer.as_ref(), &config.state_dir)?;
+        let poolers = ListedPoolers::open(config.pgbouncer.as_ref(), &config.state_dir)?;
 
         let alternate = config.security.alternate_cluster_secret.as_ref();
         let secret = ClusterSecret::new(config.security.cluster_secret.expose().trim().as_bytes())
@@ -127,6 +128,7 @@ impl<'a> Components<'a> {
             planner,
             callbacks,
             poolers,
+            coordinator: Coordinator::default(),
             reexec: inputs.reexec,
             reserve,
         })

@@ -117,6 +117,7 @@ fn dependencies(
             io_runtime: parts.io_runtime.clone(),
             leaving: parts.leaving.clone(),
             callbacks: parts.callbacks.clone(),
+            coordinator: parts.coordinator.clone(),
             telemetry: parts.telemetry.clone(),
             config: config.masked(),
             reexec: parts.reexec.clone(),
@@ -152,6 +153,7 @@ fn dependencies(
             directory: snapshot::directory(&config.state_dir),
             recipients: backup_recipients(config),
         },
+        coordinator: parts.coordinator.clone(),
         audit: audit_log.clone(),
         extend: {
             let inbox = inbox.clone();

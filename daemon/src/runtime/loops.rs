@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use super::components::Components;
 use crate::backup::{Inheritance, snapshot};
+use crate::endpoint::EndpointTasks;
 use crate::fencing::guard_client::Guard;
 use crate::peer::client::Peers;
 use crate::raft::ClusterStore;
@@ -15,6 +16,7 @@ use crate::reconcile::backend::{Backend, LeaderStatus, Reports};
 use crate::reconcile::background::Findings;
 use crate::reconcile::background::sync_quorum::QuorumStatus;
 use crate::reconcile::member::LoopStatus;
+use crate::sys::secret::ClusterSecret;
 use crate::takeover::RuntimeHold;
 
 use super::from_config::{backs_up_primary_only, reads_repository};
@@ -123,6 +125,7 @@ pub(super) fn start_loops(
         planner: components.planner,
         callbacks: components.callbacks,
         poolers: components.poolers,
+        coordinator: components.coordinator,
         reexec: components.reexec,
         shutdown: components.shutdown,
         status: components.status,
@@ -155,6 +158,11 @@ pub(super) fn start_loops(
         subsystems.start_backups(backups);
     }
     start_inheritance(&subsystems, &hold);
+    start_endpoint(
+        &subsystems,
+        &components.secret,
+        components.leaving.subscribe(),
+    );
     subsystems.start_member_loop(&hold, components.leaving.subscribe());
     subsystems.start_certificates(&hold, components.secret, components.tls);
     let config_check =
@@ -188,6 +196,26 @@ fn start_inheritance(parts: &Subsystems, hold: &RuntimeHold) {
     parts
         .io_runtime
         .spawn(run_when_released(hold.release.subscribe(), task.run()));
+}
+
+/// Starts the poolers' tasks, except on a witness.
+fn start_endpoint(parts: &Subsystems, secret: &ClusterSecret, leaving: watch::Receiver<bool>) {
+    let Some((postgres, _, _)) = &parts.server else {
+        return;
+    };
+    let tasks = EndpointTasks {
+        postgres: postgres.clone(),
+        status: parts.status.subscribe(),
+        is_current: parts.is_current.subscribe(),
+        leaving,
+        lease: Arc::new(parts.lease.clone()),
+        peers: parts.backend.peers.for_bulk_calls(),
+        coordinator: parts.coordinator.clone(),
+        secret: secret.clone(),
+        http: parts.config.listen.http,
+        findings: Arc::clone(&parts.findings),
+    };
+    tasks.start(parts.config.pgbouncer.as_ref(), parts.io_runtime);
 }
 
 /// Propagates a change of the timing preset to the lease thread and the renewal timeout.

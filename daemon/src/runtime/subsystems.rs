@@ -21,7 +21,7 @@ use crate::fencing::guard_client::Guard;
 use crate::fencing::lease::{LeaseKeeper, now};
 use crate::fencing::supervisor::GuardSupervisor;
 use crate::notify::callbacks::Callbacks;
-use crate::notify::pgbouncer::PgBouncers;
+use crate::notify::pgbouncer::{Coordinator, ListedPoolers};
 use crate::notify::webhooks;
 use crate::ops::drills::runner::DrillTask;
 use crate::ops::handle::ClusterHandle;
@@ -56,7 +56,8 @@ pub(super) struct Subsystems<'a> {
     pub(super) findings: Arc<Findings>,
     pub(super) planner: Option<backup::RestorePlanner>,
     pub(super) callbacks: Callbacks,
-    pub(super) poolers: PgBouncers,
+    pub(super) poolers: ListedPoolers,
+    pub(super) coordinator: Coordinator,
     pub(super) reexec: Reexec,
     pub(super) shutdown: watch::Receiver<bool>,
     pub(super) status: watch::Sender<Arc<LocalStatus>>,
@@ -465,6 +466,7 @@ impl Subsystems<'_> {
                 applied: self.store.watch(),
                 callbacks: self.callbacks.clone(),
                 poolers: self.poolers.clone(),
+                coordinator: self.coordinator.clone(),
                 repository: self
                     .planner
                     .clone()

@@ -28,6 +28,8 @@ pub struct Health {
     pub is_running_replica: bool,
     /// PostgreSQL is running and responds.
     pub is_running: bool,
+    /// The endpoint's pooler on this host accepts clients.
+    pub serves_endpoint: bool,
     /// The operator has excluded this member from read traffic, or its data volume is full.
     pub noloadbalance: bool,
     /// Every commit waits for this standby.
@@ -84,6 +86,8 @@ impl Health {
                 && local_status.state.current_standby_leader() == Some(&local_status.me),
             is_running_replica: is_standby && is_responsive,
             is_running: is_responsive && topology::postgres_state(own) == "running",
+            serves_endpoint: own.health.endpoint.as_ref().is_some_and(|it| it.is_ready)
+                && is_alive(local_status, now),
             noloadbalance: tags.noloadbalance || own.health.is_too_full_for_logins(),
             is_sync: is_standby && sync == Role::SyncStandby,
             is_quorum: is_standby && sync == Role::QuorumStandby,
@@ -98,6 +102,9 @@ impl Health {
     /// Whether `path` returns 200.
     pub fn is_ok(&self, path: &str, query: &Query) -> bool {
         let path = if path == "/" { "/primary" } else { path };
+        if path.trim_matches('/') == "endpoint" {
+            return self.serves_endpoint && self.has_tags(query);
+        }
         let has = |fragment: &str| path.contains(fragment);
         if has("standby_leader") || has("standby-leader") {
             return self.is_standby_leader;

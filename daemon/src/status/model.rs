@@ -189,7 +189,12 @@ impl LocalStatus {
     /// Whether this member is serving as the primary. Requires a valid lease, an activated epoch, a
     /// recent answer from PostgreSQL and a `pg_hba.conf` that admits clients.
     pub fn serves_as_primary(&self, lease: &dyn LeaseView) -> bool {
-        let now = lease.now();
+        let is_recent = |at| lease.now().since(at) < Duration::from_secs(1);
+        self.admits_clients(lease) && self.postgres_answered_at.is_some_and(is_recent)
+    }
+
+    /// Like [`LocalStatus::serves_as_primary`], however slowly PostgreSQL answers.
+    pub fn admits_clients(&self, lease: &dyn LeaseView) -> bool {
         let Some(epoch_state) = self.state.granted() else {
             return false;
         };
@@ -197,12 +202,22 @@ impl LocalStatus {
             && epoch_state.is_activated
             && (lease
                 .holder()
-                .may_serve(epoch_state.epoch, now, &self.times)
+                .may_serve(epoch_state.epoch, lease.now(), &self.times)
                 || mutants::is_on(Mutant::ServesByRole))
             && self.is_open_primary()
-            && self
-                .postgres_answered_at
-                .is_some_and(|at| now.since(at) < Duration::from_secs(1))
+    }
+
+    /// Whether any member's fresh report shows that it is the primary and admits clients.
+    pub fn has_open_primary(&self, now: BootTime) -> bool {
+        let Some(epoch_state) = self.state.granted().filter(|it| it.is_activated) else {
+            return false;
+        };
+        self.with_view(now, |view| {
+            view.fresh(&epoch_state.holder).is_some_and(|report| {
+                matches!(&report.postgres, PostgresStatus::Primary(primary)
+                    if primary.is_open && primary.timeline == epoch_state.timeline)
+            })
+        })
     }
 
     /// Whether clients are admitted. A load balancer routes to a primary as soon as it is reported.

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::dsn::{Dsn, Target};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::Member;
 use cluster_core::model::cluster::parameters::PendingRestart;
@@ -418,36 +419,27 @@ pub enum DsnRole {
     Primary,
     /// Lists all members and lets libpq find a standby.
     Replica,
+    /// Lists the endpoint's address, or its poolers.
+    Endpoint,
 }
 
-/// Builds a libpq connection string without credentials, or `None` if no server matches.
-pub fn dsn(local_status: &LocalStatus, now: BootTime, role: DsnRole) -> Option<String> {
-    let all = members(local_status, now);
+/// Builds a connection string without credentials, or `None` if no server matches.
+pub fn dsn(local_status: &LocalStatus, now: BootTime, role: DsnRole) -> Option<Dsn> {
+    let mut all = members(local_status, now);
     let primary = writable_primary(local_status, &all).map(|facts| facts.name);
-    let mut endpoints: Vec<(&MemberName, String, u16)> = all
+    all.retain(|facts| role != DsnRole::Primary || Some(facts.name) == primary);
+    all.sort_by_key(|facts| (Some(facts.name) != primary, facts.name));
+    let members = all
         .iter()
-        .filter(|facts| role != DsnRole::Primary || Some(facts.name) == primary)
-        .filter_map(|facts| {
-            let (host, port) = host_and_port(&facts.member.addresses.postgres)?;
-            Some((facts.name, host, port))
-        })
-        .collect();
-    endpoints.sort_by_key(|(name, _, _)| (Some(*name) != primary, *name));
-    let hosts: Vec<&str> = endpoints.iter().map(|(_, host, _)| host.as_str()).collect();
-    let ports: Vec<String> = endpoints
-        .iter()
-        .map(|(_, _, port)| port.to_string())
-        .collect();
-    let attributes = match role {
-        DsnRole::Any => " target_session_attrs=read-write",
-        DsnRole::Primary => "",
-        DsnRole::Replica => " target_session_attrs=standby",
+        .filter_map(|facts| facts.member.addresses.postgres.parse().ok());
+    let dsn = match role {
+        DsnRole::Any => Dsn::new(members.collect(), Target::Primary),
+        DsnRole::Primary => Dsn::new(members.collect(), Target::First),
+        DsnRole::Replica => Dsn::new(members.collect(), Target::Standby),
+        DsnRole::Endpoint => Dsn::new(
+            super::endpoint::servers(&local_status.state),
+            Target::Pooler,
+        ),
     };
-    (!hosts.is_empty()).then(|| {
-        format!(
-            "host={} port={} dbname=postgres{attributes}",
-            hosts.join(","),
-            ports.join(",")
-        )
-    })
+    (!dsn.servers.is_empty()).then_some(dsn)
 }

@@ -714,6 +714,7 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
             directory: world.snapshots.path().to_owned(),
             recipients: Vec::new(),
         },
+        coordinator: Default::default(),
         audit: clusterd::audit::AuditLog::default(),
         extend: Box::new(|_| {}),
     };

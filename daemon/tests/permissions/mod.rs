@@ -35,18 +35,22 @@ const EXPECTED: &[(&str, &str)] = &[
     (
         "all",
         "Raft/ Peer/ Survivors/ Sites/GetSiteReport Health/Check Health/Watch PROBE \
-         GET:/liveness GET:/readiness",
+         GET:/liveness GET:/readiness GET:/endpoint",
     ),
     (
         "reader",
         "Access/WhoAmI Admin/GetStatus Admin/GetHistory Admin/Explain Admin/GetDsn \
          Admin/GetVersion Admin/GetSettings Admin/LocalMayRestart Admin/ListBackups \
          Certificates/GetTlsStatus Discovery/Get Discovery/Watch Drills/ListDrills Events/Follow \
-         Handoffs/GetHandoff Restores/Get Scrubs/ListScrubs SiteRoles/GetDemotion \
+         Handoffs/GetHandoff Poolers/GetEndpoint Restores/Get Scrubs/ListScrubs SiteRoles/GetDemotion \
          SiteRoles/ListDiverged Snapshots/Get Snapshots/List ServerReflection/ServerReflectionInfo \
          GET:/patroni GET:/cluster GET:/config GET:/history GET:/site GET:/dsn GET:/metrics \
          GET:/failsafe GET:/events GET:/ui GET:/ui/state GET:/snapshot GET:/snapshot/{uuid} \
          GET:/handoff GET:/drills",
+    ),
+    (
+        "viewer operator backup-operator dr-operator",
+        "Poolers/PollPrimary",
     ),
     (
         "operator",

@@ -83,7 +83,7 @@ fn with_servers(shipped: &str, cluster: &Cluster) -> String {
     let mut is_in_group = false;
     for line in shipped.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
-        if words.first() != Some(&"server") {
+        if words.first() != Some(&"server") || words.last() == Some(&"backup") {
             is_in_group = false;
             text.push_str(line);
             text.push('\n');

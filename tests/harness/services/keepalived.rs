@@ -23,12 +23,17 @@ impl Keepalived {
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/keepalived.conf");
         let shipped = std::fs::read_to_string(&shipped).context("read config/keepalived.conf")?;
+        // The check runs as `nobody`, who may be unable to reach the build directory.
+        let clusterctl = cluster.folder.join("clusterctl");
+        std::fs::copy(crate::programs::binary_path("clusterctl")?, &clusterctl)
+            .context("copy clusterctl")?;
         let mut children = Vec::new();
         for member in &cluster.members {
-            let http = format!("http://{}:8008/", member.host.address);
+            let http = format!("{}:8008", member.host.address);
             let text = shipped
                 .replace("10.0.0.100", ADDRESS)
-                .replace("http://127.0.0.1:8008/", &http);
+                .replace("/usr/bin/clusterctl", &clusterctl.to_string_lossy())
+                .replace("127.0.0.1:8008", &http);
             let path_for = |suffix: &str| {
                 cluster
                     .folder

@@ -26,22 +26,7 @@ struct Control<'a> {
 impl Control<'_> {
     /// Runs a playbook and returns its output.
     fn play(&self, playbook: &str) -> Result<String> {
-        let folder = self.machines.folder();
-        let inventory = folder.join("inventory.yml");
-        fs::write(&inventory, self.inventory()?)?;
-        let playbooks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/ansible");
-        let mut command = self.machines.outside("ansible-playbook");
-        command
-            .args(["--verbose", "--inventory"])
-            .arg(inventory)
-            .arg(playbook)
-            .current_dir(&playbooks)
-            .env("ANSIBLE_CONFIG", playbooks.join("ansible.cfg"))
-            .env("ANSIBLE_HOME", folder.join("ansible"))
-            .env("ANSIBLE_NOCOLOR", "1")
-            .env("ANSIBLE_SSH_ARGS", "-C")
-            .env("LC_ALL", "C.UTF-8");
-        Host::run(command)
+        play(self.machines, &self.inventory()?, playbook)
     }
 
     /// Runs a playbook that must fail with `message`.
@@ -64,7 +49,10 @@ impl Control<'_> {
                 let machine = self.machines.get(name)?;
                 let mut host = Map::new();
                 host.insert("ansible_host".into(), json!(machine.address()));
-                host.insert("ansible_ssh_executable".into(), json!(self.ssh(&machine)?));
+                host.insert(
+                    "ansible_ssh_executable".into(),
+                    json!(ssh(self.machines, &machine)?),
+                );
                 if *name == WITNESS {
                     host.insert("matriarch_witness".into(), json!(true));
                 }
@@ -72,23 +60,6 @@ impl Control<'_> {
             }
         }
         Ok(lines.join("\n"))
-    }
-
-    /// Writes a stand-in for `ssh`, because the hosts run no sshd. The remote command is the last
-    /// argument, and exit status 255 means that the host is unreachable.
-    fn ssh(&self, machine: &Machine) -> Result<PathBuf> {
-        let body = match machine.enter() {
-            Ok(words) => format!(
-                "for remote; do :; done\nexec '{}' sh -c \"$remote\"",
-                words.join("' '")
-            ),
-            Err(_) => "echo 'No route to host' >&2\nexit 255".to_owned(),
-        };
-        let name = format!("ssh-{}", machine.name());
-        let path = self.machines.folder().join(name);
-        fs::write(&path, format!("#!/bin/sh\n{body}\n"))?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
-        Ok(path)
     }
 
     /// Runs SQL as the application through HAProxy's write port, until it succeeds.
@@ -111,6 +82,43 @@ impl Control<'_> {
         let statement = format!("INSERT INTO kept VALUES ({row}) ON CONFLICT DO NOTHING");
         self.sql(password, &statement).map(drop)
     }
+}
+
+/// Runs a playbook with this inventory, and returns its output.
+pub(super) fn play(machines: &Machines, hosts: &str, playbook: &str) -> Result<String> {
+    let folder = machines.folder();
+    let inventory = folder.join("inventory.yml");
+    fs::write(&inventory, hosts)?;
+    let playbooks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/ansible");
+    let mut command = machines.outside("ansible-playbook");
+    command
+        .args(["--verbose", "--inventory"])
+        .arg(inventory)
+        .arg(playbook)
+        .current_dir(&playbooks)
+        .env("ANSIBLE_CONFIG", playbooks.join("ansible.cfg"))
+        .env("ANSIBLE_HOME", folder.join("ansible"))
+        .env("ANSIBLE_NOCOLOR", "1")
+        .env("ANSIBLE_SSH_ARGS", "-C")
+        .env("LC_ALL", "C.UTF-8");
+    Host::run(command)
+}
+
+/// Writes a stand-in for `ssh`, because the hosts run no sshd. The remote command is the last
+/// argument, and exit status 255 means that the host is unreachable.
+pub(super) fn ssh(machines: &Machines, machine: &Machine) -> Result<PathBuf> {
+    let body = match machine.enter() {
+        Ok(words) => format!(
+            "for remote; do :; done\nexec '{}' sh -c \"$remote\"",
+            words.join("' '")
+        ),
+        Err(_) => "echo 'No route to host' >&2\nexit 255".to_owned(),
+    };
+    let name = format!("ssh-{}", machine.name());
+    let path = machines.folder().join(name);
+    fs::write(&path, format!("#!/bin/sh\n{body}\n"))?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+    Ok(path)
 }
 
 fn clusterctl(machine: &Machine, arguments: &str) -> Result<Value> {

@@ -2,6 +2,7 @@
 
 mod adopt;
 mod ansible;
+mod endpoint;
 mod health;
 mod package;
 mod readme;

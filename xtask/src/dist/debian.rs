@@ -15,7 +15,14 @@ use crate::run::{capture_stdout, repository, run};
 const MAINTAINER: &str = "Matriarch maintainers <maintainers@matriarch.invalid>";
 
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
-const UNITS: [&str; 2] = ["clusterd.service", "clusterd-guard.service"];
+const UNITS: [&str; 6] = [
+    "clusterd.service",
+    "clusterd-guard.service",
+    "clusterd-endpoint.socket",
+    "clusterd-endpoint@.service",
+    "clusterd-pooler.service",
+    "clusterd-vip.service",
+];
 const DOCS: &str = "usr/share/doc/matriarch";
 
 /// Files of `config/debian` that are installed unchanged, with their destinations.

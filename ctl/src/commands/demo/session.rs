@@ -4,6 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::dsn::{Dsn, Target};
 use cluster_host::shell::quote;
 use nix::unistd::Uid;
 
@@ -54,21 +56,26 @@ async fn members(cluster: &Cluster) -> String {
 fn commands(cluster: &Cluster) -> Report {
     let (layout, programs) = (&cluster.layout, &cluster.programs);
     let (addresses, root) = (layout.addresses, layout.root().display());
-    let hosts: Vec<String> = (0..MEMBERS.len())
-        .map(|member| addresses.host(member).to_string())
-        .collect();
+    let server =
+        |member| Address::new(&addresses.host(member).to_string(), addresses.postgres_port).ok();
+    let dsn = Dsn {
+        database: APP.to_owned(),
+        user: Some(APP.to_owned()),
+        ..Dsn::new(
+            (0..MEMBERS.len()).filter_map(server).collect(),
+            Target::Primary,
+        )
+    };
     let psql = format!(
-        "{}{} 'host={} port={} user={APP} dbname={APP} passfile={} \
-         target_session_attrs=read-write'",
+        "{}{} '{} passfile={}'",
         prefix("PG", ""),
         quote_path(&programs.bin_dir.join("psql")),
-        hosts.join(","),
-        addresses.postgres_port,
+        dsn.libpq(),
         layout.password_file().display(),
     );
     let clusterctl =
         prefix("CLUSTERCTL_", &format!("HOME={root} ")) + &quote_path(&programs.client);
-    let page = format!("http://{}:{}/ui", hosts[0], addresses.http_port);
+    let page = format!("http://{}:{}/ui", addresses.host(0), addresses.http_port);
     let mut entries = vec![
         ("directory", "Logs and data", root.to_string()),
         ("web_page", "Open the web page", page),

@@ -1,11 +1,12 @@
 //! The `dsn` and `version` commands.
 
+use cluster_core::model::cluster::dsn::{self, Target};
 use cluster_proto::v1;
 
-use crate::cli::{Dsn, DsnRole};
+use crate::cli::{Dsn, DsnForm, DsnRole};
 use crate::commands::Context;
 use crate::commands::member::membership::server_version;
-use crate::exit::CliError;
+use crate::exit::{CliError, ExitKind};
 use crate::output::{Align, Report};
 
 /// Runs `dsn`.
@@ -13,7 +14,29 @@ use crate::output::{Align, Report};
 /// # Errors
 /// No member responds, or no member currently has the role.
 pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
-    let response = dsn_for_role(context, args.role).await?;
+    let (role, target) = match args.pooled {
+        true => ("endpoint", Target::Pooler),
+        false => selection(args.role),
+    };
+    let mut response = fetch_dsn(context, role).await?;
+    if args.form != DsnForm::Libpq || args.dbname.is_some() || args.user.is_some() {
+        let servers: Vec<_> = response
+            .servers
+            .iter()
+            .filter_map(|it| it.parse().ok())
+            .collect();
+        if servers.is_empty() {
+            let text = "the member's version prints only the default form; upgrade it first";
+            return Err(CliError::new(ExitKind::Refused, text));
+        }
+        let mut dsn = dsn::Dsn::new(servers, target);
+        (dsn.database, dsn.user) = (args.dbname.unwrap_or(dsn.database), args.user);
+        response.dsn = match args.form {
+            DsnForm::Libpq => dsn.libpq(),
+            DsnForm::Url => dsn.url(),
+            DsnForm::Jdbc => dsn.jdbc(),
+        };
+    }
     let mut report = Report::single("dsn", &response.dsn);
     report.data = serde_json::json!(response);
     context.write(&report)
@@ -24,11 +47,19 @@ pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
 /// # Errors
 /// No member responds, or no member currently has the role.
 pub async fn dsn_for_role(context: &Context, role: DsnRole) -> Result<v1::Dsn, CliError> {
-    let role = match role {
-        DsnRole::Any => "any",
-        DsnRole::Primary => "primary",
-        DsnRole::Replica => "replica",
-    };
+    fetch_dsn(context, selection(role).0).await
+}
+
+/// The role's name in the API, and what its string looks for.
+fn selection(role: DsnRole) -> (&'static str, Target) {
+    match role {
+        DsnRole::Any => ("any", Target::Primary),
+        DsnRole::Primary => ("primary", Target::First),
+        DsnRole::Replica => ("replica", Target::Standby),
+    }
+}
+
+async fn fetch_dsn(context: &Context, role: &str) -> Result<v1::Dsn, CliError> {
     let request = v1::DsnRequest {
         role: role.to_owned(),
     };

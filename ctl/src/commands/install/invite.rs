@@ -120,7 +120,9 @@ pub fn redundancy_warning(members: usize) -> Option<String> {
 }
 
 /// Returns the database members that let hosts join, and their CA. A witness lacks the passwords.
-async fn find_endpoints(client: &Client) -> Result<(Vec<String>, Fingerprint), CliError> {
+pub(crate) async fn find_endpoints(
+    client: &Client,
+) -> Result<(Vec<String>, Fingerprint), CliError> {
     let mut members = client.status().await?.members;
     members.retain(|member| !member.is_witness());
     members.sort_by_key(|member| member.state == "unknown");

@@ -26,6 +26,8 @@ pub enum Purpose {
     Member,
     /// The first member of its passive site.
     Site,
+    /// An application host with its own PgBouncer.
+    Application,
 }
 
 impl Purpose {
@@ -34,6 +36,7 @@ impl Purpose {
         match self {
             Purpose::Member => "matriarch_join1_",
             Purpose::Site => "matriarch_site1_",
+            Purpose::Application => "matriarch_pool1_",
         }
     }
 
@@ -42,6 +45,7 @@ impl Purpose {
         match self {
             Purpose::Member => "clusterctl join STRING",
             Purpose::Site => "clusterctl init --cluster NAME --follow STRING",
+            Purpose::Application => "clusterctl endpoint attach STRING --passfile FILE",
         }
     }
 
@@ -50,6 +54,7 @@ impl Purpose {
         match self {
             Purpose::Member => "run `clusterctl invite` on a member",
             Purpose::Site => "run `clusterctl invite --site` on the active site",
+            Purpose::Application => "run `clusterctl endpoint invite NAME` on a member",
         }
     }
 }
@@ -64,7 +69,7 @@ pub struct JoinString {
     pub endpoints: Vec<String>,
     /// Identifies the built-in CA.
     pub authority: Fingerprint,
-    /// A named token with the admin role.
+    /// A named token: an admin's, or a viewer's for an application host.
     pub token: String,
 }
 
@@ -128,7 +133,7 @@ impl JoinString {
         let text = text.strip_prefix("clusterctl join ").unwrap_or(text).trim();
         let (prefix, remedy) = (purpose.prefix(), purpose.remedy());
         let Some(encoded) = text.strip_prefix(prefix) else {
-            let mut purposes = [Purpose::Member, Purpose::Site].into_iter();
+            let mut purposes = [Purpose::Member, Purpose::Site, Purpose::Application].into_iter();
             let cause = match purposes.find(|other| text.starts_with(other.prefix())) {
                 Some(other) => format!("this string is for `{}`", other.command()),
                 None => format!("this is not a join string, which starts with {prefix}"),

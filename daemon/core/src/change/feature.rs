@@ -14,7 +14,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 10;
+pub const FEATURE_VERSION: u32 = 11;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -46,6 +46,9 @@ pub const SHARED_BACKUP: u32 = 8;
 
 /// From this version on, members read backups with manifest version 3, and compare relation files.
 pub const STREAMED_BACKUPS: u32 = 9;
+
+/// From this version on, members run the endpoint.
+pub const ENDPOINT: u32 = 11;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
@@ -98,6 +101,20 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. }
+                if change.endpoint.is_some()
+                    || change
+                        .whole
+                        .as_ref()
+                        .is_some_and(|it| it.endpoint.is_some()) =>
+            {
+                ENDPOINT
+            }
+            Command::Form { settings, .. } | Command::Restored { settings, .. }
+                if settings.endpoint.is_some() =>
+            {
+                ENDPOINT
+            }
             Command::ChangeSettings { change, .. }
                 if configures_repository(&recovery_settings(change)) =>
             {
@@ -255,6 +272,10 @@ pub fn check(
     }
     // A lost repository must be replaceable while a member is unreachable.
     if required <= SHARED_BACKUP && configures_repository(&state.settings.recovery.changed()) {
+        return Ok(());
+    }
+    // So must a lost address of the endpoint.
+    if required <= ENDPOINT && state.settings.endpoint.is_some() {
         return Ok(());
     }
     if state.site.feature_version >= Some(required) {

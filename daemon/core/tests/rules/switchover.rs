@@ -237,3 +237,22 @@ fn switchover_waits_for_the_former_primary_to_send_its_last_record() {
     fixture.ended_age = Duration::from_secs(10);
     assert_eq!(fixture.verdict().1, "restart-in-place");
 }
+
+#[test]
+fn the_wait_for_pooled_transactions_does_not_count_against_the_drain() {
+    let mut fixture = draining();
+    let verdict = |fixture: &Fixture, seconds| {
+        let ages = [(id(), Duration::from_secs(seconds))].into();
+        fixture.with_view(&[NodeId(1)], |view| {
+            move_primary(&ClusterView {
+                request_ages: &ages,
+                ..view.clone()
+            })
+        })
+    };
+    assert!(fails_with(verdict(&fixture, 60)).contains("did not drain"));
+    let poolers = fixture.report("a").health.poolers.get_or_insert_default();
+    poolers.waited_ms = 40_000;
+    assert_eq!(verdict(&fixture, 60), Verdict::Pass);
+    assert!(fails_with(verdict(&fixture, 71)).contains("did not drain"));
+}

@@ -10,7 +10,7 @@ use super::conninfo::TRUSTED_FILE;
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{BuiltInUse, ConfigInputs, SourceAuthority};
 use crate::supervisor::ServerProcess;
-use crate::{ConfigFiles, Error, Postgres, durable_file, lock};
+use crate::{ConfigFiles, Error, Postgres, Secret, durable_file, lock};
 
 /// The certificate and its key share a file, so that a renewal replaces both at once.
 const SERVER_FILE: &str = "builtin-server.pem";
@@ -122,6 +122,36 @@ impl crate::PostgresOptions {
         &self,
         pending: &BTreeMap<String, String>,
     ) -> (Option<PathBuf>, Option<PathBuf>) {
+        let [certificate, _, authority] = self.ssl_files(pending);
+        (certificate, authority)
+    }
+
+    /// The server's certificate chain and private key, unless `ssl` is off.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn server_identity(&self) -> std::io::Result<Option<(String, Secret)>> {
+        let [Some(certificate), Some(key), _] = self.ssl_files(&BTreeMap::new()) else {
+            return Ok(None);
+        };
+        let read = |path: PathBuf| {
+            let context = |error| {
+                std::io::Error::other(format!("could not read {}: {error}", path.display()))
+            };
+            cluster_host::files::read_lossy(&path).map_err(context)
+        };
+        // A renewal replaces a file that has both, and must not come between two reads.
+        let chain = read(certificate.clone())?;
+        let key = if key == certificate {
+            chain.clone()
+        } else {
+            read(key)?
+        };
+        Ok(Some((chain, Secret::new(key))))
+    }
+
+    /// `ssl_cert_file`, `ssl_key_file` and `ssl_ca_file`.
+    fn ssl_files(&self, pending: &BTreeMap<String, String>) -> [Option<PathBuf>; 3] {
         let read = |path: PathBuf| {
             let text = durable_file::read_lossy(&path).ok().flatten();
             conf_file::parse(&text.unwrap_or_default())
@@ -135,7 +165,11 @@ impl crate::PostgresOptions {
             let value = all.get(name).map_or(default, String::as_str);
             (is_on && !value.is_empty()).then(|| self.data_dir.join(value))
         };
-        (file("ssl_cert_file", "server.crt"), file("ssl_ca_file", ""))
+        [
+            file("ssl_cert_file", "server.crt"),
+            file("ssl_key_file", "server.key"),
+            file("ssl_ca_file", ""),
+        ]
     }
 }
 

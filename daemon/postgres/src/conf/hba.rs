@@ -6,13 +6,15 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 use cluster_core::model::cluster::postgres::Sender;
+use cluster_core::model::settings::pooler_hba::{self, Translation};
+use cluster_core::model::settings::{Role, Settings};
 use ipnet::IpNet;
 
 use super::config_files::HBA;
 use super::conninfo;
 use super::hba_order::{self, ShadowedLine};
 use crate::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
-use crate::{ConfigFiles, Error, Postgres, durable_file, limits, sql};
+use crate::{ConfigFiles, ENDPOINT_GROUP, Error, Postgres, durable_file, limits, sql};
 
 const GATE_OPEN: &str = "# gate: open";
 const GATE_CLOSED: &str = "# gate: closed";
@@ -106,14 +108,52 @@ impl ConfigFiles {
         let _ = writeln!(text, "host replication {replication} all reject");
         let _ = writeln!(text, "host all {replication},{rewind} all reject");
         if inputs.gate == Gate::Open {
-            for (_, line) in &lines {
-                let _ = writeln!(text, "{line}");
+            let hosts = source_addresses(&inputs.pooler_hosts, &self.resolved()).into_iter();
+            let hosts: Vec<String> = hosts.map(|ip| IpNet::from(ip).to_string()).collect();
+            for host in &hosts {
+                let _ = writeln!(
+                    text,
+                    "host postgres,clusterd +{ENDPOINT_GROUP} {host} scram-sha-256"
+                );
             }
-            for line in &self.data.imported().hba {
-                let _ = writeln!(text, "{}", line.replace(['\n', '\r'], " "));
+            if !hosts.is_empty() {
+                let _ = writeln!(text, "host all +{ENDPOINT_GROUP} all reject");
+            }
+            for line in pooler_hba::admit_poolers(self.client_hba_lines(lines), &hosts) {
+                let _ = writeln!(text, "{line}");
             }
         }
         text
+    }
+
+    /// The operator's lines followed by the imported ones.
+    fn client_hba_lines(&self, operator: Vec<(String, String)>) -> Vec<String> {
+        let imported = self.data.imported().hba.into_iter();
+        let imported = imported.map(|line| line.replace(['\n', '\r'], " "));
+        operator
+            .into_iter()
+            .map(|(_, line)| line)
+            .chain(imported)
+            .collect()
+    }
+
+    /// The rules for the endpoint's poolers if this server is the primary with these settings.
+    ///
+    /// # Errors
+    /// The task that reads the imported lines was aborted.
+    pub async fn pooler_rules(&self, settings: &Settings) -> Result<Translation, Error> {
+        let (config, mut inputs) = (self.clone(), self.inputs());
+        inputs.access = AccessLines {
+            hba: settings.access_of(Role::Primary, true),
+            ident: settings.access_of(Role::Primary, false),
+        };
+        durable_file::blocking(move || {
+            let lines = config.operator_hba_lines(&config.access_lines(&inputs));
+            let [replication, rewind] = config.member_role_names().map(conninfo::quote_identifier);
+            let members = format!("host all {replication},{rewind} all reject");
+            pooler_hba::translate(&[vec![members], config.client_hba_lines(lines)].concat())
+        })
+        .await
     }
 
     /// The lines of the settings and the config file that can never match. `planned` replaces the

@@ -50,9 +50,9 @@ pub struct Roles {
     pub(crate) options: Arc<PostgresOptions>,
     major: Major,
     pub(crate) state_dir: StateDir,
-    sessions: Sessions,
+    pub(crate) sessions: Sessions,
     /// Serializes role changes: PostgreSQL rejects concurrent updates of a catalog row.
-    lock: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Roles {
@@ -187,18 +187,25 @@ impl Roles {
         ROLE_SETTINGS.into_iter().chain(newer).collect()
     }
 
+    /// Statements that shield a quoted role from the defaults of the cluster and its databases.
+    pub(crate) fn isolate(&self, role: &str) -> String {
+        let mut text = format!(
+            "ALTER ROLE {role} CONNECTION LIMIT -1; ALTER ROLE {role} SET {SESSION_LIBRARIES}; \
+             ALTER ROLE {role} RESET local_preload_libraries;"
+        );
+        for name in self.role_settings() {
+            text += &format!("ALTER ROLE {role} SET {name} FROM CURRENT;");
+        }
+        text
+    }
+
     fn privileges(&self, session: &Session) -> String {
         let replication = quote_identifier(&self.options.replication.name);
         let rewind = quote_identifier(&self.options.rewind.name);
         // Keeps users' DDL event triggers from rejecting the grants.
         let mut text = String::from("SET LOCAL session_replication_role = replica;");
         for role in [&replication, &rewind] {
-            text += &format!("ALTER ROLE {role} CONNECTION LIMIT -1;");
-            text += &format!("ALTER ROLE {role} SET {SESSION_LIBRARIES};");
-            text += &format!("ALTER ROLE {role} RESET local_preload_libraries;");
-            for name in self.role_settings() {
-                text += &format!("ALTER ROLE {role} SET {name} FROM CURRENT;");
-            }
+            text += &self.isolate(role);
         }
         if self.major.has_reserved_connections() {
             text += &format!("GRANT pg_use_reserved_connections TO {replication}, {rewind};");
@@ -215,7 +222,7 @@ impl Roles {
     }
 
     /// Statements that create or alter a role. The verifier is not logged if they fail.
-    async fn role_statement(
+    pub(crate) async fn role_statement(
         &self,
         session: &Session,
         role: &Role,

@@ -207,7 +207,7 @@ impl Rules {
             Rule::Unsupported => return Err(Denial::Unsupported),
             Rule::Probe | Rule::Member | Rule::PairedSite => return Ok(()),
             Rule::Read if is_local || !self.require_viewer => return Ok(()),
-            Rule::Read => {
+            Rule::Read | Rule::AnyRole => {
                 return match evidence.role {
                     Ok(_) => Ok(()),
                     Err(TokenProblem::Missing) => Err(Denial::NoViewer),

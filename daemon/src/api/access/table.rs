@@ -14,6 +14,8 @@ pub(super) enum Rule {
     Probe,
     /// Open to all, or to every role with `require_viewer`.
     Read,
+    /// Open to every role, and too frequent for the audit log.
+    AnyRole,
     /// Returns data, logs or credentials to these roles and to admin.
     SensitiveRead(&'static [Role]),
     /// Changes something, for these roles and for admin.
@@ -34,7 +36,7 @@ impl Rule {
     pub(super) fn kind(self) -> Kind {
         match self {
             Rule::Probe => Kind::Probe,
-            Rule::Read => Kind::Read,
+            Rule::Read | Rule::AnyRole => Kind::Read,
             Rule::SensitiveRead(_) => Kind::SensitiveRead,
             Rule::Change(_) | Rule::LocalChange => Kind::Change,
             Rule::Member | Rule::PairedSite => Kind::Member,
@@ -76,10 +78,12 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Drills", "ListDrills")
         | ("Events", "Follow")
         | ("Handoffs", "GetHandoff")
+        | ("Poolers", "GetEndpoint")
         | ("Restores", "Get")
         | ("Scrubs", "ListScrubs")
         | ("SiteRoles", "GetDemotion" | "ListDiverged")
         | ("Snapshots", "Get" | "List") => Rule::Read,
+        ("Poolers", "PollPrimary") => Rule::AnyRole,
 
         ("Admin", "Ask" | "Pause" | "Resume")
         | ("Planned", "Schedule" | "Unschedule" | "BeginMaintenance" | "EndMaintenance")

@@ -80,7 +80,9 @@ fn current_topology(local_status: &LocalStatus, lease: &dyn LeaseView) -> v1::To
         epoch: local_status.state.epoch().0,
         primary: primary.and_then(endpoint),
         standbys,
-        dsn: topology::dsn(local_status, now, DsnRole::Any).unwrap_or_default(),
+        dsn: topology::dsn(local_status, now, DsnRole::Any)
+            .map(|dsn| dsn.libpq())
+            .unwrap_or_default(),
     }
 }
 

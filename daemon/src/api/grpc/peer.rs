@@ -7,6 +7,8 @@ use cluster_core::model::{Lsn, MemberName, TimelineId};
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
+use super::poolers::PoolerService;
+use crate::notify::pgbouncer::Poller;
 use crate::ops::handle::ClusterHandle;
 use crate::peer::handshake::{self, Content};
 use crate::peer::messages::PeerBackend;
@@ -19,6 +21,7 @@ pub struct PeerService {
     cluster: ClusterHandle,
     secret: ClusterSecret,
     backend: Arc<dyn PeerBackend>,
+    poolers: PoolerService,
 }
 
 impl PeerService {
@@ -27,11 +30,13 @@ impl PeerService {
         cluster: ClusterHandle,
         secret: ClusterSecret,
         backend: Arc<dyn PeerBackend>,
+        poolers: PoolerService,
     ) -> PeerService {
         PeerService {
             cluster,
             secret,
             backend,
+            poolers,
         }
     }
 
@@ -159,6 +164,22 @@ impl v1::peer_server::Peer for PeerService {
         let answer = self.backend.compare_files(request.into_inner().request);
         let answer = answer.await.map_err(Status::failed_precondition)?;
         Ok(Response::new(v1::CompareFilesReply { answer }))
+    }
+
+    async fn poll_primary(
+        &self,
+        request: Request<v1::PeerPollRequest>,
+    ) -> Result<Response<v1::PoolerInstruction>, Status> {
+        let from = self.authenticate(
+            &request,
+            request.get_ref().header.as_ref(),
+            "Peer/PollPrimary",
+        )?;
+        let poll = request.into_inner().poll.unwrap_or_default();
+        Ok(self
+            .poolers
+            .poll(Poller::Member(from, poll.pooler.clone()), poll)
+            .await)
     }
 
     async fn read_wal(

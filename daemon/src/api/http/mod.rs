@@ -171,8 +171,9 @@ fn dsn(local_status: &LocalStatus, lease: &dyn LeaseView, query: &Query) -> Http
         None | Some("any") => DsnRole::Any,
         Some("primary" | "leader") => DsnRole::Primary,
         Some("replica" | "standby") => DsnRole::Replica,
+        Some("endpoint") => DsnRole::Endpoint,
         Some(_) => {
-            let text = "role: expected any, primary or replica";
+            let text = "role: expected any, primary, replica or endpoint";
             return HttpReply::text(StatusCode::BAD_REQUEST, text);
         }
     };
@@ -182,7 +183,7 @@ fn dsn(local_status: &LocalStatus, lease: &dyn LeaseView, query: &Query) -> Http
         ..HttpReply::text(code, text)
     };
     match found {
-        Some(dsn) => plain(StatusCode::OK, format!("{dsn}\n")),
+        Some(dsn) => plain(StatusCode::OK, dsn.libpq() + "\n"),
         None => plain(
             StatusCode::SERVICE_UNAVAILABLE,
             "no PostgreSQL server is available\n".to_owned(),

@@ -27,7 +27,10 @@ const LONGER_FIELDS: &[(&str, usize)] = &[
     ("StoreSecrets.options", 16 * 1024),
 ];
 /// The lists and maps that may have more than [`MAX_ITEMS`] items.
-const LONGER_LISTS: &[(&str, usize)] = &[("ChangeSettingsRequest.assignments", 8192)];
+const LONGER_LISTS: &[(&str, usize)] = &[
+    ("ChangeSettingsRequest.assignments", 8192),
+    ("PollPrimaryRequest.backends", 16384),
+];
 
 /// The compression flag and the length that precede a message.
 const FRAME_HEADER_BYTES: usize = 5;

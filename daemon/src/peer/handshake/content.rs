@@ -87,6 +87,19 @@ impl Content for v1::CompareFilesRequest {
     }
 }
 
+impl Content for v1::PeerPollRequest {
+    fn content(&self, add: &mut dyn FnMut(&[u8])) {
+        if let Some(poll) = &self.poll {
+            add(poll.pooler.as_bytes());
+            add(&poll.round.to_be_bytes());
+            add(&[u8::from(poll.is_awaited)]);
+            add(&Vec::from_iter(
+                poll.backends.iter().flat_map(|pid| pid.to_be_bytes()),
+            ));
+        }
+    }
+}
+
 impl Content for v1::ReadWalRequest {
     fn content(&self, add: &mut dyn FnMut(&[u8])) {
         add(&self.timeline.to_be_bytes());

@@ -25,6 +25,10 @@ impl ActionExecutor {
         to: &MemberName,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
+        let wait = self.begin_wait(context.state.requests.get(&request));
+        context
+            .cancellable(self.await_transactions(&wait))
+            .await??;
         self.callbacks.before_stop().await;
         context
             .cancellable(self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT))
@@ -35,7 +39,8 @@ impl ActionExecutor {
         if let Err(error) = self.postgres.control().prefetch().await {
             tracing::debug!(%error, "could not read the control file in advance");
         }
-        self.poolers.pause(&request).await;
+        let held = context.cancellable(self.hold_clients(&wait)).await??;
+        self.pause_configured(&held, &request, None).await;
         let started = Instant::now();
         let log_step = |what| {
             tracing::debug!(

@@ -25,13 +25,17 @@ impl ActionExecutor {
     /// Pauses the poolers and shuts the primary of `epoch` down cleanly. `state` is the one in which
     /// the restart was decided, so its request is still open there.
     pub(crate) async fn shut_down(&self, epoch: Epoch, state: &ClusterState) -> Result<(), Error> {
-        self.prepare_shutdown().await;
         let restart = RequestKind::Restart {
             member: self.me.clone(),
         };
-        let open = state.open_requests();
-        if let Some(request) = open.into_iter().find(|request| request.kind == restart) {
-            self.poolers.pause_for_restart(&request.id, epoch).await;
+        let mut open = state.open_requests().into_iter();
+        let request = open.find(|request| request.kind == restart);
+        let wait = self.begin_wait(request);
+        self.await_transactions(&wait).await?;
+        self.prepare_shutdown().await;
+        let held = self.hold_clients(&wait).await?;
+        if let Some(request) = request {
+            self.pause_configured(&held, &request.id, Some(epoch)).await;
         }
         self.stop_primary().await?;
         self.postgres.config().retry_refused();
@@ -42,9 +46,16 @@ impl ActionExecutor {
     /// planned demotion the poolers are paused, so that an abort costs their clients only a delay.
     pub(crate) async fn stop_for_demotion(&self, epoch: Epoch) -> Result<ActionOutcome, Error> {
         self.prepare_shutdown().await;
+        let is_planned = self.applied.borrow().state.site.stops_primary();
+        let held = match is_planned {
+            true => Some(self.hold_clients(&self.begin_wait(None)).await?),
+            false => None,
+        };
         let state = Arc::clone(&self.applied.borrow().state);
-        match state.site.open_demotion() {
-            Some(demotion) if state.site.stops_primary() => self.poolers.pause(&demotion.id).await,
+        match state.site.open_demotion().zip(held.as_ref()) {
+            Some((demotion, held)) if state.site.stops_primary() => {
+                self.pause_configured(held, &demotion.id, None).await;
+            }
             _ if state.settings.standby_cluster.is_some() => {}
             _ => return Ok(ActionOutcome::Plain),
         }

@@ -4,8 +4,10 @@ use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::replication::slots::PermanentSlot;
 use cluster_core::model::settings::Role;
+use cluster_core::model::settings::pooler_hba::REMEDY;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
+use cluster_pooler::services;
 use cluster_postgres::{ConfigInputs, Postgres};
 
 use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
@@ -22,8 +24,14 @@ impl PeerBackend for Backend {
             return Vec::new();
         };
         let me = self.me.clone();
-        let task =
-            io_runtime.spawn(async move { validate_locally(&postgres, &me, &settings).await });
+        let current = self.store.state().state.settings.clone();
+        let task = io_runtime.spawn(async move {
+            let (server, endpoint) = tokio::join!(
+                Box::pin(validate_locally(&postgres, &me, &settings)),
+                Box::pin(endpoint_problems(&postgres, &current, &settings))
+            );
+            [server, endpoint].concat()
+        });
         task.await
             .unwrap_or_else(|error| vec![format!("the validation was aborted: {error}")])
     }
@@ -131,6 +139,54 @@ async fn validate_locally(
         }
     }
     problems
+}
+
+/// Why this host could not run the endpoint with `settings`. A fault that exists already does not
+/// block other changes.
+async fn endpoint_problems(
+    postgres: &Postgres,
+    loaded: &Settings,
+    settings: &Settings,
+) -> Vec<String> {
+    let current = &loaded.endpoint;
+    let Some(endpoint) = &settings.endpoint else {
+        return Vec::new();
+    };
+    let mut problems = Vec::new();
+    let (port, vip) = (endpoint.port, endpoint.vip);
+    if current
+        .as_ref()
+        .is_none_or(|it| (it.port, it.vip) != (port, vip))
+    {
+        problems.extend(services::Request::Check { port, vip }.send().await.err());
+    }
+    if port == postgres.options().port {
+        problems.push(format!("PostgreSQL uses port {port}"));
+    }
+    let new_vip = vip.filter(|_| current.as_ref().is_none_or(|it| it.vip != vip));
+    if let Some(vip) = new_vip.filter(|_| problems.is_empty())
+        && services::is_in_use(vip, port).await
+    {
+        problems.push(format!(
+            "a host already has the address {vip}; choose an unused one"
+        ));
+    }
+    let rules = tokio::try_join!(
+        postgres.config().pooler_rules(settings),
+        postgres.config().pooler_rules(loaded)
+    );
+    match rules {
+        Ok((next, before)) => {
+            let is_new = |problem: &String| current.is_none() || !before.problems.contains(problem);
+            let found = next.problems.into_iter().filter(is_new);
+            problems.extend(found.map(|problem| format!("{problem}; {REMEDY}")));
+        }
+        Err(error) => problems.push(error.to_string()),
+    }
+    problems
+        .into_iter()
+        .map(|problem| format!("endpoint: {problem}"))
+        .collect()
 }
 
 /// Rejects role-specific parameters that need a restart to change.

@@ -26,6 +26,11 @@ impl Evidence {
         self.required.insert(name, Schedule { interval, ran_at });
     }
 
+    pub fn withdraw(&mut self, name: &str) {
+        self.required.remove(name);
+        self.results.remove(name);
+    }
+
     /// Replaces the result. `ran_at` is `None` if the check could not run.
     pub fn record(
         &mut self,

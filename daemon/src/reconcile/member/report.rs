@@ -79,6 +79,10 @@ impl MemberLoop {
             .previous_data
             .as_ref()
             .and_then(|previous_data| previous_data.intact_restore_id().cloned());
+        health.poolers = self
+            .executor
+            .as_ref()
+            .and_then(|it| it.coordinator.report());
         health.is_leaving = *self.leaving.borrow();
         health.diverged_copies = memory.diverged_copies.get();
         if let Some(standbys) = &memory.standbys {

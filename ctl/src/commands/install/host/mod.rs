@@ -9,6 +9,7 @@ pub mod debian;
 mod failures;
 pub mod files;
 pub mod network;
+pub mod pgbouncer;
 pub mod postgres;
 pub mod process;
 pub mod server;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_core::model::settings::repository::SECRETS_FILE;
+use cluster_pooler::services::SOCKET_UNIT;
 use cluster_proto::v1;
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
@@ -232,6 +234,10 @@ impl Host {
                     started.map(drop).map_err(with_journal)
                 })?;
             }
+        }
+        // A daemon that was started before this unit existed has not pulled it in.
+        if !existing.is_witness && !systemd::is_active(SOCKET_UNIT)? && !self.dry_run {
+            systemd::systemctl(&["start", SOCKET_UNIT])?;
         }
         Ok(())
     }

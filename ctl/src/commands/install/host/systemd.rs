@@ -10,15 +10,30 @@ pub const DAEMON: &str = "clusterd.service";
 /// The guard's unit.
 pub const GUARD: &str = "clusterd-guard.service";
 
-const UNITS: [(&str, &str); 2] = [
-    (
-        DAEMON,
-        include_str!("../../../../../config/clusterd.service"),
-    ),
-    (
-        GUARD,
-        include_str!("../../../../../config/clusterd-guard.service"),
-    ),
+/// The endpoint's PgBouncer.
+pub const POOLER: &str = "clusterd-pooler.service";
+/// The endpoint's keepalived.
+pub const VIP: &str = "clusterd-vip.service";
+/// An application host's PgBouncer.
+pub const ATTACH: &str = "clusterd-attach.service";
+
+macro_rules! shipped {
+    ($name:literal) => {
+        (
+            $name,
+            include_str!(concat!("../../../../../config/", $name)),
+        )
+    };
+}
+
+/// The units of a member's host. The first two run PostgreSQL and its tools.
+const UNITS: [(&str, &str); 6] = [
+    shipped!("clusterd.service"),
+    shipped!("clusterd-guard.service"),
+    shipped!("clusterd-endpoint.socket"),
+    shipped!("clusterd-endpoint@.service"),
+    shipped!("clusterd-pooler.service"),
+    shipped!("clusterd-vip.service"),
 ];
 const BINARIES: [&str; 4] = [
     "clusterd",
@@ -63,9 +78,19 @@ pub fn runtime_drop_in(unit: &str) -> PathBuf {
 
 /// The end of the services' log, for an error message.
 pub fn journal() -> String {
+    journal_of(&[DAEMON, GUARD], 15)
+}
+
+/// The end of the log of these units.
+pub fn journal_of(units: &[&str], lines: usize) -> String {
     let mut command = process::command("journalctl");
-    command.args(["--no-pager", "--quiet", "--output=cat", "--lines=15"]);
-    command.args(["--unit", DAEMON, "--unit", GUARD]);
+    command.args([
+        "--no-pager",
+        "--quiet",
+        "--output=cat",
+        &format!("--lines={lines}"),
+    ]);
+    command.args(units.iter().map(|unit| format!("--unit={unit}")));
     process::run(&mut command).unwrap_or_else(|error| error.message)
 }
 
@@ -138,9 +163,23 @@ pub fn write_problem(path: &Path) -> Option<String> {
 pub fn missing_units(binary_dir: &Path) -> Vec<(PathBuf, String)> {
     let units = UNITS.into_iter().filter(|(name, _)| !is_packaged(name));
     units
-        .map(|(name, text)| (Path::new(LOCAL_UNITS).join(name), unit(text, binary_dir)))
+        .map(|(name, text)| (local_unit(name), unit(text, binary_dir)))
         .filter(|(path, _)| path.symlink_metadata().is_err())
         .collect()
+}
+
+/// The path of a unit that is not from a package.
+pub fn local_unit(name: &str) -> PathBuf {
+    Path::new(LOCAL_UNITS).join(name)
+}
+
+/// Writes the unit of an application host, which runs as `user`.
+pub fn install_attach_unit(binary_dir: &Path, user: &str) -> Result<(), CliError> {
+    let text = unit(shipped!("clusterd-attach.service").1, binary_dir);
+    install_drop_in(
+        &local_unit(ATTACH),
+        &text.replace("User=postgres", &format!("User={user}")),
+    )
 }
 
 /// Writes a drop-in and has systemd read it.
@@ -159,7 +198,8 @@ fn is_packaged(unit: &str) -> bool {
     directories.any(|directory| Path::new(directory).join(unit).is_file())
 }
 
-fn binary_dir_problem(directory: &Path) -> Option<String> {
+/// Why the units cannot run binaries in this directory.
+pub fn binary_dir_problem(directory: &Path) -> Option<String> {
     let shown = directory.display().to_string();
     if let Some(problem) = read_problem(directory) {
         return Some(problem);
@@ -187,7 +227,7 @@ mod tests {
 
     #[test]
     fn units_name_the_directory_of_the_binaries() {
-        for (name, text) in UNITS {
+        for (name, text) in &UNITS[..2] {
             let text = unit(text, Path::new("/opt/matriarch/bin"));
             let start = "\nExecStart=/opt/matriarch/bin/clusterd";
             assert!(text.contains(start), "{name}");

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use cluster_core::model::ClusterName;
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::dsn::{Dsn, Target};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_proto::v1::{self, certificates_client::CertificatesClient};
 use serde_json::json;
@@ -291,22 +292,20 @@ pub(super) fn servers(status: &v1::Status) -> Vec<Address> {
     servers
 }
 
-/// A libpq connection string that finds the primary among `servers`.
-pub(super) fn connection_string(servers: &[Address], postgres: Option<&PostgresTable>) -> String {
-    let hosts: Vec<&str> = servers.iter().map(Address::host).collect();
-    let ports: Vec<String> = servers.iter().map(|it| it.port().to_string()).collect();
-    let mut text = format!("host={} port={}", hosts.join(","), ports.join(","));
+/// The application's connection string, which finds the primary among `servers`.
+pub(super) fn connection_string(servers: &[Address], postgres: Option<&PostgresTable>) -> Dsn {
+    let mut dsn = Dsn::new(servers.to_vec(), Target::Primary);
     if let Some(postgres) = postgres
         && let (Some(database), Some(user)) = (&postgres.app_database, &postgres.app_user)
     {
-        let _ = write!(text, " dbname={database} user={user}");
+        (dsn.database, dsn.user) = (database.clone(), Some(user.clone()));
     }
-    text + " target_session_attrs=read-write"
+    dsn
 }
 
 fn report(existing: &Existing, status: &v1::Status, join_string: &str, changed: bool) -> Report {
     let postgres = existing.config.postgres.as_ref();
-    let dsn = connection_string(&servers(status), postgres);
+    let dsn = connection_string(&servers(status), postgres).libpq();
     let password_file = postgres.and_then(|it| it.app_password_file.as_deref());
     let password_file = password_file.map(|path| path.display().to_string());
     let mut human = format!(
@@ -372,7 +371,11 @@ mod tests {
         let table = "bin_dir = '/b'\ndata_dir = '/d'\nport = 1\napp_database = 'a'\napp_user = 'u'";
         let postgres: PostgresTable = toml::from_str(table).unwrap();
         assert_eq!(
-            connection_string(&servers, Some(&postgres)),
+            connection_string(&servers, Some(&postgres))
+                .libpq()
+                .split(" connect_timeout")
+                .next()
+                .unwrap(),
             "host=10.0.0.1,fd00::2 port=5432,5433 dbname=a user=u target_session_attrs=read-write"
         );
     }

@@ -3,7 +3,7 @@
 //! Every check comes before the first change. The member is added last, when its daemon already
 //! runs, so a host that fails to start leaves nothing behind in the cluster.
 
-pub(super) mod authority;
+pub(crate) mod authority;
 pub(super) mod enroll;
 pub(super) mod member;
 mod progress;

@@ -1,12 +1,14 @@
 //! What `join` prints at the end.
 
 use cluster_core::model::cluster::check::REPOSITORY;
+use cluster_core::model::cluster::endpoint::ENDPOINT;
 use cluster_proto::v1;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
 use serde_json::json;
 
 use super::member::lacks_sync_standby;
 use crate::client::Client;
+use crate::commands::install::host::pgbouncer::check_version;
 use crate::commands::install::host::{Existing, config_path};
 use crate::commands::install::init::{connection_string, servers};
 use crate::commands::install::invite::redundancy_warning;
@@ -37,10 +39,11 @@ pub(super) async fn joined(
     let mut password_file = None;
     if let Some(postgres) = postgres {
         password_file = postgres.app_password_file;
-    } else if let Some(login) = Box::pin(application_login(client)).await {
-        dsn.push_str(&login);
+    } else if let Some((database, user)) = Box::pin(application_login(client)).await {
+        (dsn.database, dsn.user) = (database, Some(user));
         password_file = Some(config_path("app-password"));
     }
+    let dsn = dsn.libpq();
     let password_file = password_file.map(|path| path.display().to_string());
     let password = password_file.as_ref().map_or_else(String::new, |path| {
         format!("\nThe initial password is in {path} on each database host.\n")
@@ -68,7 +71,7 @@ pub(super) async fn joined(
 
 /// A witness is not configured with the application's database and role, so it asks a member. The
 /// connection string is valid without them.
-async fn application_login(client: &Client) -> Option<String> {
+async fn application_login(client: &Client) -> Option<(String, String)> {
     let message = v1::EnrollRequest {
         dry_run: true,
         ..v1::EnrollRequest::default()
@@ -76,8 +79,7 @@ async fn application_login(client: &Client) -> Option<String> {
     let call =
         |channel, request| async move { EnrollmentClient::new(channel).enroll(request).await };
     let database = client.change_on(None, message, call).await.ok()?.database?;
-    let user = database.app?.name;
-    Some(format!(" dbname={} user={user}", database.app_database))
+    Some((database.app_database, database.app?.name))
 }
 
 /// The reasons why the cluster would not survive the loss of a host.
@@ -91,6 +93,17 @@ pub(super) fn warnings(status: &v1::Status, name: &str) -> Vec<String> {
     }
     if lacks_sync_standby(status) {
         warnings.push("no standby is synchronous; see `clusterctl status`".to_owned());
+    }
+    if status
+        .checks
+        .iter()
+        .any(|check| check.member == name && check.name == ENDPOINT)
+        && let Err(error) = check_version()
+    {
+        warnings.push(format!(
+            "{name} cannot serve the endpoint yet: {}",
+            error.message
+        ));
     }
     // A mount, or credentials that the others have in their config files, cannot be inherited.
     let mut failed = status.failed_checks();

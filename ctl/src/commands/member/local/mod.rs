@@ -2,6 +2,7 @@
 
 mod daemon;
 pub mod logs;
+pub mod probe;
 
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn run(global: &Global, local: &Local) -> Result<(), CliError> {
     let command = &local.command;
+    if let LocalCommand::Probe(args) = command {
+        return probe::run(args).await;
+    }
     // Check this first: restarting the unit must not depend on a reachable cluster.
     if let LocalCommand::Leave(Leave {
         unit: Some(unit), ..
@@ -69,6 +73,7 @@ async fn send(context: &Context, command: &LocalCommand) -> Result<(), CliError>
     match command {
         LocalCommand::Leave(args) => leave(context, args).await,
         LocalCommand::MayRestart => may_restart(context).await,
+        LocalCommand::Probe(args) => probe::run(args).await,
         LocalCommand::LogLevel(args) => {
             let message = v1::SetLogLevelRequest {
                 level: args.level.clone(),

@@ -7,6 +7,7 @@ use crate::decide::limitations::Limitations;
 use crate::model::cluster::check::{
     DATA_INTEGRITY, DATA_VOLUME, PROMOTABLE, Problem, STATE_VOLUME, is_advisory,
 };
+use crate::model::cluster::endpoint::ENDPOINT_VIP;
 use crate::model::cluster::host::{HOST_DIFFERENCES, POSTGRES_VERSION};
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
@@ -60,6 +61,18 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
         if has_primary {
             of_cluster.extend(synchronous(view).map(|found| ("synchronous-standbys", found)));
             of_cluster.push(("failover", failover(view)));
+            if view
+                .state
+                .settings
+                .endpoint
+                .as_ref()
+                .is_some_and(|it| it.vip.is_some())
+            {
+                of_cluster.push((
+                    ENDPOINT_VIP,
+                    vip_problem(view).map_or(Outcome::Passed, Outcome::Failed),
+                ));
+            }
         }
     }
     let check = |member: Option<&MemberName>, (name, outcome): (&str, Outcome)| Check {
@@ -86,6 +99,38 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
 fn reachable<'a>(view: &ClusterView<'a>, name: &MemberName) -> Option<&'a MemberReport> {
     let seen = view.reports.get(name)?;
     (seen.age <= view.times.lease).then_some(&seen.report)
+}
+
+/// Why the endpoint's virtual IP address is not held by exactly one reachable member.
+pub fn vip_problem(view: &ClusterView) -> Option<Problem> {
+    let settings = &view.state.settings;
+    let vip = settings
+        .endpoint
+        .as_ref()?
+        .vip
+        .filter(|_| settings.standby_cluster.is_none())?;
+    let holds = |name: &&MemberName| {
+        let endpoint = reachable(view, name).and_then(|report| report.health.endpoint.as_ref());
+        endpoint.is_some_and(|endpoint| endpoint.holds_vip)
+    };
+    let holders: Vec<&str> = view
+        .state
+        .members
+        .keys()
+        .filter(holds)
+        .map(MemberName::as_str)
+        .collect();
+    match holders[..] {
+        [_] => None,
+        [] => Some(problem(
+            format!("no reachable member holds {vip}"),
+            "see `clusterctl endpoint status`, and `journalctl -u clusterd-vip` on the database hosts",
+        )),
+        _ => Some(problem(
+            format!("{} all hold {vip}", holders.join(", ")),
+            "allow VRRP (IP protocol 112) between the database hosts, and stop any other program that assigns this address",
+        )),
+    }
 }
 
 /// A member in maintenance is expected to be down.

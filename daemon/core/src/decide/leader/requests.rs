@@ -278,7 +278,13 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             Reason::Switchover(format!("to {to}: primary drained, revoking its epoch")),
         );
     }
-    if is_overdue(view, request) {
+    // The primary limits its wait for pooled transactions by itself.
+    let poolers = view
+        .reports
+        .get(&epoch_state.holder)
+        .and_then(|seen| seen.report.health.poolers.as_ref());
+    let waited = Duration::from_millis(poolers.map_or(0, |poolers| poolers.waited_ms));
+    if view.request_ages.get(&request.id) > Some(&STEP_LIMIT.saturating_add(waited)) {
         return fail(request, "the primary did not drain in time".to_owned());
     }
     // Not `Wait`: the next rules must still be able to detect a lost primary.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::access::AccessChange;
+use super::endpoint::Endpoint;
 use super::recovery::RecoverySetting;
 use super::recurrence::Recurrence;
 use super::{MemberSettings, Mode, Settings};
@@ -109,6 +110,9 @@ pub struct SettingsChange {
     /// See [`Settings::member_slots_ttl_ms`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member_slots_ttl_ms: Option<u64>,
+    /// See [`Settings::endpoint`]. `Some(None)` disables it.
+    #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<Option<Endpoint>>,
 }
 
 impl SettingsChange {
@@ -140,6 +144,9 @@ impl SettingsChange {
         next.accept_other_collations = accepts.unwrap_or(next.accept_other_collations);
         if let Some(remote) = &self.standby_cluster {
             next.standby_cluster = remote.clone();
+        }
+        if let Some(endpoint) = &self.endpoint {
+            next.endpoint = endpoint.clone();
         }
         if let Some(schedule) = &self.backup_schedule {
             next.backup_schedule = schedule.clone();

@@ -75,6 +75,10 @@ impl Settings {
     pub fn durability_warnings(&self, next: &Settings) -> Vec<String> {
         let backups = self.recovery.backup_setup();
         let mut warnings = backups.warnings(&next.recovery.backup_setup());
+        warnings.extend(super::endpoint::Endpoint::warning(
+            self.endpoint.as_ref(),
+            next.endpoint.as_ref(),
+        ));
         match (self.mode, next.mode) {
             (Mode::Sync | Mode::Strict, Mode::Async) => warnings.push(
                 "mode async: commits no longer wait for a standby, so a failover may lose \

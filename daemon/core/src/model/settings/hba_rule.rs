@@ -30,7 +30,7 @@ pub enum Name {
 
 /// The address field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Address {
+pub(super) enum Address {
     /// The keyword `all`, or a `local` line.
     All,
     Network(IpNet),
@@ -50,7 +50,7 @@ pub struct Rule {
     /// The user field.
     pub users: Vec<Name>,
     /// `None` if it has a form that is not understood here.
-    address: Option<Address>,
+    pub(super) address: Option<Address>,
     /// The authentication method, followed by its options.
     pub method: Vec<String>,
 }

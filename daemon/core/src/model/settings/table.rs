@@ -10,8 +10,9 @@ use super::descriptor::{Descriptor, Listed};
 use super::recovery::{MAX_INCREMENTALS, RecoverySetting};
 use super::repository::BackupSetup;
 use super::value::{
-    BOOLEAN, CORRUPTION_POLICY, COUNT, DESTINATION, DRILL_FAULT, DURATION, InvalidValue, MODE,
-    OBJECTIVE, PRESET, RATE, RECIPIENTS, REMOTE_PRIMARY, SCHEDULE, SIZE, STORES, VERIFY_LEVEL,
+    BOOLEAN, CORRUPTION_POLICY, COUNT, DESTINATION, DRILL_FAULT, DURATION, ENDPOINT, InvalidValue,
+    MODE, OBJECTIVE, PRESET, RATE, RECIPIENTS, REMOTE_PRIMARY, SCHEDULE, SIZE, STORES,
+    VERIFY_LEVEL,
 };
 
 /// Builds a [`Descriptor`] from a key, a field of [`Settings`], a type and a description.
@@ -172,6 +173,10 @@ pub static SETTINGS: &[Descriptor] = &[
         "Whether a member whose collation library version differs from the primary's may be promoted. \
          Its text indexes may be corrupt.")
         .with_listing(Listed::LastIfChanged),
+    setting!("endpoint", endpoint, ENDPOINT,
+        "Whether every database host runs PgBouncer. The options are `vip`, `name`, `port`, `pool_size` \
+         and `wait`, as for `clusterctl endpoint enable`, which also verifies the result.")
+        .with_listing(Listed::LastIfChanged),
 ];
 
 /// The cluster-wide keys that contain a name or number, with their descriptions.
@@ -274,7 +279,7 @@ mod tests {
         drill_window_length=2h;backup_repository=s3://b/p aws_region=x;backup_recipients=age1a,age1b;\
         backup_copies=/srv/far,gs://b host_role;backup_stream_interval=250ms;\
         standby_cluster=db:5432;member_slots_ttl=1min;\
-        accept_other_collations=true";
+        accept_other_collations=true;endpoint=on vip=10.0.0.9 name=db";
 
     fn assign(settings: &Settings, key: &str, text: &str) -> Result<Settings, InvalidValue> {
         let mut change = SettingsChange::default();

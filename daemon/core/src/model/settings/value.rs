@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::Mode;
+use super::endpoint::{Endpoint, InvalidEndpoint};
 use super::recovery::VerifyLevel;
 use super::recurrence::{InvalidSchedule, Recurrence};
 use super::repository::{Destination, InvalidRepository, Store, recipient};
@@ -91,6 +92,9 @@ pub enum InvalidValue {
     /// Not a repository or a recipient.
     #[error(transparent)]
     Repository(#[from] InvalidRepository),
+    /// Not the options of an endpoint.
+    #[error(transparent)]
+    Endpoint(#[from] InvalidEndpoint),
 }
 
 /// A type of setting that is stored as `T`.
@@ -176,6 +180,20 @@ pub(super) const REMOTE_PRIMARY: Type<Option<RemotePrimary>> = Type {
     value: |remote| match remote {
         Some(remote) => Value::Text(remote.to_string()),
         None => Value::Unset,
+    },
+};
+
+pub(super) const ENDPOINT: Type<Option<Endpoint>> = Type {
+    name: "`on [OPTION=VALUE...]` or `off`",
+    suffix: "",
+    parse: |text| match units::boolean(text) {
+        Some(false) => Ok(None),
+        Some(true) | None => Ok(Some(text.parse()?)),
+    },
+    value: |endpoint| {
+        endpoint
+            .as_ref()
+            .map_or(Value::Off, |it| Value::Text(it.to_string()))
     },
 };
 

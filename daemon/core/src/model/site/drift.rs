@@ -65,7 +65,9 @@ impl Comparison<'_> {
         for (key, value) in &active.cluster {
             let theirs = passive.cluster.get(key).map(String::as_str);
             // The number of standbys is not comparable between modes.
-            if theirs != Some(value) && (theirs.is_some() || key.starts_with("slots.")) {
+            if theirs != Some(value)
+                && (theirs.is_some() || key.starts_with("slots.") || key == "endpoint")
+            {
                 let detail = self.values(Some(value), theirs);
                 all.push(difference(false, key, detail, self.set(key, value)));
             }

@@ -203,6 +203,13 @@ fn cluster_settings(state: &ClusterState) -> BTreeMap<String, String> {
     let slots = settings.slots.iter().filter(|it| Some(it.0) != own_slot);
     let slots = slots.map(|(name, slot)| (format!("slots.{name}"), slot.to_string()));
     let mut all: BTreeMap<String, String> = slots.collect();
+    // Each site has its own address.
+    all.extend(
+        settings
+            .endpoint
+            .iter()
+            .map(|_| ("endpoint".to_owned(), "on".to_owned())),
+    );
     all.insert("mode".to_owned(), settings.mode.as_str().to_owned());
     if settings.mode != Mode::Async {
         all.insert("sync_standbys".to_owned(), settings.k.to_string());

@@ -1,5 +1,6 @@
 //! Builds the replies of the admin service.
 
+use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::{CataloguedBackup, RequestId, RequestKind};
 use cluster_proto::v1;
@@ -7,9 +8,38 @@ use tonic::{Response, Status};
 
 use crate::ops::handle::{ClusterHandle, RequestProgress};
 use crate::peer::wire;
+use crate::status::model::LocalStatus;
+use crate::status::topology::{self, DsnRole};
 
 pub(super) fn changed(text: impl Into<String>) -> Response<v1::ChangeReply> {
     Response::new(v1::ChangeReply { text: text.into() })
+}
+
+pub(super) fn dsn(
+    status: &LocalStatus,
+    now: BootTime,
+    role: &str,
+) -> Result<Response<v1::Dsn>, Status> {
+    let role = match role {
+        "" | "any" => DsnRole::Any,
+        "primary" => DsnRole::Primary,
+        "replica" => DsnRole::Replica,
+        "endpoint" => DsnRole::Endpoint,
+        other => {
+            return Err(Status::invalid_argument(format!(
+                "role: invalid value `{other}`, expected any, primary, replica or endpoint"
+            )));
+        }
+    };
+    let dsn = topology::dsn(status, now, role).ok_or_else(|| match role {
+        DsnRole::Endpoint => Status::failed_precondition("the endpoint is not enabled"),
+        _ => Status::unavailable("no PostgreSQL server is available"),
+    })?;
+    Ok(Response::new(v1::Dsn {
+        dsn: dsn.libpq(),
+        servers: dsn.servers.iter().map(ToString::to_string).collect(),
+        epoch: status.state.epoch().0,
+    }))
 }
 
 pub(super) fn backup(backup: &CataloguedBackup) -> v1::Backup {
@@ -39,7 +69,7 @@ pub(super) async fn send_progress(
     mut progress: RequestProgress,
     sender: tokio::sync::mpsc::Sender<Result<v1::AskProgress, Status>>,
 ) {
-    let mut copying = None;
+    let (mut copying, mut sent) = (None, None);
     loop {
         let request = tokio::select! {
                     request = progress.next() => request,
@@ -53,7 +83,16 @@ pub(super) async fn send_progress(
             return;
         };
         let local_status = cluster.local_status();
-        let (step, text) = wire::step(&request.step);
+        let (step, mut text) = wire::step(&request.step);
+        let primary = local_status
+            .state
+            .granted()
+            .and_then(|it| local_status.reports.get(&it.holder));
+        let awaited =
+            primary.and_then(|seen| seen.report.health.poolers.as_ref()?.awaited.as_ref());
+        if let Some(awaited) = awaited.filter(|_| request.target().is_some()) {
+            text = format!("waiting for a pooled transaction ({awaited})");
+        }
         let target = request.target().or_else(|| kind.named_member());
         let busy = target.and_then(|name| {
             let report = local_status.reports.get(name).map(|seen| &*seen.report);
@@ -72,10 +111,12 @@ pub(super) async fn send_progress(
             survey: Vec::new(),
         };
         let has_ended = matches!(request.step, Step::Ended(_));
-        if sender.send(Ok(message)).await.is_err() || has_ended {
+        let is_reinit = matches!(kind, RequestKind::Reinit { .. });
+        let is_new = sent.replace(message.clone()).as_ref() != Some(&message);
+        if (is_new || is_reinit) && sender.send(Ok(message)).await.is_err() || has_ended {
             return;
         }
-        copying = matches!(kind, RequestKind::Reinit { .. }).then_some(request);
+        copying = (is_reinit || request.target().is_some()).then_some(request);
     }
 }
 

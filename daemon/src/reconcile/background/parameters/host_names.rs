@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use tokio::time::timeout;
 
 use crate::reconcile::background::BackgroundTasks;
-use crate::reconcile::other_members::member_addresses;
+use crate::reconcile::other_members::{member_addresses, pooler_hosts};
 
 use super::{paired_networks, role};
 
@@ -27,7 +27,9 @@ impl BackgroundTasks {
         let mut needs_reload = false;
         loop {
             let state = Arc::clone(&self.state.borrow_and_update().state);
-            let members = member_addresses(&self.me, &state).into_iter();
+            let members = member_addresses(&self.me, &state)
+                .into_iter()
+                .chain(pooler_hosts(&state));
             let members: BTreeSet<String> = members.filter_map(|member| member.host_name).collect();
             let paired = paired_networks(&state).iter();
             let paired = paired.filter(|entry| entry.parse::<IpNet>().is_err());

@@ -1,0 +1,124 @@
+//! Arguments of `endpoint`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::ChangeArgs;
+use crate::units::parse_duration;
+
+/// Arguments of `endpoint`.
+#[derive(Clone, Debug, Args)]
+pub struct Endpoint {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: EndpointCommand,
+}
+
+/// Subcommands of `endpoint`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum EndpointCommand {
+    /// Run PgBouncer on every database host, or change its options
+    Enable(EnableEndpoint),
+    /// Show each host's pooler and the connection strings (exit code 8: a pooler or the VIP is broken)
+    Status,
+    /// Stop the poolers on the database hosts, and release the virtual IP address
+    Disable(DisableEndpoint),
+    /// Create the string with which an application host attaches
+    Invite(InviteHost),
+    /// Run PgBouncer on this application host, or change its passwords and options
+    Attach(Attach),
+    /// Stop and remove the PgBouncer on this application host
+    Detach(Detach),
+    /// Carry out the daemon's request on stdin; run by clusterd-endpoint.socket
+    #[command(hide = true)]
+    Apply,
+    /// Check whether this host may have the VIP; run by clusterd-vip.service
+    #[command(hide = true)]
+    Check {
+        /// The VIP
+        vip: IpAddr,
+        /// The daemon's HTTP address
+        daemon: SocketAddr,
+    },
+    /// Run an application host's PgBouncer; run by clusterd-attach.service
+    #[command(hide = true)]
+    Serve,
+}
+
+/// Arguments of `endpoint enable`.
+#[derive(Clone, Debug, Args)]
+pub struct EnableEndpoint {
+    /// Have keepalived assign this unused address to one of the database hosts
+    #[arg(long, value_name = "ADDRESS")]
+    pub vip: Option<String>,
+    /// Release the virtual IP address
+    #[arg(long, conflicts_with = "vip")]
+    pub no_vip: bool,
+    /// Put this DNS name, or a load balancer's address, in the certificates; repeatable
+    #[arg(long, value_name = "DNSNAME")]
+    pub name: Vec<String>,
+    /// Listen on this port (default: 6432)
+    #[arg(long, value_name = "PORT")]
+    pub port: Option<String>,
+    /// Let each pooler open this many connections to a database (default: a share of max_connections)
+    #[arg(long, value_name = "NUMBER")]
+    pub pool_size: Option<String>,
+    /// Let a switchover or restart wait this long for pooled transactions (default: 45s)
+    #[arg(long, value_name = "TIME")]
+    pub wait: Option<String>,
+    /// Wait this long for the poolers
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub timeout: Duration,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `endpoint disable`.
+#[derive(Clone, Debug, Args)]
+pub struct DisableEndpoint {
+    /// Wait this long for the poolers to stop
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub timeout: Duration,
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+}
+
+/// Arguments of `endpoint invite`.
+#[derive(Clone, Debug, Args)]
+pub struct InviteHost {
+    /// The name of the application; its token is named endpoint-NAME
+    pub name: String,
+}
+
+/// Arguments of `endpoint attach`.
+#[derive(Clone, Debug, Args)]
+pub struct Attach {
+    /// The output of `endpoint invite`, or - to read it from stdin; needed only the first time
+    #[arg(value_name = "STRING")]
+    pub string: Option<String>,
+    /// Admit the roles in this password file (HOST:PORT:DATABASE:ROLE:PASSWORD); needed the first time
+    #[arg(long, value_name = "FILE")]
+    pub passfile: Option<PathBuf>,
+    /// Listen on this port of 127.0.0.1 (default: 6432)
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
+    pub port: Option<u16>,
+    /// Open at most this many connections to a database (default: 20)
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
+    pub pool_size: Option<u16>,
+    /// Check this host and the string without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// Arguments of `endpoint detach`.
+#[derive(Clone, Debug, Args)]
+pub struct Detach {
+    /// Show what would happen without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+}

@@ -1,0 +1,153 @@
+//! `endpoint apply`: starts and stops the endpoint's units as root, at the daemon's request.
+
+use std::fs::OpenOptions;
+use std::io::{self, Read as _};
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use cluster_pooler::services::{self, DIRECTORY, Reply, Request, Vip};
+use clusterd_guard::links;
+use clusterd_guard::privileges::Account;
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+
+use super::keepalived;
+use crate::commands::install::host::systemd::{self, POOLER, VIP, systemctl};
+use crate::commands::install::host::{files, pgbouncer, process, refused};
+use crate::exit::{CliError, ExitKind};
+
+const LOCK: &str = "/run/clusterd-endpoint.lock";
+const VIP_CONFIG: &str = "/run/clusterd-vip.conf";
+const VIP_ENVIRONMENT: &str = "/run/clusterd-vip.env";
+/// The user that the pooler's unit names.
+const DEFAULT_USER: &str = "postgres";
+const MAX_REQUEST_BYTES: u64 = 64 * 1024;
+
+/// Reads one request from the socket on stdin, and writes the reply to it.
+pub(super) fn run() -> Result<(), CliError> {
+    let reply: Reply = handle().map_err(|error| error.message);
+    serde_json::to_writer(io::stdout(), &reply).map_err(CliError::unexpected)
+}
+
+fn handle() -> Result<(), CliError> {
+    let user = std::env::var("CLUSTERD_OS_USER").unwrap_or_else(|_| DEFAULT_USER.to_owned());
+    let owner = Account::by_name(&user).map_err(CliError::unexpected)?;
+    let caller = getsockopt(&io::stdin(), PeerCredentials).map_err(CliError::unexpected)?;
+    if ![0, owner.uid.as_raw()].contains(&caller.uid()) {
+        return Err(refused(format!(
+            "only root and {user} may control the endpoint"
+        )));
+    }
+    let request = serde_json::from_reader(io::stdin().take(MAX_REQUEST_BYTES));
+    let request = request.map_err(CliError::unexpected)?;
+    // A request outlives the daemon that sent it, and must not undo that of the next daemon.
+    let lock = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(LOCK);
+    let _lock = lock
+        .and_then(|file| file.lock().map(|()| file))
+        .map_err(|cause| files::error("lock", Path::new(LOCK), cause))?;
+    match request {
+        Request::Check { port, vip } => {
+            check(vip)?;
+            // A running pooler is replaced by the next one.
+            if !Path::new(DIRECTORY)
+                .join(format!(".s.PGSQL.{port}"))
+                .exists()
+            {
+                pgbouncer::check_port(port)?;
+            }
+            let created = links::create_directory(Path::new(DIRECTORY), 0o700, Some(&owner));
+            created.map_err(|cause| files::error("create", Path::new(DIRECTORY), cause))
+        }
+        Request::Run { port, vip } => {
+            start_pooler(port, &user)?;
+            match vip {
+                Some(vip) => start_vip(&vip),
+                None => stop(VIP),
+            }
+        }
+        Request::Stop => {
+            // Clients that await a reply are reset only while this host still has the address.
+            stop(POOLER)?;
+            stop(VIP)?;
+            // These are in a directory of another user, so that user removes them.
+            let mut remove = process::command_as(&user, "find")?;
+            process::run(remove.args([DIRECTORY, "-mindepth", "1", "-delete"])).map(drop)
+        }
+    }
+}
+
+fn check(vip: Option<IpAddr>) -> Result<(), CliError> {
+    pgbouncer::check_version()?;
+    vip.map_or(Ok(()), check_vip)
+}
+
+fn check_vip(vip: IpAddr) -> Result<(), CliError> {
+    if process::finish(process::command("keepalived").arg("--version")).is_err() {
+        return Err(refused(
+            "a VIP requires keepalived, which is not installed (`apt-get install keepalived`)",
+        ));
+    }
+    let interfaces = services::interfaces().map_err(CliError::unexpected)?;
+    keepalived::interface(&interfaces, vip).map(drop)
+}
+
+fn start_pooler(port: u16, user: &str) -> Result<(), CliError> {
+    if systemd::is_active(POOLER)? {
+        return Ok(());
+    }
+    check(None)?;
+    pgbouncer::retire_unused_service()?;
+    // PgBouncer would start even if it could bind only some addresses.
+    if systemd::property(POOLER, "MainPID")? == "0" {
+        pgbouncer::check_port(port)?;
+    }
+    if user != DEFAULT_USER {
+        systemd::install_drop_in(
+            &systemd::runtime_drop_in(POOLER),
+            &format!("[Service]\nUser={user}\n"),
+        )?;
+    }
+    start("start", POOLER)
+}
+
+fn start_vip(vip: &Vip) -> Result<(), CliError> {
+    check_vip(vip.address)?;
+    let interfaces = services::interfaces().map_err(CliError::unexpected)?;
+    let clusterctl = systemd::binary_dir()?.join("clusterctl");
+    let [config, environment] = keepalived::files(&interfaces, vip, &clusterctl)?;
+    let is_current = |path: &str, text: &str| {
+        files::read(Path::new(path)).map(|old| old.as_deref() == Some(text))
+    };
+    if !is_current(VIP_ENVIRONMENT, &environment)? {
+        stop(VIP)?;
+        files::write(Path::new(VIP_ENVIRONMENT), &environment, 0o644)?;
+    }
+    if is_current(VIP_CONFIG, &config)? {
+        return start("start", VIP);
+    }
+    files::write(Path::new(VIP_CONFIG), &config, 0o644)?;
+    start("reload-or-restart", VIP)
+}
+
+fn start(verb: &str, unit: &str) -> Result<(), CliError> {
+    systemctl(&[verb, unit]).map(drop).map_err(|error| {
+        let cause = match systemd::property(unit, "LoadState").as_deref() {
+            Ok("loaded") => systemd::journal_of(&[unit], 4),
+            _ => error.message,
+        };
+        CliError::new(ExitKind::Failed, format!("could not start {unit}: {cause}"))
+    })
+}
+
+fn stop(unit: &str) -> Result<(), CliError> {
+    if systemd::property(unit, "ActiveState")? != "inactive" {
+        systemctl(&["stop", unit])?;
+        // A pooler is killed if a transaction outlasts its stop, which is no failure.
+        process::finish(process::command("systemctl").args(["reset-failed", unit]))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,235 @@
+//! `endpoint enable`, `disable` and `status`.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use cluster_core::model::cluster::dsn::{Dsn, Target};
+use cluster_core::model::settings::endpoint::{Endpoint, InvalidEndpoint};
+use cluster_proto::v1::{self, poolers_client::PoolersClient};
+use tokio::time::Instant;
+
+use crate::cli::ChangeArgs;
+use crate::cli::endpoint::{DisableEndpoint, EnableEndpoint};
+use crate::client::Client;
+use crate::client::follow::{Deadline, Progress, follow};
+use crate::commands::request::requester;
+use crate::commands::{Context, settings};
+use crate::exit::{CliError, ExitKind};
+use crate::output::{Paint, Report, confirm};
+
+/// A member retries by itself, and its report may describe the previous options.
+const FAILURE_LIMIT: Duration = Duration::from_secs(12);
+/// After this time, the command says what it is waiting for.
+const QUIET_LIMIT: Duration = Duration::from_secs(5);
+
+pub(super) async fn fetch(client: &Client) -> Result<v1::EndpointStatus, CliError> {
+    let call = |channel| async move {
+        PoolersClient::new(channel)
+            .get_endpoint(v1::GetEndpointRequest {})
+            .await
+    };
+    Box::pin(client.read_on(call)).await
+}
+
+pub(super) async fn status(context: &Context) -> Result<(), CliError> {
+    let status = fetch(&context.client).await?;
+    context.write(&render(&status, context.paint))?;
+    match unmet(&status).filter(|_| status.setting.is_some()) {
+        Some(text) => Err(CliError::new(ExitKind::NotReady, text)),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn enable(context: &Context, args: &EnableEndpoint) -> Result<(), CliError> {
+    let usage = |error: InvalidEndpoint| CliError::new(ExitKind::Usage, error.to_string());
+    // An invalid option is reported whatever the state of the cluster.
+    with_options(Endpoint::default(), args).map_err(usage)?;
+    let current = fetch(&context.client).await?.setting.unwrap_or_default();
+    let endpoint = current
+        .parse()
+        .and_then(|current| with_options(current, args));
+    let value = endpoint.map_err(usage)?.to_string();
+    change(
+        context,
+        "endpoint enable",
+        Some(value),
+        &args.change,
+        args.timeout,
+    )
+    .await
+}
+
+pub(super) async fn disable(context: &Context, args: &DisableEndpoint) -> Result<(), CliError> {
+    change(
+        context,
+        "endpoint disable",
+        None,
+        &args.change,
+        args.timeout,
+    )
+    .await
+}
+
+/// An option that is not given keeps its value.
+fn with_options(
+    mut endpoint: Endpoint,
+    args: &EnableEndpoint,
+) -> Result<Endpoint, InvalidEndpoint> {
+    if args.no_vip {
+        endpoint.vip = None;
+    }
+    if !args.name.is_empty() {
+        endpoint.names.clear();
+    }
+    let single = [
+        ("vip", &args.vip),
+        ("port", &args.port),
+        ("pool_size", &args.pool_size),
+        ("wait", &args.wait),
+    ];
+    let single = single
+        .into_iter()
+        .filter_map(|(option, value)| Some((option, value.as_ref()?)));
+    for (option, value) in single.chain(args.name.iter().map(|name| ("name", name))) {
+        endpoint.set(option, value.trim())?;
+    }
+    Ok(endpoint)
+}
+
+/// Has every member check the new value, sets it, and waits until it is in effect.
+async fn change(
+    context: &Context,
+    command: &str,
+    value: Option<String>,
+    change: &ChangeArgs,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let request = |dry_run| v1::ChangeSettingsRequest {
+        assignments: vec![v1::Assignment {
+            key: "endpoint".to_owned(),
+            value: value.clone().unwrap_or_else(|| "off".to_owned()),
+            ..v1::Assignment::default()
+        }],
+        by: requester(change.reason.as_deref()),
+        dry_run,
+        ..v1::ChangeSettingsRequest::default()
+    };
+    let preview = settings::send(context, request(true)).await?;
+    if change.dry_run {
+        return context.write(&settings::changed(&preview, true));
+    }
+    for note in &preview.notes {
+        eprintln!("clusterctl: {note}");
+    }
+    for warning in &preview.lowers {
+        warn_or_ask(context.global.yes, command, warning)?;
+    }
+    if !preview.changes.is_empty() {
+        settings::send(context, request(false)).await?;
+    }
+    let began = Instant::now();
+    let poll = async || {
+        let status = fetch(&context.client).await?;
+        let has_failed = status.members.iter().any(|member| member.problem.is_some());
+        match unmet(&status) {
+            _ if status.setting != value => Ok(Progress::Stale),
+            None => Ok(Progress::Done(status)),
+            Some(text) if has_failed && value.is_some() && began.elapsed() > FAILURE_LIMIT => {
+                let text =
+                    format!("the endpoint is enabled, but does not work on every host: {text}");
+                Err(CliError::new(ExitKind::Failed, text))
+            }
+            Some(text) if began.elapsed() > QUIET_LIMIT => {
+                Ok(Progress::Stage(format!("waiting for {text}")))
+            }
+            Some(text) => Ok(Progress::Waiting(text)),
+        }
+    };
+    let unfinished = |last: &str| format!("the setting is changed, but not in effect: {last}");
+    let status = Box::pin(follow(Deadline::after(timeout), poll, unfinished)).await?;
+    context.write(&render(&status, context.paint))
+}
+
+/// With `--yes`, the consequence is still shown.
+pub(super) fn warn_or_ask(yes: bool, command: &str, consequence: &str) -> Result<(), CliError> {
+    if yes {
+        eprintln!("clusterctl: warning: {consequence}");
+        return Ok(());
+    }
+    if let Err(error) = confirm::require_terminal(false, command) {
+        return Err(CliError::new(
+            error.kind,
+            format!("{} ({consequence})", error.message),
+        ));
+    }
+    confirm::prompt(&format!("Warning: {consequence}."))
+}
+
+/// What keeps the setting from being in effect.
+fn unmet(status: &v1::EndpointStatus) -> Option<String> {
+    let members = status.members.iter();
+    let members = members
+        .filter(|member| !["serving", "standing by", "off"].contains(&member.state.as_str()));
+    let describe = |member: &v1::EndpointMember| {
+        format!(
+            "{}: {}",
+            member.member,
+            member.problem.as_ref().unwrap_or(&member.state)
+        )
+    };
+    let all: Vec<String> = members
+        .map(describe)
+        .chain(status.vip_problem.iter().map(|it| format!("the VIP: {it}")))
+        .collect();
+    (!all.is_empty()).then(|| all.join("\n"))
+}
+
+/// The three forms of a connection string, for people.
+pub(super) fn connection_strings(dsn: &Dsn) -> String {
+    format!(
+        "Connection strings (`clusterctl dsn --help` shows how to name a database and a role):\n\
+         \x20 libpq  {}\n  URL    {}\n  JDBC   {}\n",
+        dsn.libpq(),
+        dsn.url(),
+        dsn.jdbc()
+    )
+}
+
+fn render(status: &v1::EndpointStatus, paint: Paint) -> Report {
+    let row = |member: &v1::EndpointMember| {
+        let vip = if member.holds_vip { "yes" } else { "" };
+        vec![
+            member.member.clone(),
+            member.state.clone(),
+            vip.to_owned(),
+            member.clients.to_string(),
+        ]
+    };
+    let rows = status.members.iter().map(row).collect();
+    let names = ["Member", "State", "VIP", "Clients"];
+    let mut report = Report::listing("", &names, rows, serde_json::json!(status), paint);
+    let text = &mut report.human;
+    match &status.setting {
+        Some(setting) => text.insert_str(0, &format!("Endpoint: {setting}\n")),
+        None => *text = "The endpoint is off on the database hosts.\n".to_owned(),
+    }
+    for name in &status.attached {
+        let _ = writeln!(text, "Attached: {}", crate::terminal::escape(name));
+    }
+    for note in &status.notes {
+        let _ = writeln!(text, "Note: {}", crate::terminal::escape(note));
+    }
+    let servers: Vec<_> = status
+        .servers
+        .iter()
+        .filter_map(|it| it.parse().ok())
+        .collect();
+    if !servers.is_empty() {
+        let _ = write!(
+            text,
+            "\n{}",
+            connection_strings(&Dsn::new(servers, Target::Pooler))
+        );
+    }
+    report
+}

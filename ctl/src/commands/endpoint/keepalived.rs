@@ -1,0 +1,182 @@
+//! keepalived's configuration for the endpoint's virtual IP address, and the check that it runs.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use cluster_pooler::services::{self, Vip};
+use ipnet::IpNet;
+
+use crate::cli::Probe;
+use crate::client::follow::Deadline;
+use crate::commands::install::host::refused;
+use crate::commands::install::host::systemd::{POOLER, systemctl};
+use crate::commands::member::local::probe;
+use crate::exit::CliError;
+
+/// A restart of clusterd or PgBouncer takes less time, and must not move the address.
+const PATIENCE: Duration = Duration::from_millis(3500);
+
+/// This host's interfaces with their addresses.
+pub(super) type Interfaces = [(String, IpNet)];
+
+/// Fails if this host must not have the address. Its pooler is then stopped first: clients that await
+/// a reply would never learn that the address has moved.
+pub(super) async fn check(vip: IpAddr, daemon: SocketAddr) -> Result<(), CliError> {
+    let request = Probe {
+        path: "/endpoint".to_owned(),
+        address: daemon.to_string(),
+    };
+    let deadline = Deadline::after(PATIENCE);
+    loop {
+        let Err(failure) = probe::run(&request).await else {
+            return Ok(());
+        };
+        let interfaces = services::interfaces().map_err(CliError::unexpected)?;
+        if !interfaces.iter().any(|(_, network)| network.addr() == vip) {
+            return Err(failure);
+        }
+        if !deadline.pause().await {
+            // The stop prevents a restart, and the signal does not wait for a transaction.
+            let _ = systemctl(&["stop", "--no-block", POOLER]);
+            let _ = systemctl(&["kill", "--signal=KILL", POOLER]);
+            let _ = systemctl(&["stop", POOLER]);
+            return Err(failure);
+        }
+    }
+}
+
+/// The interface with the most specific network that contains `address`.
+fn towards(interfaces: &Interfaces, address: IpAddr) -> Option<&(String, IpNet)> {
+    let is_usable = |(name, network): &&(String, IpNet)| {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        network.contains(&address)
+            && network.prefix_len() < network.max_prefix_len()
+            && name.chars().all(is_plain)
+    };
+    interfaces
+        .iter()
+        .filter(is_usable)
+        .max_by_key(|(_, network)| network.prefix_len())
+}
+
+/// The interface that gets the virtual IP address.
+pub(super) fn interface(interfaces: &Interfaces, vip: IpAddr) -> Result<&str, CliError> {
+    match towards(interfaces, vip) {
+        Some((_, network))
+            if [network.addr(), network.network(), network.broadcast()].contains(&vip) =>
+        {
+            Err(refused(format!(
+                "{vip} is this host's own address, or is reserved in {}",
+                network.trunc()
+            )))
+        }
+        Some((name, _)) => Ok(name),
+        None => Err(refused(format!(
+            "this host has no interface in the network of {vip}; the database hosts must share that network, \
+             or else use a load balancer and --name"
+        ))),
+    }
+}
+
+/// The configuration file, and the environment file with which the unit cleans up after a crash.
+pub(super) fn files(
+    interfaces: &Interfaces,
+    vip: &Vip,
+    clusterctl: &Path,
+) -> Result<[String; 2], CliError> {
+    let device = interface(interfaces, vip.address)?;
+    let shared = vip
+        .peers
+        .first()
+        .and_then(|peer| towards(interfaces, *peer));
+    let interface = shared.map_or(device, |(name, _)| name);
+    let router_id = match vip.address {
+        IpAddr::V4(address) => address.octets()[3],
+        IpAddr::V6(address) => address.octets()[15],
+    };
+    // With equal priorities, two hosts would take the address at the same moment.
+    let own = shared.map(|(_, network)| network.addr());
+    let rank = vip.peers.iter().filter(|peer| Some(**peer) < own).count();
+    let priority = 250 - 240 * rank / (vip.peers.len() + 1);
+    let peers: String = vip
+        .peers
+        .iter()
+        .map(|peer| format!("        {peer}\n"))
+        .collect();
+    let peers = match peers.is_empty() {
+        true => peers,
+        false => format!("    unicast_peer {{\n{peers}    }}\n"),
+    };
+    let (address, probe, clusterctl) = (IpNet::from(vip.address), vip.probe, clusterctl.display());
+    let config = format!(
+        "# Written by clusterd. Edits are lost.
+global_defs {{
+    vrrp_version 3
+    enable_script_security
+    script_user root
+    vrrp_garp_master_refresh 10
+}}
+
+# keepalived would ignore a check whose program is missing, hence `env`.
+vrrp_script endpoint {{
+    script \"/usr/bin/env {clusterctl} endpoint check {} {probe}\"
+    interval 1
+    timeout 10
+    fall 1
+    rise 1
+    init_fail
+}}
+
+# Moving the address breaks its connections, so it stays where it is for as long as that works.
+vrrp_instance endpoint {{
+    interface {interface}
+    virtual_router_id {}
+    state BACKUP
+    nopreempt
+    priority {priority}
+    advert_int 0.4
+{peers}    track_script {{
+        endpoint
+    }}
+    virtual_ipaddress {{
+        {address} dev {device}
+    }}
+}}
+",
+        vip.address,
+        router_id.max(1)
+    );
+    Ok([config, format!("ADDRESS={address}\nDEVICE={device}\n")])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_and_the_advertisements_each_use_their_own_network() {
+        let all = [
+            ("eth0", "10.0.0.1/24"),
+            ("eth1", "10.1.0.1/16"),
+            ("eth1", "10.1.0.9/32"),
+        ];
+        let all = all.map(|(name, network)| (name.to_owned(), network.parse().unwrap()));
+        let vip = Vip {
+            address: "10.1.0.9".parse().unwrap(),
+            peers: vec!["10.0.0.2".parse().unwrap()],
+            probe: "127.0.0.1:8008".parse().unwrap(),
+        };
+        let [config, _] = files(&all, &vip, Path::new("/usr/bin/clusterctl")).unwrap();
+        assert!(
+            config.contains("interface eth0\n") && config.contains("10.1.0.9/32 dev eth1\n"),
+            "{config}"
+        );
+        for address in ["10.0.0.1", "10.0.0.0", "10.0.0.255", "10.2.0.9"] {
+            assert!(
+                interface(&all, address.parse().unwrap()).is_err(),
+                "{address}"
+            );
+        }
+    }
+}

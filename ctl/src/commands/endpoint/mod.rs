@@ -1,0 +1,35 @@
+//! `endpoint`: PgBouncer on the database hosts and on application hosts.
+
+mod apply;
+mod attach;
+mod attachment;
+mod cluster;
+mod discovery;
+mod keepalived;
+mod logins;
+mod serve;
+
+use super::Context;
+use crate::cli::Global;
+use crate::cli::endpoint::EndpointCommand;
+use crate::exit::CliError;
+
+/// Runs an `endpoint` subcommand.
+///
+/// # Errors
+/// The operator declines, a host is unsuitable, or the request is refused, fails or times out.
+pub async fn run(global: Global, command: &EndpointCommand) -> Result<(), CliError> {
+    // The commands for this host do not use the client's configuration.
+    let context = || Context::new(global.clone());
+    match command {
+        EndpointCommand::Enable(args) => Box::pin(cluster::enable(&context()?, args)).await,
+        EndpointCommand::Disable(args) => Box::pin(cluster::disable(&context()?, args)).await,
+        EndpointCommand::Status => Box::pin(cluster::status(&context()?)).await,
+        EndpointCommand::Invite(args) => Box::pin(attach::invite(&context()?, args)).await,
+        EndpointCommand::Attach(args) => Box::pin(attach::attach(&global, args)).await,
+        EndpointCommand::Detach(args) => attach::detach(&global, args),
+        EndpointCommand::Apply => apply::run(),
+        EndpointCommand::Check { vip, daemon } => Box::pin(keepalived::check(*vip, *daemon)).await,
+        EndpointCommand::Serve => Box::pin(serve::run()).await,
+    }
+}

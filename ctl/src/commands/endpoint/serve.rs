@@ -1,0 +1,99 @@
+//! `endpoint serve`: runs an application host's PgBouncer, and keeps it pointed at the primary.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cluster_pooler::config::MAIN_FILE;
+use cluster_pooler::console::Console;
+use cluster_pooler::driver::{Driver, DriverState, Files};
+use cluster_pooler::{publish, route};
+use cluster_proto::v1::PollPrimaryRequest;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::attachment::{self, CLUSTER_FILE, KnownCluster, OPTIONS_FILE, PoolerOptions, RUN_DIR};
+use super::discovery::Views;
+use crate::commands::install::host::{process, refused};
+use crate::exit::{CliError, ExitKind};
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns only with an error, after which systemd starts it again.
+pub(super) async fn run() -> Result<(), CliError> {
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .with_target(false)
+        .without_time()
+        .init();
+    let missing = || refused("this host is not attached (see `clusterctl endpoint attach`)");
+    let mut options: PoolerOptions = attachment::load(OPTIONS_FILE)?.ok_or_else(missing)?;
+    let known =
+        watch::Sender::new(attachment::load::<KnownCluster>(CLUSTER_FILE)?.ok_or_else(missing)?);
+    let (port, token, views) = (options.port, options.token.clone(), Views::default());
+    let (config, sources, answers) = (
+        watch::Sender::default(),
+        watch::Sender::default(),
+        watch::Sender::default(),
+    );
+    let (plans, states) = (watch::Sender::default(), watch::Sender::default());
+
+    let console = Console::over_socket(Path::new(RUN_DIR), port);
+    let driver = Driver::new(
+        console,
+        Files::Generated(RUN_DIR.into(), config.subscribe()),
+    );
+    // Hosts that were cloned from one image can have the same name.
+    let pooler = format!(
+        "{} #{:04x}",
+        cluster_host::system::host_name(),
+        rand::random::<u16>()
+    );
+    let poll = |holder, request| {
+        let (pooler, is_awaited) = (pooler.clone(), true);
+        views.poll(
+            holder,
+            PollPrimaryRequest {
+                pooler,
+                is_awaited,
+                ..request
+            },
+        )
+    };
+    let configure = async {
+        loop {
+            publish(&config, Some(options.pooler_config(port, &known.borrow())));
+            sleep(RELOAD_INTERVAL).await;
+            match attachment::load(OPTIONS_FILE) {
+                Ok(Some(current)) => options = current,
+                Ok(None) => {}
+                Err(error) => tracing::warn!(error = error.message, "could not reread the options"),
+            }
+        }
+    };
+    let (answered, planned, driven) = (answers.subscribe(), plans.subscribe(), states.subscribe());
+    let exit = tokio::select! {
+        exit = run_pgbouncer(driven) => exit,
+        () = Box::pin(configure) => unreachable!("the loop does not end"),
+        () = Box::pin(views.follow(&known, &token)) => "the members are no longer watched".to_owned(),
+        () = views.derive(&sources) => "the members are no longer watched".to_owned(),
+        () = Box::pin(route::follow(sources.subscribe(), answered, plans, poll)) => "the primary is no longer polled".to_owned(),
+        () = Box::pin(driver.run(planned, answers, states)) => "the primary is no longer polled".to_owned(),
+    };
+    Err(CliError::new(ExitKind::Failed, exit))
+}
+
+/// Starts PgBouncer once it has its files, and describes how it ended.
+async fn run_pgbouncer(mut states: watch::Receiver<DriverState>) -> String {
+    let _ = states.wait_for(|state| state.is_configured).await.map(drop);
+    let mut command = tokio::process::Command::from(process::command("pgbouncer"));
+    match command
+        .arg(Path::new(RUN_DIR).join(MAIN_FILE))
+        .kill_on_drop(true)
+        .status()
+        .await
+    {
+        Ok(status) => format!("PgBouncer has exited ({status})"),
+        Err(error) => format!("could not run PgBouncer: {error}"),
+    }
+}

@@ -1,0 +1,212 @@
+//! Generates PgBouncer's files.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::dsn::KEEPALIVES;
+use cluster_host::Secret;
+use cluster_proto::v1::PoolerProfile;
+
+/// The name of the file that PgBouncer is started with.
+pub const MAIN_FILE: &str = "pgbouncer.ini";
+/// The name of the file that records the primary's address, to detect a move across restarts.
+pub const ROUTE_FILE: &str = "primary.ini";
+/// An alias with its own pool, so that busy clients do not delay logins. No client may use it.
+pub const AUTH_DATABASE: &str = "clusterd_endpoint";
+/// The query with which a pooler on a database host finds a role's SCRAM secret.
+pub const AUTH_QUERY: &str = "SELECT * FROM clusterd_endpoint.login($1)";
+/// The server connections of [`AUTH_DATABASE`].
+const AUTH_POOL_SIZE: u32 = 2;
+
+const HEADER: &str = "; Written by clusterd. Edits are lost.";
+
+/// The settings that all generated poolers share.
+const COMMON: &str = "\
+pool_mode = transaction
+max_client_conn = 10000
+listen_backlog = 1024
+; The default of 15 s would outlast a failover.
+server_login_retry = 0.1
+server_connect_timeout = 5
+; Clients get an error if there is no primary for this long.
+query_wait_timeout = 60
+tcp_keepalive = 1
+tcp_keepidle = 10
+tcp_keepintvl = 2
+tcp_keepcnt = 5
+unix_socket_mode = 0700
+log_connections = 0
+log_disconnections = 0
+log_stats = 0
+";
+
+/// Where a pooler runs, which decides who may log in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Clients {
+    /// On an application host: these roles, with these passwords, from the host itself.
+    Local(Vec<(String, Secret)>),
+    /// On a database host: whoever the primary would admit.
+    Remote {
+        /// The role that runs [`AUTH_QUERY`], and its password.
+        auth_user: (String, Secret),
+        /// The certificate chain and the private key as PEM; `None` if PostgreSQL has no TLS.
+        certificate: Option<(String, Secret)>,
+        /// The number of this pooler.
+        peer_id: u16,
+        /// Every pooler by its number. A load balancer may send a cancel request to any of them.
+        peers: Vec<(u16, Address)>,
+    },
+}
+
+/// What a pooler's files are generated from, besides the primary's address and profile.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolerConfig {
+    /// The port to listen on.
+    pub port: u16,
+    /// The server connections for each database. Default: a share of the profile's.
+    pub pool_size: Option<u16>,
+    /// Who may log in.
+    pub clients: Clients,
+    /// The CAs against which the primary is verified, as PEM; `None` if it cannot be.
+    pub server_cas: Option<String>,
+}
+
+/// The file that routes every database that no other file lists.
+pub(crate) fn route_file(primary: &Address) -> String {
+    format!("{HEADER}\n[databases]\n* = {}\n", route(primary))
+}
+
+fn route(primary: &Address) -> String {
+    format!("host={} port={}", primary.host(), primary.port())
+}
+
+impl PoolerConfig {
+    /// The names and contents of the files in `directory`, the main one last. `None` if they need a
+    /// profile and there is none.
+    pub fn files(
+        &self,
+        directory: &Path,
+        primary: &Address,
+        profile: Option<&PoolerProfile>,
+    ) -> Option<Vec<(&'static str, String)>> {
+        let (dir, port) = (directory.display(), self.port);
+        // asyncpg sends the options of a URL that it does not know to the server.
+        let ignored = KEEPALIVES.map(|(name, _)| name).join(", ");
+        let mut main = format!(
+            "{HEADER}\n[pgbouncer]\n{COMMON}listen_port = {port}\n\
+             unix_socket_dir = {dir}\nauth_file = {dir}/userlist.txt\n\
+             ignore_startup_parameters = extra_float_digits, connect_timeout, {ignored}\n"
+        );
+        let (mut files, route) = (Vec::new(), route(primary));
+        match &self.server_cas {
+            Some(bundle) => {
+                let _ = writeln!(
+                    main,
+                    "server_tls_sslmode = verify-full\nserver_tls_ca_file = {dir}/ca.crt"
+                );
+                files.push(("ca.crt", bundle.clone()));
+            }
+            None => main += "server_tls_sslmode = prefer\nserver_tls_ca_file =\n",
+        }
+        let sizes = |limit: u32| {
+            // One role does not get all connections, so that another can always log in.
+            let of_role = limit - limit / 5;
+            format!("max_db_connections = {limit}\ndefault_pool_size = {of_role}\n")
+        };
+        match &self.clients {
+            Clients::Local(roles) => {
+                main += &sizes(self.pool_size?.into());
+                main += "listen_addr = 127.0.0.1\nauth_type = scram-sha-256\n";
+                let _ = writeln!(main, "\n[databases]\n* = {route}");
+                files.push(("userlist.txt", roles.iter().map(user_line).collect()));
+            }
+            Clients::Remote {
+                auth_user,
+                certificate,
+                peer_id,
+                peers,
+            } => {
+                let (profile, role) = (profile?, &auth_user.0);
+                let poolers = u32::try_from(peers.len().max(1)).unwrap_or(u32::MAX);
+                let share = (profile.connections / poolers).saturating_sub(AUTH_POOL_SIZE);
+                main += &sizes(self.pool_size.map_or(share.max(2), u32::from));
+                let _ = writeln!(
+                    main,
+                    "listen_addr = *\npeer_id = {peer_id}\nauth_type = hba\nauth_hba_file = {dir}/hba.conf\n\
+                     auth_user = {role}\nauth_dbname = {AUTH_DATABASE}\nauth_query = {AUTH_QUERY}"
+                );
+                match certificate {
+                    Some((chain, key)) => {
+                        let _ = writeln!(
+                            main,
+                            "client_tls_sslmode = prefer\nclient_tls_cert_file = {dir}/server.crt\n\
+                             client_tls_key_file = {dir}/server.key"
+                        );
+                        files.push(("server.crt", chain.clone()));
+                        files.push(("server.key", key.expose().to_owned()));
+                    }
+                    None => main += "client_tls_sslmode = disable\n",
+                }
+                // A database keeps its first `auth_user` until this line changes.
+                let _ = writeln!(
+                    main,
+                    "\n[databases]\n* = {route} auth_user={role}\n\
+                     {AUTH_DATABASE} = {route} dbname='{}' pool_size={AUTH_POOL_SIZE}\n\n[peers]",
+                    one_line(&profile.auth_database).replace('\'', "''"),
+                );
+                for (id, address) in peers {
+                    let _ = writeln!(
+                        main,
+                        "{id} = host={} port={}",
+                        address.host(),
+                        address.port()
+                    );
+                }
+                files.push(("userlist.txt", user_line(auth_user)));
+                files.push(("hba.conf", hba_file(role, &profile.hba)));
+            }
+        }
+        files.push((MAIN_FILE, main));
+        Some(files)
+    }
+}
+
+/// The first line admits the daemon's test query. Only its user can open the socket.
+fn hba_file(auth_user: &str, lines: &[String]) -> String {
+    let mut text = format!(
+        "local {AUTH_DATABASE} {auth_user} trust\nhost {AUTH_DATABASE} all all reject\n\
+         host all {auth_user} all reject\n"
+    );
+    for line in lines {
+        let _ = writeln!(text, "{}", one_line(line));
+    }
+    text
+}
+
+fn user_line((name, password): &(String, Secret)) -> String {
+    let [name, password] =
+        [name, password.expose()].map(|text| one_line(text).replace('"', "\"\""));
+    format!("\"{name}\" \"{password}\"\n")
+}
+
+fn one_line(text: &str) -> String {
+    text.replace(['\n', '\r'], " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_primary_has_no_brackets() {
+        let text = route_file(&"[fd00::1]:6000".parse().expect("an address"));
+        assert!(text.ends_with("\n* = host=fd00::1 port=6000\n"), "{text}");
+    }
+
+    #[test]
+    fn a_password_cannot_add_a_user() {
+        let line = user_line(&("a".to_owned(), Secret::new("x\"\n\"b\" \"y")));
+        assert_eq!(line, "\"a\" \"x\"\" \"\"b\"\" \"\"y\"\n");
+    }
+}

@@ -1,0 +1,289 @@
+//! A client for the PgBouncer admin console, which supports only the simple query protocol.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cluster_core::model::cluster::address::Address;
+use cluster_host::Secret;
+use futures_util::future::{Either, select};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
+
+use crate::config::AUTH_DATABASE;
+
+/// The console's database. On the socket, PgBouncer's own user needs no password for this role.
+const ADMIN: &str = "pgbouncer";
+
+/// A console command failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The connection or the command failed.
+    #[error("{}", cluster_host::error_chain(.0))]
+    Console(tokio_postgres::Error),
+    /// The command timed out.
+    #[error("no response within {0:?}")]
+    TimedOut(Duration),
+    /// With session pooling, clients keep their server connection until they disconnect.
+    #[error(
+        "pool_mode is session {of}: PAUSE would wait until all clients disconnect (use \
+         transaction or statement)"
+    )]
+    SessionPooling {
+        /// Where `pool_mode` is set: by default, for a database or for a user.
+        of: String,
+    },
+}
+
+/// How to log in to a PgBouncer.
+#[derive(Clone, Debug)]
+pub struct Console(Config);
+
+impl Console {
+    /// The console of a PgBouncer that an operator has configured.
+    pub fn over_tcp(address: &Address, user: &str, password: Option<&Secret>) -> Console {
+        let mut login = Config::new();
+        login.host(address.host()).port(address.port());
+        login.user(user).dbname(ADMIN);
+        if let Some(password) = password {
+            login.password(password.expose());
+        }
+        Console(login)
+    }
+
+    /// The console of a PgBouncer that runs as this process's user.
+    pub fn over_socket(directory: &Path, port: u16) -> Console {
+        let mut login = Config::new();
+        login.host_path(directory).port(port);
+        login.user(ADMIN).dbname(ADMIN);
+        Console(login)
+    }
+
+    /// The same login for an ordinary database.
+    #[must_use]
+    pub fn with_login(mut self, user: &str, database: &str) -> Console {
+        self.0.user(user).dbname(database);
+        self
+    }
+
+    /// Logs in.
+    ///
+    /// # Errors
+    /// PgBouncer is not running, or refuses the login.
+    pub async fn connect(&self) -> Result<Session, Error> {
+        let (client, connection) = self.0.connect(NoTls).await.map_err(Error::Console)?;
+        let driver = tokio::spawn(async move { drop(connection.await) });
+        Ok(Session { client, driver })
+    }
+
+    /// Runs `work` in a new session.
+    ///
+    /// # Errors
+    /// The login or the work fails, or both together take longer than `limit`.
+    pub async fn run<T>(
+        &self,
+        limit: Duration,
+        work: impl AsyncFnOnce(&Session) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let session = Box::pin(async { work(&self.connect().await?).await });
+        let result = timeout(limit, session).await;
+        result.unwrap_or(Err(Error::TimedOut(limit)))
+    }
+}
+
+/// A connection to PgBouncer. Dropping it disconnects, which does not end a pause.
+pub struct Session {
+    client: Client,
+    driver: JoinHandle<()>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}
+
+impl Session {
+    /// Holds new transactions, and returns once no server connection is in use.
+    ///
+    /// # Errors
+    /// The command fails.
+    pub async fn pause(&self) -> Result<(), Error> {
+        self.execute_once("PAUSE", "already suspended/paused")
+            .await
+            .map(drop)
+    }
+
+    /// Holds new transactions, without waiting for the running ones.
+    ///
+    /// PAUSE is answered only when those have ended, but a second one is refused at once. So the first
+    /// answer on two sessions shows that the pause is in effect.
+    pub(crate) async fn begin_pause(sessions: [Session; 2]) -> Result<(), Error> {
+        let [one, other] = sessions
+            .each_ref()
+            .map(|session| Box::pin(session.execute_once("PAUSE", "already suspended/paused")));
+        let (Either::Left((first, second)) | Either::Right((first, second))) =
+            select(one, other).await;
+        // If the first answer is no refusal, the other command must not arrive after a RESUME.
+        if first? {
+            second.await?;
+        }
+        Ok(())
+    }
+
+    /// Resumes the waiting clients on new server connections.
+    ///
+    /// # Errors
+    /// The command fails.
+    pub async fn resume(&self) -> Result<(), Error> {
+        self.execute_once("RESUME", "not paused").await.map(drop)
+    }
+
+    /// Whether all databases point directly at `primary`, with no load balancer in between.
+    ///
+    /// # Errors
+    /// The command fails.
+    pub async fn points_to(&self, primary: &Address) -> Result<bool, Error> {
+        let databases = self.databases().await?;
+        let is_primary = |row: &SimpleQueryRow| {
+            let port = primary.port().to_string();
+            row.get("host") == Some(primary.host()) && row.get("port") == Some(&port)
+        };
+        Ok(!databases.is_empty() && databases.iter().all(is_primary))
+    }
+
+    /// Fails if session pooling is in effect by default, for a database or for a user.
+    ///
+    /// # Errors
+    /// Also if a command fails.
+    pub async fn refuse_session_pooling(&self) -> Result<(), Error> {
+        let is_session = |mode: Option<&str>| mode == Some("session");
+        let refuse = |of: String| Err(Error::SessionPooling { of });
+        let config = self.rows("SHOW CONFIG").await?;
+        let mut modes = config
+            .iter()
+            .filter(|row| row.get("key") == Some("pool_mode"));
+        let default = modes.any(|row| is_session(row.get("value")));
+        let databases = self.databases().await?;
+        // The databases of a `*` entry are listed only while they have connections.
+        if default && databases.is_empty() {
+            return refuse("by default".to_owned());
+        }
+        for row in databases {
+            let own_mode = row.get("pool_mode").filter(|mode| !mode.is_empty());
+            if own_mode.map_or(default, |mode| is_session(Some(mode))) {
+                return refuse(format!(
+                    "for database {}",
+                    row.get("name").unwrap_or_default()
+                ));
+            }
+        }
+        for row in self.rows("SHOW USERS").await? {
+            if is_session(row.get("pool_mode")) {
+                return refuse(format!("for user {}", row.get("name").unwrap_or_default()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Disconnects the clients that use a server connection which a reload has made obsolete. They
+    /// would wait indefinitely for a silent host. Does nothing before PgBouncer 1.24.
+    pub(crate) async fn kill_stranded_clients(&self) -> Result<usize, Error> {
+        let mut servers = self.rows("SHOW SERVERS").await?;
+        servers.retain(|server| server.get("close_needed") == Some("1"));
+        if servers.is_empty() {
+            return Ok(0);
+        }
+        let mut killed = 0;
+        let clients = self.rows("SHOW CLIENTS").await?;
+        for client in &clients {
+            let is_linked = |server: &SimpleQueryRow| server.get("link") == client.get("ptr");
+            let id = client.try_get("id").ok().flatten();
+            if let Some(id) = id.filter(|_| servers.iter().any(is_linked)) {
+                let command = format!("KILL_CLIENT {id}");
+                killed += usize::from(self.execute_once(&command, "not found").await?);
+            }
+        }
+        // A client whose password is being looked up is not listed, and cannot be killed singly.
+        let is_lookup = |server: &SimpleQueryRow| {
+            server.get("database") == Some(AUTH_DATABASE)
+                && server.get("state") == Some("active")
+                && !clients.iter().any(|it| it.get("ptr") == server.get("link"))
+        };
+        if servers.iter().any(is_lookup) {
+            // KILL also pauses the database.
+            for command in ["KILL", "RESUME"] {
+                self.rows(&format!("{command} {AUTH_DATABASE}")).await?;
+            }
+        }
+        Ok(killed)
+    }
+
+    /// The process IDs of the server connections that are in use.
+    pub(crate) async fn backends(&self) -> Result<Vec<u32>, Error> {
+        let servers = self.rows("SHOW SERVERS").await?;
+        let active = servers
+            .iter()
+            .filter(|row| row.get("state") == Some("active"));
+        Ok(active
+            .filter_map(|row| row.get("remote_pid")?.parse().ok())
+            .collect())
+    }
+
+    /// The sum of these columns of `SHOW POOLS`, without the console's own pool.
+    pub(crate) async fn count(&self, columns: &[&str]) -> Result<u32, Error> {
+        let pools = self.rows("SHOW POOLS").await?;
+        let pools = pools
+            .iter()
+            .filter(|row| row.get("database") != Some(ADMIN));
+        let cells = pools.flat_map(|row| columns.iter().filter_map(|name| row.get(*name)));
+        Ok(cells.filter_map(|cell| cell.parse::<u32>().ok()).sum())
+    }
+
+    /// Whether a pause is in effect. Needs PgBouncer 1.19.
+    pub(crate) async fn is_paused(&self) -> Result<bool, Error> {
+        let rows = self.rows("SHOW STATE").await?;
+        Ok(rows
+            .iter()
+            .any(|row| row.get(0) == Some("paused") && row.get(1) == Some("yes")))
+    }
+
+    /// Completes when PgBouncer has closed the connection.
+    pub(crate) async fn closed(&mut self) {
+        if !self.driver.is_finished() {
+            let _ = (&mut self.driver).await;
+        }
+    }
+
+    /// Runs a command or a query.
+    ///
+    /// # Errors
+    /// It fails.
+    pub async fn rows(&self, command: &str) -> Result<Vec<SimpleQueryRow>, Error> {
+        let response = self.client.simple_query(command).await;
+        let rows = response.map_err(Error::Console)?.into_iter();
+        let rows = rows.filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        });
+        Ok(rows.collect())
+    }
+
+    async fn databases(&self) -> Result<Vec<SimpleQueryRow>, Error> {
+        let mut databases = self.rows("SHOW DATABASES").await?;
+        databases.retain(|row| row.get("name") != Some(ADMIN));
+        Ok(databases)
+    }
+
+    /// Runs a command. Returns false if its error message contains `already`: PgBouncer has one
+    /// SQLSTATE for all errors.
+    async fn execute_once(&self, command: &str, already: &str) -> Result<bool, Error> {
+        match self.client.batch_execute(command).await {
+            Ok(()) => Ok(true),
+            Err(error) => match error.as_db_error() {
+                Some(response) if response.message().contains(already) => Ok(false),
+                _ => Err(Error::Console(error)),
+            },
+        }
+    }
+}

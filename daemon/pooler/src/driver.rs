@@ -1,0 +1,301 @@
+//! Makes a PgBouncer follow a plan: writes its files, and reloads, pauses and resumes it.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster_core::model::cluster::address::Address;
+use cluster_host::atomic_file::{self, Options};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::config::{PoolerConfig, ROUTE_FILE, route_file};
+use crate::console::{self, Console, Session};
+use crate::publish;
+use crate::route::{Answer, Plan, Route};
+
+/// An operator's PgBouncer is resumed after this time in any case, because it may serve other clusters
+/// too. Longer than a switchover, but shorter than its default `query_wait_timeout`.
+pub const MAX_PAUSE: Duration = Duration::from_secs(30);
+const STEP_LIMIT: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The interval at which transactions are listed while clients are held.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(4);
+/// How long a step waits for server logins to finish.
+const LOGIN_LIMIT: Duration = Duration::from_millis(400);
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("could not write {}: {cause}", file.display())]
+    Write { file: PathBuf, cause: io::Error },
+    #[error("PgBouncer does not respond: {0}")]
+    Console(#[from] console::Error),
+    #[error("the primary has not supplied its access rules yet")]
+    NoProfile,
+}
+
+/// Who configures the pooler.
+pub enum Files {
+    /// An operator, whose configuration includes this file.
+    Included(PathBuf),
+    /// This driver, in this directory, once the channel has a value.
+    Generated(PathBuf, watch::Receiver<Option<PoolerConfig>>),
+}
+
+/// The result of the driver's latest step.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DriverState {
+    /// Whether the files have been written, so that PgBouncer can be started.
+    pub is_configured: bool,
+    /// The number of clients; `None` unless PgBouncer responds and follows the plan.
+    pub clients: Option<u32>,
+    /// Why the step failed.
+    pub failure: Option<String>,
+}
+
+/// Drives one PgBouncer.
+pub struct Driver {
+    console: Console,
+    files: Files,
+    session: Option<Session>,
+    /// `None` in a new session.
+    is_paused: Option<bool>,
+    held_since: Option<Instant>,
+    is_configured: bool,
+    needs_reload: bool,
+    has_moved: bool,
+}
+
+impl Driver {
+    /// Creates a driver without connecting.
+    pub fn new(console: Console, files: Files) -> Driver {
+        Driver {
+            console,
+            files,
+            session: None,
+            is_paused: None,
+            held_since: None,
+            is_configured: false,
+            needs_reload: false,
+            has_moved: false,
+        }
+    }
+
+    /// Follows `plans` until that channel is closed.
+    pub async fn run(
+        mut self,
+        mut plans: watch::Receiver<Plan>,
+        answers: watch::Sender<Answer>,
+        states: watch::Sender<DriverState>,
+    ) {
+        let mut failures = 0;
+        loop {
+            let plan = plans.borrow_and_update().clone();
+            let result = timeout(STEP_LIMIT, Box::pin(self.step(&plan))).await;
+            let result = result.unwrap_or(Err(console::Error::TimedOut(STEP_LIMIT).into()));
+            let failure = result.as_ref().err().map(ToString::to_string);
+            failures = if failure.is_some() { failures + 1 } else { 0 };
+            if let (Some(error), Files::Included(_), 1) = (&failure, &self.files, failures) {
+                tracing::warn!(error, "could not update the local PgBouncer; retrying");
+            }
+            // A pooler that cannot be reached must not block a switchover.
+            let (clients, backends) =
+                result.map_or((None, Vec::new()), |(count, pids)| (Some(count), pids));
+            let delay = match failures {
+                0 if plan.route == Route::Hold && !backends.is_empty() => DRAIN_INTERVAL,
+                1..=50 => RETRY_DELAY,
+                _ => CHECK_INTERVAL,
+            };
+            let (round, is_configured) = (plan.round, self.is_configured);
+            publish(&answers, Answer { round, backends });
+            publish(
+                &states,
+                DriverState {
+                    is_configured,
+                    clients,
+                    failure,
+                },
+            );
+            tokio::select! {
+                changed = plans.changed() => if changed.is_err() { return },
+                () = self.interrupted() => {}
+                () = sleep(delay) => {}
+            }
+        }
+    }
+
+    /// Completes when PgBouncer has exited, or the configuration has changed.
+    async fn interrupted(&mut self) {
+        let closed = async {
+            self.session.as_mut()?.closed().await;
+            Some(())
+        };
+        let changed = async {
+            match &mut self.files {
+                Files::Generated(_, config) => config.changed().await.ok(),
+                Files::Included(_) => None,
+            }
+        };
+        tokio::select! {
+            Some(()) = closed => {}
+            Some(()) = changed => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    /// Returns the number of clients, and the backends in use if the plan has a round.
+    async fn step(&mut self, plan: &Plan) -> Result<(u32, Vec<u32>), Error> {
+        if let Route::Serve(primary) = &plan.route {
+            self.write_files(primary, plan).await?;
+        }
+        // A failed or abandoned step leaves no session, so the next one assumes nothing.
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                (self.is_paused, self.needs_reload) = (None, true);
+                self.console.connect().await?
+            }
+        };
+        let is_generated = matches!(self.files, Files::Generated(..));
+        if is_generated {
+            self.is_paused = Some(session.is_paused().await?);
+        }
+        self.held_since = match plan.route {
+            Route::Hold | Route::Off => self.held_since.or(Some(Instant::now())),
+            Route::Unchanged | Route::Serve(_) => None,
+        };
+        let is_overdue = self
+            .held_since
+            .is_some_and(|since| since.elapsed() > MAX_PAUSE);
+        match &plan.route {
+            Route::Unchanged => {}
+            Route::Serve(primary) => {
+                self.reload(&session).await?;
+                self.resume(&session).await?;
+                self.finish_move(&session, primary).await?;
+            }
+            Route::Hold | Route::Off if is_generated => self.pause(&session, plan).await?,
+            Route::Hold if !is_overdue => match session.refuse_session_pooling().await {
+                Err(console::Error::SessionPooling { .. }) => {}
+                checked => {
+                    checked?;
+                    self.pause(&session, plan).await?;
+                }
+            },
+            Route::Hold | Route::Off => self.resume(&session).await?,
+        }
+        let backends = match plan.round {
+            0 => Vec::new(),
+            _ => session.backends().await?,
+        };
+        let clients = session.count(&["cl_active", "cl_waiting"]).await?;
+        self.session = Some(session);
+        Ok((clients, backends))
+    }
+
+    async fn write_files(&mut self, primary: &Address, plan: &Plan) -> Result<(), Error> {
+        let (route, others, mode) = match &self.files {
+            Files::Included(file) => (file.clone(), Vec::new(), 0o666),
+            Files::Generated(directory, config) => {
+                let config = config.borrow();
+                let files = config.as_ref();
+                let files =
+                    files.and_then(|it| it.files(directory, primary, plan.profile.as_ref()));
+                let files = files.ok_or(Error::NoProfile)?.into_iter();
+                let files = files.map(|(name, text)| (directory.join(name), text));
+                (directory.join(ROUTE_FILE), files.collect(), 0o600)
+            }
+        };
+        self.has_moved |= update(vec![(route, route_file(primary))], mode).await?;
+        // If only some files are written, the next attempt must still reload.
+        let had_to_reload = std::mem::replace(&mut self.needs_reload, true);
+        self.needs_reload = update(others, mode).await? || had_to_reload || self.has_moved;
+        self.is_configured = true;
+        Ok(())
+    }
+
+    async fn reload(&mut self, session: &Session) -> Result<(), Error> {
+        if self.needs_reload {
+            session.rows("RELOAD").await?;
+            self.needs_reload = false;
+        }
+        Ok(())
+    }
+
+    /// Disconnects the clients that wait for the old primary. They reconnect at once, and PgBouncer
+    /// would refuse them until a login to the new primary has succeeded.
+    async fn finish_move(&mut self, session: &Session, primary: &Address) -> Result<(), Error> {
+        if self.has_moved {
+            sleep(DRAIN_INTERVAL).await;
+            finish_logins(session).await?;
+            let disconnected = session.kill_stranded_clients().await?;
+            tracing::info!(%primary, disconnected, "PgBouncer now points to the primary");
+            self.has_moved = false;
+        }
+        Ok(())
+    }
+
+    async fn pause(&mut self, session: &Session, plan: &Plan) -> Result<(), Error> {
+        if self.is_paused == Some(true) {
+            return Ok(());
+        }
+        let sessions = tokio::try_join!(self.console.connect(), self.console.connect())?;
+        // PgBouncer counts a login that PAUSE interrupts as failed. After RESUME it would refuse
+        // transactions until the next one has succeeded.
+        if plan.round != 0 {
+            finish_logins(session).await?;
+        }
+        Session::begin_pause(sessions.into()).await?;
+        self.is_paused = Some(true);
+        tracing::info!(
+            is_planned = plan.round != 0,
+            "PgBouncer holds new transactions"
+        );
+        Ok(())
+    }
+
+    async fn resume(&mut self, session: &Session) -> Result<(), Error> {
+        if self.is_paused != Some(false) {
+            session.resume().await?;
+            if self.is_paused.replace(false) == Some(true) {
+                tracing::info!("PgBouncer passes transactions again");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Waits until no server login is in progress, for at most [`LOGIN_LIMIT`].
+async fn finish_logins(session: &Session) -> Result<(), Error> {
+    let deadline = Instant::now() + LOGIN_LIMIT;
+    while Instant::now() < deadline && session.count(&["sv_login"]).await? > 0 {
+        sleep(DRAIN_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Writes the files whose content differs, and returns whether there were any.
+async fn update(files: Vec<(PathBuf, String)>, mode: u32) -> Result<bool, Error> {
+    let write = move || {
+        let mut is_changed = false;
+        for (file, text) in files {
+            if std::fs::read(&file).is_ok_and(|old| old == text.as_bytes()) {
+                continue;
+            }
+            let options = Options {
+                mode,
+                ..Options::unsynced()
+            };
+            atomic_file::replace(&file, text.as_bytes(), options)
+                .map_err(|cause| Error::Write { file, cause })?;
+            is_changed = true;
+        }
+        Ok(is_changed)
+    };
+    let written = tokio::task::spawn_blocking(write).await;
+    written.map_err(|error| Error::Write {
+        file: PathBuf::from(ROUTE_FILE),
+        cause: io::Error::other(error),
+    })?
+}

@@ -1,0 +1,110 @@
+//! The requests with which the daemon, which is not root, has the endpoint's units started.
+//!
+//! `clusterd-endpoint.socket` runs `clusterctl endpoint apply` for each request. A request has only
+//! numbers and addresses, because keepalived runs as root and its configuration can name programs.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ipnet::IpNet;
+use nix::sys::socket::SockaddrStorage;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+/// The directory of the pooler's files and socket. It belongs to PostgreSQL's user.
+pub const DIRECTORY: &str = "/run/clusterd-pooler";
+/// This file exists while keepalived runs.
+pub const VIP_PID_FILE: &str = "/run/clusterd-vip/vrrp.pid";
+/// The unit that listens for requests.
+pub const SOCKET_UNIT: &str = "clusterd-endpoint.socket";
+const SOCKET: &str = "/run/clusterd-endpoint.sock";
+/// Below the timeout for validating settings.
+const TIMEOUT: Duration = Duration::from_secs(9);
+
+/// The configuration of keepalived.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vip {
+    /// The virtual IP address.
+    pub address: IpAddr,
+    /// The other database hosts.
+    pub peers: Vec<IpAddr>,
+    /// Where this host's daemon serves `/endpoint`.
+    pub probe: SocketAddr,
+}
+
+/// What the daemon asks for. Every request can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Request {
+    /// Check that the services could run, and create [`DIRECTORY`].
+    Check {
+        /// The pooler's port.
+        port: u16,
+        /// The virtual IP address.
+        vip: Option<IpAddr>,
+    },
+    /// Run the pooler from the files in [`DIRECTORY`], and keepalived if there is a VIP.
+    Run {
+        /// The pooler's port.
+        port: u16,
+        /// The configuration of keepalived.
+        vip: Option<Vip>,
+    },
+    /// Stop both, and remove their files.
+    Stop,
+}
+
+/// The answer to a request: why it failed, with a remedy.
+pub type Reply = Result<(), String>;
+
+impl Request {
+    /// Sends the request and waits until it has been carried out.
+    pub async fn send(&self) -> Reply {
+        let exchange = async {
+            let mut socket = UnixStream::connect(SOCKET).await?;
+            socket.write_all(&serde_json::to_vec(self)?).await?;
+            socket.shutdown().await?;
+            let mut reply = Vec::new();
+            socket.read_to_end(&mut reply).await?;
+            io::Result::Ok(serde_json::from_slice(&reply)?)
+        };
+        match tokio::time::timeout(TIMEOUT, exchange).await {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(error)) => Err(format!(
+                "could not call {SOCKET_UNIT} ({error}); the endpoint needs Matriarch's systemd units, \
+                 so run `systemctl start {SOCKET_UNIT}`"
+            )),
+            Err(_elapsed) => Err(format!("{SOCKET_UNIT} did not answer within {TIMEOUT:?}")),
+        }
+    }
+}
+
+/// Whether any host answers at this address, if only with a refusal.
+pub async fn is_in_use(address: IpAddr, port: u16) -> bool {
+    let connect = tokio::net::TcpStream::connect((address, port));
+    match tokio::time::timeout(Duration::from_millis(300), connect).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
+        Err(_elapsed) => false,
+    }
+}
+
+/// This host's addresses with their networks, each with the name of its interface.
+///
+/// # Errors
+/// The kernel could not be asked.
+pub fn interfaces() -> io::Result<Vec<(String, IpNet)>> {
+    let ip = |address: SockaddrStorage| {
+        let v4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
+    };
+    let all = nix::ifaddrs::getifaddrs()?.filter_map(|found| {
+        let network = IpNet::with_netmask(ip(found.address?)?, ip(found.netmask?)?).ok()?;
+        // A label follows the name after a colon.
+        let name = found.interface_name.split(':').next()?;
+        Some((name.to_owned(), network))
+    });
+    Ok(all.collect())
+}

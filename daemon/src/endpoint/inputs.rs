@@ -1,0 +1,147 @@
+//! Derives the configuration of this host's pooler and of keepalived from the cluster state.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use cluster_core::model::cluster::address::Address;
+use cluster_core::model::settings::endpoint::Endpoint;
+use cluster_core::model::{Member, NodeId};
+use cluster_host::Secret;
+use cluster_pooler::config::{Clients, PoolerConfig};
+use cluster_pooler::services::Vip;
+use cluster_postgres::{ENDPOINT_GROUP, Role};
+use futures_util::future::join_all;
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use tokio::time::timeout;
+
+use super::EndpointTasks;
+use crate::status::model::LocalStatus;
+
+/// Bounds a lookup, or a read from a stalled disk.
+const IO_LIMIT: Duration = Duration::from_secs(2);
+/// PgBouncer's highest `peer_id`.
+const MAX_PEER_ID: u64 = 16383;
+
+impl EndpointTasks {
+    /// One role for each cluster secret, this member's own first. During a rotation, every member's
+    /// own secret is among those of the primary.
+    pub(super) fn logins(&self) -> Vec<Role> {
+        let keys = self.secret.derive_all("endpoint password").into_iter();
+        let role = |key: [u8; 32]| Role {
+            name: format!(
+                "{ENDPOINT_GROUP}_{}",
+                hex::encode(&digest(&SHA256, &key).as_ref()[..4])
+            ),
+            password: Secret::new(hex::encode(key)),
+        };
+        keys.map(role).collect()
+    }
+
+    /// The pooler presents the same certificate as this member's PostgreSQL.
+    pub(super) async fn pooler_config(
+        &self,
+        status: &LocalStatus,
+        endpoint: &Endpoint,
+    ) -> Result<PoolerConfig, String> {
+        let postgres = self.postgres.clone();
+        let read = tokio::task::spawn_blocking(move || postgres.options().server_identity());
+        let certificate = match timeout(IO_LIMIT, read).await {
+            Ok(Ok(Ok(certificate))) => certificate,
+            Ok(Ok(Err(error))) => return Err(cluster_host::error_chain(&error)),
+            Ok(Err(_)) | Err(_) => {
+                return Err("could not read the server's certificate in time".to_owned());
+            }
+        };
+        let (state, login) = (&status.state, self.logins().swap_remove(0));
+        let peers = state.databases().filter_map(|(_, member)| {
+            Some((peer_id(member.node), host(member)?.with_port(endpoint.port)))
+        });
+        let tls = &state.security.tls;
+        Ok(PoolerConfig {
+            port: endpoint.port,
+            pool_size: endpoint.pool_size,
+            clients: Clients::Remote {
+                auth_user: (login.name, login.password),
+                certificate,
+                peer_id: peer_id(status.own.node),
+                peers: peers.collect(),
+            },
+            server_cas: tls.verifies_replication().then(|| tls.bundle()),
+        })
+    }
+
+    /// Fails if a name does not resolve: a host that gets no advertisements would take the address.
+    pub(super) async fn vip(&self, status: &LocalStatus, address: IpAddr) -> Result<Vip, String> {
+        let others = status
+            .state
+            .databases()
+            .filter(|(name, _)| **name != status.me);
+        let lookups = others
+            .filter_map(|(_, member)| host(member))
+            .map(async |other| {
+                let found = timeout(IO_LIMIT, tokio::net::lookup_host((other.host(), 0))).await;
+                let all = found.ok().and_then(Result::ok).into_iter().flatten();
+                let ip = all
+                    .map(|it| it.ip())
+                    .filter(|ip| ip.is_ipv4() == address.is_ipv4())
+                    .min();
+                ip.ok_or_else(|| {
+                    format!(
+                        "{} has no IP address of the same version as the VIP",
+                        other.host()
+                    )
+                })
+            });
+        let peers = join_all(lookups)
+            .await
+            .into_iter()
+            .collect::<Result<_, _>>()?;
+        let ip = match self.http.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        let probe = SocketAddr::new(ip, self.http.port());
+        Ok(Vip {
+            address,
+            peers,
+            probe,
+        })
+    }
+}
+
+/// The gRPC address is known as soon as a member is added, before its services start.
+fn host(member: &Member) -> Option<Address> {
+    member.addresses.peer.parse().ok()
+}
+
+fn peer_id(node: NodeId) -> u16 {
+    u16::try_from(node.0 % MAX_PEER_ID + 1).unwrap_or(1)
+}
+
+/// The endpoint's names that the pooler's certificate lacks; all of them without a certificate.
+pub(super) fn uncovered_names(config: &PoolerConfig, endpoint: &Endpoint) -> Vec<String> {
+    let der = match &config.clients {
+        Clients::Remote {
+            certificate: Some((chain, _)),
+            ..
+        } => CertificateDer::from_pem_slice(chain.as_bytes()).ok(),
+        Clients::Remote { .. } | Clients::Local(_) => None,
+    };
+    let parsed = der
+        .as_ref()
+        .and_then(|der| ParsedCertificate::try_from(der).ok());
+    let mut names = endpoint.hosts();
+    names.retain(|name| {
+        let pair = parsed
+            .as_ref()
+            .zip(ServerName::try_from(name.as_str()).ok());
+        pair.is_none_or(|(certificate, name)| {
+            rustls::client::verify_server_name(certificate, &name).is_err()
+        })
+    });
+    names
+}

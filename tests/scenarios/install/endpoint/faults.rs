@@ -1,0 +1,102 @@
+//! Lost hosts, and broken poolers and addresses.
+
+use anyhow::Result;
+use cluster_tests::applications::Applications;
+use cluster_tests::debian::Machine;
+use cluster_tests::debian::status::Status;
+use cluster_tests::faults::network::Cut;
+use cluster_tests::{WAIT_TIMEOUT, wait_until};
+
+use super::{Site, VIP, expect_errors};
+
+/// Each of a driver's two workers can have one transaction in flight.
+const IN_FLIGHT: usize = 2;
+
+/// Silences a primary that does not hold the address, so that only transactions in flight can fail.
+pub(super) fn silence_primary(site: &Site, paths: &[Applications]) -> Result<()> {
+    if site.primary()?.name() == site.vip_holder()?.name() {
+        site.ctl("switchover")?;
+        site.wait_until_healthy()?;
+    }
+    let primary = site.primary()?;
+    let marks: Vec<_> = paths.iter().map(Applications::mark).collect();
+    primary.power_off_silently()?;
+    paths
+        .iter()
+        .zip(&marks)
+        .try_for_each(|(path, mark)| expect_errors(path, mark, IN_FLIGHT, "a silent host"))
+}
+
+fn wait_for_problem(observer: &Machine, code: &str) -> Result<()> {
+    wait_until(code, WAIT_TIMEOUT, || match Status::read(observer) {
+        Ok(status) if status.has_problem(code) => Ok(()),
+        Ok(status) => Err(status.to_string()),
+        Err(error) => Err(format!("{error:#}")),
+    })
+}
+
+fn wait_for_address(host: &Machine, is_held: bool) -> Result<()> {
+    wait_until("the address", WAIT_TIMEOUT, || {
+        match host.sh(&format!("ip -o address show to {VIP}")) {
+            Ok(found) if found.is_empty() != is_held => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+}
+
+#[test]
+fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Result<()> {
+    let site = Site::with_endpoint()?;
+    let applications = site.through_vip()?;
+
+    let holder = site.vip_holder()?;
+    holder.sh(
+        "clusterctl local probe /endpoint; chmod -x /usr/sbin/pgbouncer; pkill -KILL -x pgbouncer",
+    )?;
+    wait_for_problem(holder, "endpoint")?;
+    assert!(holder.sh("clusterctl local probe /endpoint").is_err());
+    assert!(site.ctl("endpoint status").is_err());
+    wait_for_address(holder, false)?;
+    applications.wait_for_commits()?;
+    holder.sh("chmod +x /usr/sbin/pgbouncer")?;
+    site.wait_until_healthy()?;
+
+    // A standby's keepalived matters before it is needed.
+    holder.sh("chmod -x /usr/sbin/keepalived; systemctl stop clusterd-vip")?;
+    wait_for_problem(holder, "endpoint")?;
+    holder.sh("chmod +x /usr/sbin/keepalived")?;
+    site.wait_until_healthy()?;
+
+    let (other, holder) = (holder, site.vip_holder()?);
+    other.sh(&format!("ip address add {VIP}/32 dev eth0"))?;
+    wait_for_problem(holder, "endpoint-vip")?;
+    other.sh(&format!("ip address del {VIP}/32 dev eth0"))?;
+    site.wait_until_healthy()?;
+
+    // A host that only clients can reach gives them up.
+    let others = site.members.iter().filter(|it| it.name() != holder.name());
+    holder.cut(&Cut::Peers(
+        others.map(|it| it.address().to_owned()).collect(),
+    ))?;
+    wait_for_address(holder, false)?;
+    applications.wait_for_commits()?;
+    holder.heal()?;
+    site.wait_until_healthy()?;
+
+    // The pooler of a frozen daemon would keep its clients waiting after the address has moved.
+    let holder = site.vip_holder()?;
+    if site.primary()?.name() != holder.name() {
+        site.ctl(&format!("switchover --to {}", holder.name()))?;
+        site.wait_until_healthy()?;
+    }
+    holder.sh("systemctl freeze clusterd-guard clusterd")?;
+    wait_for_address(holder, false)?;
+    applications.wait_for_commits()?;
+    holder.sh("systemctl thaw clusterd-guard clusterd")?;
+    site.wait_until_healthy()?;
+
+    let holder = site.vip_holder()?;
+    holder.power_off_silently()?;
+    applications.wait_for_commits()?;
+    applications.finish()
+}

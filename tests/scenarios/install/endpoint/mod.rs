@@ -1,0 +1,193 @@
+//! The endpoint on Debian 13 hosts from the package, `init` and `join`, with four real drivers.
+
+mod access;
+mod faults;
+mod planned;
+
+use anyhow::{Context as _, Result, ensure};
+use cluster_tests::applications::{Applications, Mark, Target};
+use cluster_tests::debian::admin::{self, ctl, install_package};
+use cluster_tests::debian::status::Status;
+use cluster_tests::debian::{Machine, Machines};
+use cluster_tests::{WAIT_TIMEOUT, wait_until};
+use serde_json::Value;
+
+const NAMES: [&str; 3] = ["db1", "db2", "db3"];
+const VIP: &str = "10.77.0.100";
+const DNS_NAME: &str = "db.example";
+
+/// Three members and an application host.
+struct Site {
+    machines: Machines,
+    members: Vec<Machine>,
+    application: Machine,
+    password: String,
+}
+
+impl Site {
+    /// The hosts, without a cluster.
+    fn boot() -> Result<Site> {
+        let machines = Machines::debian_13(&format!("{} pgbouncer keepalived", install_package()))?;
+        let members = NAMES
+            .iter()
+            .map(|name| machines.add(name))
+            .collect::<Result<Vec<_>>>()?;
+        let application = machines.add("app")?;
+        application.sh(&format!(
+            "systemctl disable --now postgresql; echo '{VIP} {DNS_NAME}' >>/etc/hosts"
+        ))?;
+        Ok(Site {
+            machines,
+            members,
+            application,
+            password: String::new(),
+        })
+    }
+
+    /// The last member joins after the endpoint is enabled. The rules admit only the application host.
+    fn with_endpoint() -> Result<Site> {
+        let mut site = Site::boot()?;
+        let (first, client) = (&site.members[0], site.application.address());
+        ctl(
+            first,
+            &format!(
+                "init --name db1 --address {} --allow {client}",
+                first.address()
+            ),
+        )?;
+        admin::join(&site.members[1], "db2", first)?;
+        let unconfirmed = first
+            .sh("clusterctl endpoint enable")
+            .err()
+            .context("it did not ask")?;
+        ensure!(
+            format!("{unconfirmed:#}").contains("transaction pooling"),
+            "{unconfirmed:#}"
+        );
+        ctl(
+            first,
+            &format!("endpoint enable --vip {VIP} --name {DNS_NAME}"),
+        )?;
+        admin::join(&site.members[2], "db3", first)?;
+        site.password = first
+            .sh("cat /etc/clusterd/app-password")?
+            .trim()
+            .to_owned();
+        site.wait_until_healthy()?;
+        Ok(site)
+    }
+
+    /// Runs `clusterctl` on a member that is up.
+    fn ctl(&self, arguments: &str) -> Result<String> {
+        let is_up = |member: &&Machine| member.sh("systemctl is-active clusterd").is_ok();
+        ctl(
+            self.members.iter().find(is_up).context("no member is up")?,
+            arguments,
+        )
+    }
+
+    fn wait_until_healthy(&self) -> Result<()> {
+        self.ctl("wait --healthy --timeout 2min")?;
+        wait_until("the endpoint works", WAIT_TIMEOUT, || {
+            self.ctl("endpoint status")
+                .map(drop)
+                .map_err(|error| format!("{error:#}"))
+        })
+    }
+
+    fn primary(&self) -> Result<&Machine> {
+        Ok(&self.members[Status::read(&self.members[0])?.primary(&NAMES)?])
+    }
+
+    fn vip_holder(&self) -> Result<&Machine> {
+        let status: Value = serde_json::from_str(&self.ctl("endpoint status -o json")?)?;
+        let members = status["members"].as_array().context("no members")?;
+        let index = members
+            .iter()
+            .position(|member| member["holds_vip"] == true);
+        Ok(&self.members[index.context("nobody holds the VIP")?])
+    }
+
+    fn sql(&self, statement: &str) -> Result<String> {
+        admin::psql(self.primary()?, "dbname=app", statement)
+    }
+
+    /// Runs a query from the application host. `options` override those of the printed string.
+    fn query(&self, options: &str, statement: &str) -> Result<String> {
+        let dsn = self.ctl("dsn --pooled --dbname app --user app")?;
+        let connection = format!("{} password={} {options}", dsn.trim(), self.password);
+        admin::psql(&self.application, &connection, statement)
+    }
+
+    /// Starts the four drivers with the printed strings.
+    fn through_vip(&self) -> Result<Applications> {
+        let dsn = |form| {
+            Ok::<_, anyhow::Error>(
+                self.ctl(&format!(
+                    "dsn --pooled --dbname app --user app --form {form}"
+                ))?
+                .trim()
+                .to_owned(),
+            )
+        };
+        self.start([dsn("libpq")?, dsn("url")?, dsn("jdbc")?])
+    }
+
+    /// Attaches the application host, and starts the four drivers on its own pooler.
+    fn through_own_pooler(&self) -> Result<Applications> {
+        let string = self.ctl("endpoint invite shop")?;
+        self.application.sh(&format!(
+            "printf '*:*:app:app:{}\\r\\n' >/root/pgpass",
+            self.password
+        ))?;
+        let attach = format!(
+            "endpoint attach {} --passfile /root/pgpass -o json",
+            string.trim()
+        );
+        let printed: Value = serde_json::from_str(&ctl(&self.application, &attach)?)?;
+        let for_app = |key: &str| {
+            let text = printed[key].as_str().unwrap_or_default();
+            text.replace("dbname=postgres", "dbname=app")
+                .replace("/postgres?", "/app?")
+        };
+        self.start(["dsn", "url", "jdbc"].map(for_app))
+    }
+
+    fn start(&self, [libpq, url, jdbc]: [String; 3]) -> Result<Applications> {
+        let password = self.password.clone();
+        Applications::start(
+            &self.application,
+            &Target {
+                libpq,
+                url,
+                jdbc,
+                password,
+            },
+        )
+    }
+}
+
+/// Waits until every worker commits again, and fails if a driver has had more errors since `mark`.
+fn expect_errors(
+    applications: &Applications,
+    mark: &Mark,
+    at_most: usize,
+    event: &str,
+) -> Result<()> {
+    applications.wait_for_commits().context(event.to_owned())?;
+    for observed in applications.since(mark)? {
+        ensure!(observed.errors.len() <= at_most, "{event}: {observed:?}");
+    }
+    Ok(())
+}
+
+/// Starts a site once, because that takes longer than the checks.
+#[test]
+fn applications_see_no_error_in_planned_work_and_recover_from_a_silent_host() -> Result<()> {
+    let site = Site::with_endpoint()?;
+    access::check_logins(&site)?;
+    let paths = [site.through_vip()?, site.through_own_pooler()?];
+    planned::switch_over(&site, &paths)?;
+    faults::silence_primary(&site, &paths)?;
+    paths.iter().try_for_each(Applications::finish)
+}
