@@ -34,6 +34,12 @@ matriarch_settings: {}
 # Files in /etc/clusterd that only postgres may read, as {NAME: CONTENT}: credentials and keys.
 matriarch_secret_files: {}
 
+# Whether every database host runs PgBouncer with transaction pooling. false does not disable it.
+matriarch_endpoint: false
+# Its virtual IP address, and the names for its certificates. Empty: none.
+matriarch_endpoint_vip: ""
+matriarch_endpoint_names: []
+
 # Time limit for a restore or a clone.
 matriarch_timeout: 1h
 # Time limit for the cluster to become healthy.

@@ -25,3 +25,22 @@
   register: matriarch_applied
   changed_when: matriarch_applied.rc == 0 and (matriarch_applied.stdout | from_json).changes | length > 0
   when: settings | length > 0
+
+- name: Enable the endpoint
+  when: matriarch_endpoint | bool
+  vars:
+    vip: "{{ ['--vip=' ~ matriarch_endpoint_vip] if matriarch_endpoint_vip else ['--no-vip'] }}"
+    names: "{{ matriarch_endpoint_names | map('regex_replace', '^', '--name=') | list }}"
+    enable: "{{ ['clusterctl', 'endpoint', 'enable', '--yes', '--reason=Ansible', '--output=json'] + vip + names }}"
+  block:
+    - name: Compare the options of the endpoint
+      ansible.builtin.command:
+        argv: "{{ enable + ['--dry-run'] }}"
+      register: matriarch_endpoint_plan
+      changed_when: false
+
+    # Without a change, this still verifies every pooler.
+    - name: Start the poolers
+      ansible.builtin.command:
+        argv: "{{ enable }}"
+      changed_when: (matriarch_endpoint_plan.stdout | from_json).changes | length > 0

@@ -5,6 +5,13 @@
     update_cache: "{{ matriarch_apt_update }}"
   when: not (matriarch_host.witness and matriarch_host.installed)
 
+- name: Install the programs of the endpoint
+  ansible.builtin.apt:
+    name: "{{ ['pgbouncer'] + (['keepalived'] if matriarch_endpoint_vip else []) }}"
+  when:
+    - matriarch_endpoint | bool
+    - not matriarch_host.witness
+
 # An installed package is left to upgrade.yml, which replaces it on one host at a time.
 - name: Install Matriarch
   when: not matriarch_host.installed
