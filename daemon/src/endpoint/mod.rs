@@ -155,7 +155,9 @@ impl EndpointTasks {
 
 /// Whether this member has lost touch with the cluster. `merged_at` begins at the daemon's start.
 fn is_isolated(status: &LocalStatus, now: BootTime) -> bool {
-    now.since(status.merged_at) > status.times.lease * ISOLATION_LEASES
+    // A Raft leader that is cut off still answers its own reports.
+    let without_quorum = status.raft.quorum_age.unwrap_or_default();
+    now.since(status.merged_at).max(without_quorum) > status.times.lease * ISOLATION_LEASES
 }
 
 fn source(status: &LocalStatus, now: BootTime, is_current: bool) -> Source {
