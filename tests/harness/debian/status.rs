@@ -29,6 +29,11 @@ impl Status {
         found.context("the status names no primary")
     }
 
+    /// The name of the Raft leader.
+    pub fn raft_leader(&self) -> Result<&str> {
+        self.0["raft_leader"].as_str().context("no Raft leader")
+    }
+
     /// Whether `member` could be promoted.
     pub fn is_eligible(&self, member: &str) -> bool {
         items(&self.0["candidates"]).any(|it| it["member"] == member && it["is_eligible"] == true)

@@ -1,6 +1,6 @@
 //! Lost hosts, and broken poolers and addresses.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use cluster_tests::applications::Applications;
 use cluster_tests::debian::Machine;
 use cluster_tests::debian::status::Status;
@@ -44,6 +44,23 @@ fn wait_for_address(host: &Machine, is_held: bool) -> Result<()> {
     })
 }
 
+/// Leadership leaves a member that becomes the primary.
+fn place_leader(site: &Site, host: &Machine, is_leader: bool) -> Result<()> {
+    let step = || {
+        let status = Status::read(host)?;
+        let leader = status.raft_leader()?;
+        if (leader == host.name()) != is_leader || leader == site.primary()?.name() {
+            site.ctl(&format!("switchover --to {leader}"))?;
+            site.wait_until_healthy()?;
+            bail!("it was {leader}");
+        }
+        Ok(())
+    };
+    wait_until("the Raft leader", WAIT_TIMEOUT, || {
+        step().map_err(|error| format!("{error:#}"))
+    })
+}
+
 #[test]
 fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Result<()> {
     let site = Site::with_endpoint()?;
@@ -73,15 +90,19 @@ fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Resul
     other.sh(&format!("ip address del {VIP}/32 dev eth0"))?;
     site.wait_until_healthy()?;
 
-    // A host that only clients can reach gives them up.
-    let others = site.members.iter().filter(|it| it.name() != holder.name());
-    holder.cut(&Cut::Peers(
-        others.map(|it| it.address().to_owned()).collect(),
-    ))?;
-    wait_for_address(holder, false)?;
-    applications.wait_for_commits()?;
-    holder.heal()?;
-    site.wait_until_healthy()?;
+    // A host that only clients can reach gives them up, whether or not it is the Raft leader.
+    for is_leader in [true, false] {
+        let holder = site.vip_holder()?;
+        place_leader(&site, holder, is_leader)?;
+        let others = site.members.iter().filter(|it| it.name() != holder.name());
+        holder.cut(&Cut::Peers(
+            others.map(|it| it.address().to_owned()).collect(),
+        ))?;
+        wait_for_address(holder, false)?;
+        applications.wait_for_commits()?;
+        holder.heal()?;
+        site.wait_until_healthy()?;
+    }
 
     // The pooler of a frozen daemon would keep its clients waiting after the address has moved.
     let holder = site.vip_holder()?;
