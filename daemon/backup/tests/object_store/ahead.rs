@@ -57,11 +57,11 @@ async fn prefetches_segments_before_recovery_requests_them() {
 
     let (succeeded, output) = fixture.ask(&segment(1), true);
     assert!(succeeded && output.is_empty(), "{output}");
-    let last = fixture
-        .path("wal/clusterd-ahead")
-        .join(segment(SEGMENTS).as_str());
+    // The downloads run concurrently, so the last one may finish first.
+    let directory = fixture.path("wal/clusterd-ahead");
+    let is_fetched = |number| directory.join(segment(number).as_str()).exists();
     let until = Instant::now() + FAILURE_LIMIT;
-    while !last.exists() {
+    while !(2..=SEGMENTS).all(is_fetched) {
         assert!(Instant::now() < until, "nothing was prefetched");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
