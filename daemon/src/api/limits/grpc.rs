@@ -201,7 +201,8 @@ mod tests {
         let pool = descriptors().as_ref().expect("descriptors");
         let long = "x: ".repeat(MAX_COLLECT_BYTES / 3 + 1);
         let (text, bytes) = (Value::String(long.clone()), Value::Bytes(long.into()));
-        let list = Value::List(vec![Value::U32(0); 10_000]);
+        let longest = LONGER_LISTS.iter().map(|(_, limit)| *limit).max();
+        let list = Value::List(vec![Value::U32(0); longest.unwrap_or(MAX_ITEMS) + 1]);
         for message in pool.all_messages() {
             for field in message.fields() {
                 let value = match field.kind() {
