@@ -269,6 +269,8 @@ fn lost_blocks_are_found_and_backups_avoid_or_mark_them() -> Result<()> {
         results == (Some(8), vec!["corrupt".into(); 3]),
         "{results:?}"
     );
+    // Until its finding is reported, the primary looks like the better source.
+    wait_event(&cluster, "corruption-found", primary)?;
     damage_page(&cluster, standbys[1])?;
     damage_page(&cluster, standbys[0])?;
     let (_, messages) = back_up()?;
