@@ -46,7 +46,7 @@ log_stats = 0
 pub enum Clients {
     /// On an application host: these roles, with these passwords, from the host itself.
     Local(Vec<(String, Secret)>),
-    /// On a database host: whoever the primary would admit.
+    /// On a database host: the clients that the primary would admit.
     Remote {
         /// The role that runs [`AUTH_QUERY`], and its password.
         auth_user: (String, Secret),
