@@ -14,7 +14,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 11;
+pub const FEATURE_VERSION: u32 = 12;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -49,6 +49,9 @@ pub const STREAMED_BACKUPS: u32 = 9;
 
 /// From this version on, members run the endpoint.
 pub const ENDPOINT: u32 = 11;
+
+/// From this version on, members take part in a major upgrade and can change their address.
+pub const LIFECYCLE: u32 = 12;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
