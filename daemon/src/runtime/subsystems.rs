@@ -137,6 +137,7 @@ impl Subsystems<'_> {
                 merged: self.merged.subscribe(),
                 findings: Arc::clone(&self.findings),
             };
+            tasks.load_collations_of_primary();
             let analyze_delay = self.config.reconcile.analyze_delay;
             let applier = QuorumApplier {
                 postgres: postgres.clone(),

@@ -6,6 +6,7 @@ mod bypass;
 mod cascade;
 mod clone;
 mod cluster;
+mod collations;
 mod commands;
 mod configured_upstream;
 mod decisions;

@@ -9,20 +9,20 @@ use crate::{Error, Sessions, StateDir, limits, sql};
 const FILE: &str = "primary-collations.json";
 
 impl Sessions {
-    /// The collation versions of the running server. `None` before PostgreSQL 15, which does not
+    /// The collation versions of the running server. Empty before PostgreSQL 15, which does not
     /// report them.
     ///
     /// # Errors
     /// The server does not respond.
-    pub async fn collations(&self) -> Result<Option<Collations>, Error> {
+    pub async fn collations(&self) -> Result<Collations, Error> {
         if !self.major.reports_collation_versions() {
-            return Ok(None);
+            return Ok(Collations::default());
         }
         let rows = self.query(limits::STATEMENT, sql::COLLATIONS, &[]).await?;
         let rows = rows
             .iter()
             .map(|row| (row.get("locale"), row.get("version")));
-        Ok(Some(Collations(rows.collect())))
+        Ok(Collations(rows.collect()))
     }
 }
 

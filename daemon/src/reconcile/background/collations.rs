@@ -1,48 +1,74 @@
-//! Compares this host's collations with the primary's. A host that sorts text differently must not
-//! be promoted.
+//! Tracks the collation versions of this host and of the primary. A host that sorts text differently
+//! must not be promoted.
 
+use std::time::Duration;
+
+use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::collations::PrimaryCollations;
+use tokio::time::timeout;
 
 use super::BackgroundTasks;
+use super::parameters::role;
+
+/// Interval for finding the locales of new databases.
+const QUERY_INTERVAL: Duration = Duration::from_secs(5);
+/// Shorter, because a member whose versions are unknown may not be promoted.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Whether the next server to answer is a new one, which may load other libraries.
+fn is_down(status: &PostgresStatus) -> bool {
+    use PostgresStatus::{Empty, Starting, Stopped, Stopping};
+    matches!(status, Empty | Stopped(_) | Starting { .. } | Stopping)
+}
 
 impl BackgroundTasks {
-    /// Queries the local collations and stores those reported by the primary.
-    pub(crate) async fn compare_collations(&self) {
-        match self.postgres.sessions().collations().await {
-            Ok(found) => self.findings.set_collations(found),
-            Err(error) => tracing::debug!(%error, "could not query the collation versions"),
-        }
-        let before = match self.findings.collations_of_primary() {
-            Some(known) => Some(known),
-            None => self.postgres.state_dir().collations_of_primary(),
-        };
-        let latest = self.reported_by_primary().or_else(|| before.clone());
-        if let Some(latest) = latest.as_ref().filter(|_| latest != before)
-            && let Err(error) = self
-                .postgres
-                .state_dir()
-                .store_collations_of_primary(latest)
-        {
-            tracing::warn!(%error, "could not store the primary's collation versions");
-        }
-        self.findings.set_collations_of_primary(latest);
+    /// Reads the stored versions of the primary. The member's first report depends on them.
+    pub(crate) fn load_collations_of_primary(&self) {
+        let stored = self.postgres.state_dir().collations_of_primary();
+        self.findings.set_collations_of_primary(stored);
     }
 
-    /// The collations reported by the primary; `None` if there is no primary or it has not reported
-    /// them yet.
-    fn reported_by_primary(&self) -> Option<PrimaryCollations> {
-        let member = self.state.borrow().state.granted()?.holder.clone();
-        let collations = if member == self.me {
-            self.findings.collations()
-        } else {
-            self.merged
-                .borrow()
-                .get(&member)?
-                .report
-                .health
-                .collations
-                .clone()
-        };
-        collations.map(|collations| PrimaryCollations { member, collations })
+    /// Queries the local versions, at once after every start of the server.
+    pub(super) async fn watch_own_collations(mut self) {
+        let phase = |status: &PostgresStatus| (role(status), is_down(status));
+        loop {
+            let (running, is_down) = phase(&self.postgres_status.borrow());
+            let mut delay = QUERY_INTERVAL;
+            if is_down {
+                self.findings.set_collations(None);
+            } else if running.is_some() {
+                match self.postgres.sessions().collations().await {
+                    Ok(found) => self.findings.set_collations(Some(found)),
+                    Err(error) => {
+                        tracing::debug!(%error, "could not query the collation versions");
+                        if self.findings.lock().collations.is_none() {
+                            delay = RETRY_DELAY;
+                        }
+                    }
+                }
+            }
+            let has_changed = |status: &PostgresStatus| phase(status) != (running, is_down);
+            let changed = self.postgres_status.wait_for(has_changed);
+            if let Ok(Err(_closed)) = timeout(delay, changed).await {
+                return;
+            }
+        }
+    }
+
+    /// Stores the versions that the primary reports.
+    pub(super) async fn watch_collations_of_primary(mut self) {
+        while self.merged.changed().await.is_ok() {
+            let known = self.findings.collations_of_primary();
+            let (applied, reports) = (self.state.borrow().clone(), self.merged.borrow().clone());
+            let latest = PrimaryCollations::updated(known.as_ref(), &applied.state, &reports);
+            let Some(latest) = latest else {
+                continue;
+            };
+            let state_dir = self.postgres.state_dir();
+            if let Err(error) = state_dir.store_collations_of_primary(&latest) {
+                tracing::warn!(%error, "could not store the primary's collation versions");
+            }
+            self.findings.set_collations_of_primary(Some(latest));
+        }
     }
 }

@@ -42,7 +42,7 @@ pub fn promotion_blockers(
     ];
     let mismatch = collations
         .filter(|_| !view.state.settings.accept_other_collations)
-        .and_then(|primary| primary.promotion_blocker(view.me, health.collations.as_ref()?));
+        .and_then(|primary| primary.promotion_blocker(view.me, health.collations.as_ref()));
     missing
         .map(|missing| format!("has incomplete data: {}", missing.message))
         .chain(conditions.into_iter().flatten().map(str::to_owned))

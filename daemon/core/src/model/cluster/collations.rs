@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::view::ReceivedReport;
+use crate::model::ClusterState;
 use crate::model::ids::MemberName;
 
 /// The collation version that PostgreSQL reports on one host for each database's default locale:
@@ -41,15 +43,46 @@ pub struct PrimaryCollations {
 }
 
 impl PrimaryCollations {
-    /// Why `member`, with the collation versions `own`, must not be promoted. The last primary
-    /// itself is always eligible, so that a primary can be chosen after all hosts were upgraded at
-    /// once.
-    pub fn promotion_blocker(&self, member: &MemberName, own: &Collations) -> Option<String> {
-        if self.member == *member {
+    /// What a member that knew `known` knows after seeing `reports`; `None` if nothing changes.
+    ///
+    /// A new Raft leader passes on the reports from its earlier terms. An old report is therefore
+    /// ignored, and one that lacks a locale does not remove it. The holder of a grant counts only once
+    /// it admits clients, because until then the indexes have its predecessor's order.
+    pub fn updated(
+        known: Option<&PrimaryCollations>,
+        state: &ClusterState,
+        reports: &BTreeMap<MemberName, ReceivedReport>,
+    ) -> Option<PrimaryCollations> {
+        let member = &state.granted().filter(|it| it.is_activated)?.holder;
+        let seen = reports.get(member);
+        let seen = seen.filter(|seen| seen.age <= state.settings.times().lease)?;
+        let reported = seen.report.health.collations.as_ref()?;
+        let earlier = known.filter(|known| known.member == *member);
+        let mut collations = earlier.map(|it| it.collations.clone()).unwrap_or_default();
+        collations.0.extend(reported.0.clone());
+        let member = member.clone();
+        Some(PrimaryCollations { member, collations }).filter(|latest| Some(latest) != known)
+    }
+
+    /// Why `member` must not be promoted. `own` is `None` until its running server has reported its
+    /// versions. The last primary itself is always eligible, so that a primary can be chosen after
+    /// all hosts were upgraded at once.
+    pub fn promotion_blocker(
+        &self,
+        member: &MemberName,
+        own: Option<&Collations>,
+    ) -> Option<String> {
+        let primary = &self.member;
+        if primary == member || self.collations.0.is_empty() {
             return None;
         }
+        let Some(own) = own else {
+            return Some(format!(
+                "has not compared its collation versions with {primary}'s yet, which needs a \
+                 running server (override with the setting accept_other_collations)"
+            ));
+        };
         let (locale, own_version, primary_version) = own.difference(&self.collations)?;
-        let primary = &self.member;
         Some(format!(
             "has collation version {own_version} for locale {locale}, but {primary} has {primary_version}: \
              indexes would be corrupt (override with the setting accept_other_collations)"
@@ -75,7 +108,7 @@ mod tests {
             collations: map(&[("de_DE.UTF-8", "2.36"), ("ICU de", "153.120")]),
         };
         let blocker =
-            |member: &str, own: &Collations| primary.promotion_blocker(&name(member), own);
+            |member: &str, own: &Collations| primary.promotion_blocker(&name(member), Some(own));
         let other = map(&[("ICU de", "153.120"), ("de_DE.UTF-8", "2.41")]);
         let reason = blocker("m2", &other).expect("collation mismatch");
         assert!(

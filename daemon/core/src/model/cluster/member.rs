@@ -209,8 +209,7 @@ pub struct Health {
     /// Whether PostgreSQL is about to stop because the member was asked to leave.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
-    /// The host's collation versions, or `None` if they are not yet known or PostgreSQL reports
-    /// none.
+    /// The host's collation versions, or `None` if they are not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collations: Option<Collations>,
     /// What is compared between hosts. Absent in releases up to 0.2.0.
