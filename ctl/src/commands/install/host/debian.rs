@@ -1,4 +1,5 @@
-//! Debian's postgresql-common: the empty cluster that its packages create, and its `psql` wrapper.
+//! Debian's postgresql-common: the empty cluster that its packages create, its `psql` wrapper, and
+//! its protection of the server's package.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,12 @@ use super::{files, process, systemd};
 use crate::exit::CliError;
 
 const COMMON: &str = "/etc/postgresql-common";
+/// The package's `postinst` writes the same file on members that an earlier release installed.
+const APT_FILE: &str = "/etc/apt/apt.conf.d/02autoremove-matriarch";
+const APT_TEXT: &str = "\
+// Matriarch runs PostgreSQL on this host. Remove unused versions by name.
+APT::NeverAutoRemove:: \"^postgresql.*-[0-9]+\";
+";
 /// PostgreSQL's `FirstNormalObjectId`. Only initdb assigns lower OIDs.
 const FIRST_USER_OID: u32 = 16384;
 
@@ -123,6 +130,17 @@ pub fn settings(postgres: &PostgresTable) -> Result<Vec<(PathBuf, String)>, CliE
     Ok(settings)
 }
 
+/// The file that keeps `apt autoremove` from removing the server and its extensions, with its text,
+/// unless it exists or the host has no APT.
+///
+/// postgresql-common protects only the versions of its own clusters. This file covers every version,
+/// because a major upgrade needs two and the daemon cannot write to `/etc`.
+pub fn missing_autoremove_protection() -> Option<(&'static Path, &'static str)> {
+    let path = Path::new(APT_FILE);
+    let is_missing = path.parent()?.is_dir() && path.symlink_metadata().is_err();
+    is_missing.then_some((path, APT_TEXT))
+}
+
 /// Adds a line for all users to `user_clusters`, unless the operator has written one.
 fn with_default_target(text: &str, version: &str, target: &str) -> Option<String> {
     let is_default = |line: &str| line.split_whitespace().take(2).eq(["*", "*"]);
@@ -147,6 +165,12 @@ mod tests {
         assert!(!is_unused("shut down", "?"));
         assert!(!is_unused("in production", "14042"));
         assert!(!is_unused("shut down in recovery", "14042"));
+    }
+
+    #[test]
+    fn the_package_writes_the_same_autoremove_protection() {
+        let script = include_str!("../../../../../config/debian/postinst");
+        assert!(script.contains(APT_FILE) && script.contains(APT_TEXT));
     }
 
     #[test]

@@ -250,6 +250,9 @@ impl Host {
             if is_first_start || !guard_file.exists() {
                 self.write(&guard_file, &guard_environment(postgres, &config.state_dir))?;
             }
+            if let Some((path, text)) = debian::missing_autoremove_protection() {
+                self.write(path, text)?;
+            }
             if is_first_start {
                 for (path, text) in debian::settings(postgres)? {
                     self.write(&path, &text)?;
