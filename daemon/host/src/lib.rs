@@ -12,6 +12,7 @@ pub mod executable;
 pub mod files;
 pub mod installation;
 pub mod manual;
+pub mod memory;
 pub mod pid_file;
 pub mod process;
 mod secret;

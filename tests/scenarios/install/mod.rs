@@ -7,3 +7,4 @@ mod health;
 mod package;
 mod readme;
 mod sites;
+mod updates;

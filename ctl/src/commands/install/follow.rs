@@ -164,6 +164,7 @@ async fn configure(
         database.hba.extend(hba);
     }
     host.check(&first)?;
+    Box::pin(host::sizing::warn_if_too_small(&client, &first)).await?;
 
     let mut secrets = init::secrets()?;
     if !args.host.dry_run {

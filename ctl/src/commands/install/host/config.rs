@@ -211,7 +211,15 @@ pub struct Effective {
     pub listen: Listen,
     pub security: Security,
     pub postgres: Option<PostgresTable>,
+    #[serde(default)]
+    pub settings: InitialSettings,
     members: Vec<MemberEntry>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[allow(missing_docs)]
+pub struct InitialSettings {
+    pub parameters: Table,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -241,6 +249,10 @@ pub struct PostgresTable {
     pub app_database: Option<String>,
     pub app_user: Option<String>,
     pub app_password_file: Option<PathBuf>,
+    pub wal_dir: Option<PathBuf>,
+    pub wal_segment_size: Option<String>,
+    #[serde(default)]
+    pub parameters: Table,
 }
 
 impl PostgresTable {

@@ -13,6 +13,7 @@ pub mod pgbouncer;
 pub mod postgres;
 pub mod process;
 pub mod server;
+pub mod sizing;
 pub mod systemd;
 
 use std::fs::File;
@@ -82,6 +83,7 @@ pub struct Host {
     /// Set by the first wait, so that a prompt does not use up the time.
     deadline: OnceLock<Deadline>,
     changed: AtomicBool,
+    sized: OnceLock<sizing::Parameters>,
     _lock: File,
 }
 
@@ -108,6 +110,7 @@ impl Host {
             timeout: args.timeout,
             deadline: OnceLock::new(),
             changed: AtomicBool::new(false),
+            sized: OnceLock::new(),
             _lock: lock,
         })
     }

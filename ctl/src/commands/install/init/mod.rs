@@ -59,7 +59,8 @@ pub(super) async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
         } else {
             host.start()?;
         }
-        return dry_run_report(&name, host.changed()).write(global.output);
+        let report = dry_run_report(&name, host.changed());
+        return host.with_sizing(report).write(global.output);
     }
     let existing = existing.ok_or_else(|| usage("clusterd.toml has been removed"))?;
     if unfinished.is_some() {
@@ -118,7 +119,8 @@ pub(super) async fn conclude(
     files::remove(&config_path(UNFINISHED))?;
     let join_string = invite::create(client, invite::DEFAULT_LIFETIME, Purpose::Member);
     let join_string = Box::pin(join_string).await?;
-    report(existing, status, &join_string, host.changed()).write(global.output)?;
+    let report = report(existing, status, &join_string, host.changed());
+    host.with_sizing(report).write(global.output)?;
     if let Some(warning) = invite::redundancy_warning(status.members.len()) {
         eprintln!("clusterctl: warning: {warning}");
     }
@@ -148,7 +150,7 @@ async fn configure(
             new_database(Postgres::find(&args.host, None)?, hba)?
         }
     };
-    let member = Member {
+    let mut member = Member {
         cluster: args.cluster.clone().unwrap_or_else(|| "main".to_owned()),
         name: name.clone(),
         preset: args.preset.clone(),
@@ -162,7 +164,10 @@ async fn configure(
     };
     match &adopted {
         Some(server) => adopt::review(host, server, &member, args, yes)?,
-        None => host.check(&member)?,
+        None => {
+            host.size_database(&mut member)?;
+            host.check(&member)?;
+        }
     }
     let secrets = secrets()?;
     if !args.host.dry_run {

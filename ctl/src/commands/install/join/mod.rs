@@ -75,6 +75,7 @@ async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<St
     let reply = Box::pin(enroll::fetch_if_reachable(&client, &own, request)).await?;
     let configuration = member::describe(&status, &reply, &own, postgres)?;
     host.check(&configuration)?;
+    Box::pin(host::sizing::warn_if_too_small(&client, &configuration)).await?;
 
     // A dry run receives no secrets, but validates the configuration.
     let secrets = if dry_run {
