@@ -18,7 +18,8 @@ LC_ALL=C sed -i 's/(Debian /(Update /g' minor/usr/lib/postgresql/$major/bin/*
 sed -i 's/^Version: /&1:/' minor/DEBIAN/control
 mkdir -p meta/DEBIAN major/DEBIAN major/usr/lib/postgresql/99
 ln -s ../$major/bin major/usr/lib/postgresql/99/bin
-cp minor/DEBIAN/postinst major/DEBIAN
+cp minor/DEBIAN/postinst minor/DEBIAN/postrm major/DEBIAN
+sed "s/postgresql-$major/postgresql-99/" minor/DEBIAN/templates >major/DEBIAN/templates
 fields='Version: 99\nArchitecture: all\nMaintainer: none\nDescription: none\n'
 printf "Package: postgresql-99\n$fields" >major/DEBIAN/control
 printf "Package: postgresql\nDepends: postgresql-99\n$fields" >meta/DEBIAN/control
@@ -64,12 +65,21 @@ fn init_sizes_the_database_and_package_updates_wait_for_a_rolling_restart() -> R
     // A member that an earlier release installed gets the protection with the package.
     let started = sql(&db2, STARTED)?;
     db2.sh(&format!(
-        "rm /etc/apt/apt.conf.d/02autoremove-matriarch
+        "rm /etc/apt/apt.conf.d/02matriarch
          apt-get --simulate autoremove | grep '^Remv postgresql-'
          dpkg --install {PACKAGE}
          ! apt-get --simulate autoremove | grep '^Remv postgresql-'"
     ))?;
     assert_eq!(sql(&db2, STARTED)?, started);
+
+    // After a major upgrade, an adopted Debian cluster of another version names the member's data.
+    db2.sh(
+        "systemctl stop clusterd; data=$(echo /var/lib/postgresql/*/main)
+         pg_createcluster $(ls /etc/postgresql) other; install -d -o postgres /etc/postgresql/99/main
+         echo \"data_directory = '$data'\" >/etc/postgresql/99/main/postgresql.conf
+         DEBIAN_FRONTEND=noninteractive apt-get purge --yes postgresql-99
+         test -s $data/global/pg_control; test -s /etc/postgresql/*/other/postgresql.conf",
+    )?;
     Ok(())
 }
 

@@ -13,11 +13,13 @@ use crate::exit::CliError;
 
 const COMMON: &str = "/etc/postgresql-common";
 /// The package's `postinst` writes the same file on members that an earlier release installed.
-const APT_FILE: &str = "/etc/apt/apt.conf.d/02autoremove-matriarch";
-const APT_TEXT: &str = "\
-// Matriarch runs PostgreSQL on this host. Remove unused versions by name.
-APT::NeverAutoRemove:: \"^postgresql.*-[0-9]+\";
-";
+const APT_FILE: &str = "/etc/apt/apt.conf.d/02matriarch";
+const APT_TEXT: &str = r#"// Matriarch runs PostgreSQL on this host. Remove unused versions by name.
+APT::NeverAutoRemove:: "^postgresql.*-[0-9]+";
+// Purging a version deletes the data directories of its Debian clusters. Hide a cluster whose data
+// has been upgraded to another version.
+DPkg::Pre-Invoke:: "IFS=; for file in /etc/postgresql/*/*/postgresql.conf; do data=$(pg_conftool -s $file show data_directory) && read major <$data/PG_VERSION && case $file in /etc/postgresql/$major/*) ;; *) mv -bTv $file $file.unused ;; esac; done 2>/dev/null; true";
+"#;
 /// PostgreSQL's `FirstNormalObjectId`. Only initdb assigns lower OIDs.
 const FIRST_USER_OID: u32 = 16384;
 
@@ -130,12 +132,12 @@ pub fn settings(postgres: &PostgresTable) -> Result<Vec<(PathBuf, String)>, CliE
     Ok(settings)
 }
 
-/// The file that keeps `apt autoremove` from removing the server and its extensions, with its text,
+/// The file that keeps APT from removing the server, its extensions or the data, with its text,
 /// unless it exists or the host has no APT.
 ///
 /// postgresql-common protects only the versions of its own clusters. This file covers every version,
 /// because a major upgrade needs two and the daemon cannot write to `/etc`.
-pub fn missing_autoremove_protection() -> Option<(&'static Path, &'static str)> {
+pub fn missing_apt_protection() -> Option<(&'static Path, &'static str)> {
     let path = Path::new(APT_FILE);
     let is_missing = path.parent()?.is_dir() && path.symlink_metadata().is_err();
     is_missing.then_some((path, APT_TEXT))
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_package_writes_the_same_autoremove_protection() {
+    fn the_package_writes_the_same_apt_protection() {
         let script = include_str!("../../../../../config/debian/postinst");
         assert!(script.contains(APT_FILE) && script.contains(APT_TEXT));
     }

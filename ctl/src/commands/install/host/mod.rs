@@ -253,7 +253,7 @@ impl Host {
             if is_first_start || !guard_file.exists() {
                 self.write(&guard_file, &guard_environment(postgres, &config.state_dir))?;
             }
-            if let Some((path, text)) = debian::missing_autoremove_protection() {
+            if let Some((path, text)) = debian::missing_apt_protection() {
                 self.write(path, text)?;
             }
             if is_first_start {
