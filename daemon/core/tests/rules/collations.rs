@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cluster_core::decide::member::eligibility::updated_collations;
 use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
 
 use crate::cluster::name;
@@ -28,7 +29,7 @@ fn reporting(pairs: &[(&str, &str)]) -> Fixture {
 }
 
 fn updated(known: &PrimaryCollations, fixture: &Fixture) -> Option<PrimaryCollations> {
-    PrimaryCollations::updated(Some(known), &fixture.state, &fixture.reports)
+    updated_collations(Some(known), &fixture.state, &fixture.reports)
 }
 
 #[test]

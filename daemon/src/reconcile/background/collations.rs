@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use cluster_core::decide::member::eligibility::updated_collations;
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::collations::PrimaryCollations;
 use tokio::time::timeout;
 
 use super::BackgroundTasks;
@@ -60,7 +60,7 @@ impl BackgroundTasks {
         while self.merged.changed().await.is_ok() {
             let known = self.findings.collations_of_primary();
             let (applied, reports) = (self.state.borrow().clone(), self.merged.borrow().clone());
-            let latest = PrimaryCollations::updated(known.as_ref(), &applied.state, &reports);
+            let latest = updated_collations(known.as_ref(), &applied.state, &reports);
             let Some(latest) = latest else {
                 continue;
             };

@@ -1,12 +1,13 @@
 //! Decides whether a member offers itself for promotion.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::PostgresStatus;
 use crate::model::cluster::check::INBOUND_CALLS;
 use crate::model::cluster::collations::PrimaryCollations;
 use crate::model::cluster::lease::BootTime;
-use crate::model::cluster::view::MemberView;
+use crate::model::cluster::view::{MemberView, ReceivedReport};
+use crate::model::{ClusterState, MemberName, PostgresStatus};
 
 use super::retry::Retries;
 use super::storage::promotion_obstacle;
@@ -48,4 +49,25 @@ pub fn promotion_blockers(
         .chain(conditions.into_iter().flatten().map(str::to_owned))
         .chain(mismatch)
         .collect()
+}
+
+/// What a member that knew `known` knows after seeing `reports`; `None` if nothing changes.
+///
+/// A new Raft leader passes on the reports from its earlier terms. An old report is therefore
+/// ignored, and one that lacks a locale does not remove it. The holder of a grant counts only once
+/// it admits clients, because until then the indexes have its predecessor's order.
+pub fn updated_collations(
+    known: Option<&PrimaryCollations>,
+    state: &ClusterState,
+    reports: &BTreeMap<MemberName, ReceivedReport>,
+) -> Option<PrimaryCollations> {
+    let member = &state.granted().filter(|it| it.is_activated)?.holder;
+    let seen = reports.get(member);
+    let seen = seen.filter(|seen| seen.age <= state.settings.times().lease)?;
+    let reported = seen.report.health.collations.as_ref()?;
+    let earlier = known.filter(|known| known.member == *member);
+    let mut collations = earlier.map(|it| it.collations.clone()).unwrap_or_default();
+    collations.0.extend(reported.0.clone());
+    let member = member.clone();
+    Some(PrimaryCollations { member, collations }).filter(|latest| Some(latest) != known)
 }

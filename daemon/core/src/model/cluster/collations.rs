@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::view::ReceivedReport;
-use crate::model::ClusterState;
 use crate::model::ids::MemberName;
 
 /// The collation version that PostgreSQL reports on one host for each database's default locale:
@@ -43,27 +41,6 @@ pub struct PrimaryCollations {
 }
 
 impl PrimaryCollations {
-    /// What a member that knew `known` knows after seeing `reports`; `None` if nothing changes.
-    ///
-    /// A new Raft leader passes on the reports from its earlier terms. An old report is therefore
-    /// ignored, and one that lacks a locale does not remove it. The holder of a grant counts only once
-    /// it admits clients, because until then the indexes have its predecessor's order.
-    pub fn updated(
-        known: Option<&PrimaryCollations>,
-        state: &ClusterState,
-        reports: &BTreeMap<MemberName, ReceivedReport>,
-    ) -> Option<PrimaryCollations> {
-        let member = &state.granted().filter(|it| it.is_activated)?.holder;
-        let seen = reports.get(member);
-        let seen = seen.filter(|seen| seen.age <= state.settings.times().lease)?;
-        let reported = seen.report.health.collations.as_ref()?;
-        let earlier = known.filter(|known| known.member == *member);
-        let mut collations = earlier.map(|it| it.collations.clone()).unwrap_or_default();
-        collations.0.extend(reported.0.clone());
-        let member = member.clone();
-        Some(PrimaryCollations { member, collations }).filter(|latest| Some(latest) != known)
-    }
-
     /// Why `member` must not be promoted. `own` is `None` until its running server has reported its
     /// versions. The last primary itself is always eligible, so that a primary can be chosen after
     /// all hosts were upgraded at once.
