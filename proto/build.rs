@@ -18,7 +18,7 @@ const PLAIN: &str = "\
     Job Operation Operations PrimaryChange \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
     ScheduledBackups SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
-    SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus \
+    SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus Upgrade UpgradeMember \
     VerdictLine Verification VerifyBackupReply PruneBackupsReply WalSource WhoAmIReply";
 
 /// Messages to which `src/json.rs` adds computed keys.

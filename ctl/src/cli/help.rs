@@ -8,7 +8,7 @@ use cluster_core::model::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SETTIN
 pub const GROUPS: &[(&str, &str)] = &[
     ("Set up", "init invite join members import-patroni demo"),
     ("Inspect", "status list doctor explain history logs bundle"),
-    ("Operate", "settings switchover restart reload maintenance pause resume cancel local"),
+    ("Operate", "settings switchover restart reload upgrade maintenance pause resume cancel local"),
     ("Repair", "failover reinit scrub recover"),
     ("Back up and restore", "backup restore snapshot dr"),
     ("Run a second site", "site handoff promote-cluster demote-cluster"),
@@ -76,6 +76,8 @@ pub const EXAMPLES: &[&str] = &[
     "backup list",
     "backup verify --level archive",
     "backup prune --keep-window 14d --dry-run",
+    "upgrade --to 18 --dry-run",
+    "upgrade confirm",
     "restore --to '15 minutes ago' --dry-run",
     "restore --to '2026-11-21 10:00:00 UTC' --sandbox",
     "restore confirm",

@@ -17,6 +17,7 @@ pub mod recover;
 pub mod site;
 pub mod site_role;
 pub mod tls;
+pub mod upgrade;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -185,6 +186,8 @@ pub enum Command {
     Recover(recover::Recover),
     /// Create, list, verify and prune base backups
     Backup(Backup),
+    /// Upgrade PostgreSQL to a new major version; can be undone until confirmed
+    Upgrade(upgrade::Upgrade),
     /// Restore the cluster to a point in time (PITR); can be undone until confirmed
     Restore(Restore),
     /// Create, download and restore snapshots (the whole cluster in one file)

@@ -85,6 +85,7 @@ pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
         | Kind::QuorumRecovery
         | Kind::CaRotation
         | Kind::MemberJoin
+        | Kind::Upgrade(_)
         | Kind::Pause
         | Kind::Maintenance => Err(not_cancellable(open)),
     }?;

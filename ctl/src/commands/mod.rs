@@ -19,6 +19,7 @@ pub mod request;
 pub mod settings;
 pub mod site;
 pub mod tls;
+mod upgrade;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -207,6 +208,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Access(args) => Box::pin(access::access(&context, &args.command)).await,
         Command::Backup(args) => backup::run(&context, &args.command).await,
         Command::Restore(args) => backup::restore::run(&context, &args).await,
+        Command::Upgrade(args) => Box::pin(upgrade::run(&context, &args)).await,
         Command::Snapshot(args) => backup::snapshot::run(&context, &args.command).await,
         Command::Dr(args) => match args.command {
             DrCommand::Drill(args) => drill::run(&context, &args.command).await,

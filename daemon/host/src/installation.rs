@@ -52,6 +52,25 @@ pub fn major_in(bin_dir: &Path) -> Option<u32> {
     version.split('.').next()?.parse().ok()
 }
 
+/// `bin_dir` with its last number, which is taken to be a version, replaced by `major`.
+pub fn sibling_name(bin_dir: &Path, major: u32) -> Option<PathBuf> {
+    let text = bin_dir.to_str()?;
+    let end = text.rfind(|c: char| c.is_ascii_digit())? + 1;
+    let prefix = text[..end].trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    Some(format!("{prefix}{major}{}", &text[end..]).into())
+}
+
+/// The binary directory of a major version: the one that is named like `bin_dir`, or else a
+/// packaged one. The caller must ask the binaries for their version.
+pub fn find(bin_dir: &Path, major: u32) -> Option<PathBuf> {
+    let sibling = sibling_name(bin_dir, major).filter(|path| has_server(path));
+    sibling.or_else(|| {
+        packaged()
+            .into_iter()
+            .find(|path| major_in(path) == Some(major))
+    })
+}
+
 /// Parses `postgres (PostgreSQL) 15.18 (Debian …)`, or a bare version.
 pub fn parse_major(text: &str) -> Option<u32> {
     let leading = |word: &str| {
@@ -98,6 +117,24 @@ mod tests {
         assert_eq!(parse_major("nonsense"), None);
         assert_eq!(major_in(&debian_bin_dir(15)), Some(15));
         assert_eq!(major_in(Path::new("/usr/pgsql-16/bin/")), Some(16));
+    }
+
+    #[test]
+    fn another_version_is_named_like_the_configured_one() {
+        for (bin_dir, expected) in [
+            (
+                "/usr/lib/postgresql/15/bin",
+                Some("/usr/lib/postgresql/18/bin"),
+            ),
+            ("/usr/pgsql-17/bin/", Some("/usr/pgsql-18/bin")),
+            ("/opt/x86_64/pg17.2/bin", Some("/opt/x86_64/pg18/bin")),
+            ("/usr/local/pgsql/bin", None),
+        ] {
+            assert_eq!(
+                sibling_name(Path::new(bin_dir), 18),
+                expected.map(PathBuf::from)
+            );
+        }
     }
 
     #[test]

@@ -19,6 +19,9 @@ pub const AUTH_QUERY: &str = "SELECT * FROM clusterd_endpoint.login($1)";
 /// The server connections of [`AUTH_DATABASE`].
 const AUTH_POOL_SIZE: u32 = 2;
 
+/// Clients get an error if there is no primary for this many seconds, unless a long stop was announced.
+const HOLD_SECONDS: u32 = 60;
+
 const HEADER: &str = "; Written by clusterd. Edits are lost.";
 
 /// The settings that all generated poolers share.
@@ -29,8 +32,6 @@ listen_backlog = 1024
 ; The default of 15 s would outlast a failover.
 server_login_retry = 0.1
 server_connect_timeout = 5
-; Clients get an error if there is no primary for this long.
-query_wait_timeout = 60
 tcp_keepalive = 1
 tcp_keepidle = 10
 tcp_keepintvl = 2
@@ -89,12 +90,18 @@ impl PoolerConfig {
         directory: &Path,
         primary: &Address,
         profile: Option<&PoolerProfile>,
+        hold_seconds: u32,
     ) -> Option<Vec<(&'static str, String)>> {
-        let (dir, port) = (directory.display(), self.port);
+        let (dir, port, hold) = (
+            directory.display(),
+            self.port,
+            hold_seconds.max(HOLD_SECONDS),
+        );
         // asyncpg sends the options of a URL that it does not know to the server.
         let ignored = KEEPALIVES.map(|(name, _)| name).join(", ");
         let mut main = format!(
             "{HEADER}\n[pgbouncer]\n{COMMON}listen_port = {port}\n\
+             query_wait_timeout = {hold}\nclient_login_timeout = {hold}\n\
              unix_socket_dir = {dir}\nauth_file = {dir}/userlist.txt\n\
              ignore_startup_parameters = extra_float_digits, connect_timeout, {ignored}\n"
         );

@@ -200,8 +200,9 @@ impl Driver {
             Files::Generated(directory, config) => {
                 let config = config.borrow();
                 let files = config.as_ref();
-                let files =
-                    files.and_then(|it| it.files(directory, primary, plan.profile.as_ref()));
+                let files = files.and_then(|it| {
+                    it.files(directory, primary, plan.profile.as_ref(), plan.hold_seconds)
+                });
                 let files = files.ok_or(Error::NoProfile)?.into_iter();
                 let files = files.map(|(name, text)| (directory.join(name), text));
                 (directory.join(ROUTE_FILE), files.collect(), 0o600)

@@ -23,6 +23,8 @@ const PING_LIMIT: Duration = Duration::from_millis(350);
 const ORPHANED_PAUSE: Duration = Duration::from_secs(5);
 /// A pooler gives up if it cannot reach an open primary for this long, so that clients try another.
 const ISOLATION_LIMIT: Duration = Duration::from_secs(8);
+/// How long a primary may need for the transactions that waited during a long stop.
+const BACKLOG_LIMIT: Duration = Duration::from_secs(30);
 
 /// The member that holds an epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +79,8 @@ pub struct Plan {
     pub round: u64,
     /// The latest profile from any primary.
     pub profile: Option<PoolerProfile>,
+    /// How long clients wait for the next primary, if the last one has announced a long stop.
+    pub hold_seconds: u32,
 }
 
 /// The backends that were in use after the plan of a round was carried out.
@@ -94,6 +98,24 @@ struct Contact {
     last: Option<PoolerInstruction>,
     /// For how long polls have failed, and whether PostgreSQL answers nevertheless.
     lost: Option<(Duration, bool)>,
+}
+
+/// An announced long stop. It outlasts the return of a primary, until those who waited are served.
+#[derive(Default)]
+struct LongStop {
+    seconds: u32,
+    served_since: Option<Instant>,
+}
+
+impl LongStop {
+    fn update(&mut self, instruction: &PoolerInstruction, now: Instant) {
+        if instruction.hold_seconds > 0 {
+            (self.seconds, self.served_since) = (instruction.hold_seconds, None);
+        } else if instruction.serves && now - *self.served_since.get_or_insert(now) > BACKLOG_LIMIT
+        {
+            self.seconds = 0;
+        }
+    }
 }
 
 fn decide(holder: &Holder, is_open: bool, contact: &Contact) -> Route {
@@ -125,6 +147,7 @@ pub async fn follow<Reply>(
     Reply: Future<Output = Result<PoolerInstruction, String>>,
 {
     let (mut known, mut contact, mut lost_at, mut profile) = (None, Contact::default(), None, None);
+    let mut long_stop = LongStop::default();
     loop {
         let current = source.borrow_and_update().clone();
         if let Source::Granted { holder, .. } = &current
@@ -155,6 +178,7 @@ pub async fn follow<Reply>(
             route,
             round: last.map_or(0, |last| last.round),
             profile: profile.clone(),
+            hold_seconds: long_stop.seconds,
         };
         publish(&plan, next);
         let Answer { round, backends } = answer.borrow_and_update().clone();
@@ -186,6 +210,7 @@ pub async fn follow<Reply>(
             result = attempt => match result {
                 Ok(instruction) => {
                     profile = instruction.profile.clone().or(profile);
+                    long_stop.update(&instruction, Instant::now());
                     (contact, lost_at) = (Contact { last: Some(instruction), lost: None }, None);
                 }
                 Err((error, is_responding)) => {
@@ -213,6 +238,25 @@ async fn responds(server: &Address) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_stop_lasts_until_the_backlog_is_served() {
+        let (mut stop, start) = (LongStop::default(), Instant::now());
+        for (at, serves, hold_seconds, expected) in [
+            (0, true, 900, 900),
+            (500, false, 0, 900),
+            (600, true, 0, 900),
+            (631, true, 0, 0),
+        ] {
+            let instruction = PoolerInstruction {
+                serves,
+                hold_seconds,
+                ..PoolerInstruction::default()
+            };
+            stop.update(&instruction, start + Duration::from_secs(at));
+            assert_eq!(stop.seconds, expected, "after {at} s");
+        }
+    }
 
     #[test]
     fn transactions_flow_only_to_a_primary_that_is_known_to_admit_them() {

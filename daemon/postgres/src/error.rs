@@ -207,6 +207,12 @@ pub enum Error {
         /// The location and its problem.
         why: String,
     },
+    /// A major upgrade is not possible.
+    #[error("{why}")]
+    Upgrade {
+        /// The problem and its remedy.
+        why: String,
+    },
     /// The volume is too small.
     #[error("not enough disk space: {needs_bytes} bytes needed, {has_bytes} available")]
     NoSpace {

@@ -8,6 +8,7 @@
 
 mod analyze;
 mod backup;
+mod binaries;
 mod conf;
 mod databases;
 pub mod datadir;
@@ -36,6 +37,7 @@ mod status;
 mod supervisor;
 mod tool;
 mod unmanaged;
+mod upgrade;
 mod version;
 mod wal;
 mod yielding;
@@ -48,6 +50,7 @@ use cluster_host::user::Owner;
 
 pub use analyze::{AnalyzePass, InheritedCounts, analyze_tables, stop_analyze};
 pub use backup::{BaseBackup, mode::BackupMode};
+use binaries::Binaries;
 pub use cluster_host::Secret;
 pub use conf::ConfigFiles;
 pub use conf::builtin_tls::BuiltInCertificates;
@@ -112,7 +115,6 @@ pub struct Postgres {
 struct Inner {
     options: Arc<PostgresOptions>,
     owner: Owner,
-    major: Major,
     supervisor: Arc<dyn Supervisor>,
     state_dir: StateDir,
     wal: WalDir,
@@ -163,30 +165,31 @@ impl Postgres {
     ) -> Result<Postgres, Error> {
         let owner = Owner::look_up(&options.os_user)?;
         durable_file::make_directory(&options.state_dir, owner)?;
-        let major = find_major(&options.bin_dir, owner).await?;
+        let binaries = &Binaries::open(&options.bin_dir, owner).await?;
         let options = Arc::new(options);
         let state_dir = StateDir::new(&options.state_dir, owner);
         let wal = WalDir::new(&options.data_dir.join("pg_wal"), owner);
         let postmaster = Postmaster::new(&supervisor);
         let databases = Databases::default();
-        let tools = Tools::new(&options, major, owner, &supervisor, &state_dir);
-        let data = DataDir::new(&options, major, owner, &state_dir, &wal);
+        let tools = Tools::new(&options, binaries, owner, &supervisor, &state_dir);
+        let data = DataDir::new(&options, binaries, owner, &state_dir, &wal);
         let control = ControlFile::new(&options, &tools, &data);
         let volumes = Volumes::new(&options, owner, &state_dir, &wal, &postmaster, &data);
         let log = ServerLog::new(&options, owner, &state_dir, &data);
-        let sessions = Sessions::new(&options, major, &supervisor, &databases);
-        let remote = Remote::new(&options, major, owner, &databases, &tools);
-        let config = ConfigFiles::new(&options, major, owner, &state_dir, &databases, &data, &log);
-        let roles = Roles::new(&options, major, &state_dir, &sessions);
-        let slots = Slots::new(major, owner, &state_dir, &data, &sessions);
+        let sessions = Sessions::new(&options, binaries, &supervisor, &databases);
+        let remote = Remote::new(&options, binaries, owner, &databases, &tools);
+        let config = ConfigFiles::new(
+            &options, binaries, owner, &state_dir, &databases, &data, &log,
+        );
+        let roles = Roles::new(&options, binaries, &state_dir, &sessions);
+        let slots = Slots::new(binaries, owner, &state_dir, &data, &sessions);
         let prewarmer = Prewarmer::new(&options, &databases, &sessions, &remote);
-        let scrubber = Scrubber::new(&options, major, &sessions);
+        let scrubber = Scrubber::new(&options, binaries, &sessions);
         config.load_builtin_tls();
         let is_rewound = state_dir.may_have(provision::rewind_state::FLAG_FILE);
         let inner = Arc::new(Inner {
             options,
             owner,
-            major,
             supervisor,
             state_dir,
             wal,
@@ -227,7 +230,12 @@ impl Postgres {
 
     /// The major version of the binaries.
     pub fn major(&self) -> Major {
-        self.inner.major
+        self.tools().binaries.major()
+    }
+
+    /// Their directory.
+    pub fn bin_dir(&self) -> std::path::PathBuf {
+        self.tools().binaries.dir()
     }
 
     fn owner(&self) -> Owner {
@@ -324,22 +332,9 @@ impl Postgres {
 /// # Errors
 /// They cannot be run, or are too old.
 pub async fn binaries_major(bin_dir: &Path, os_user: &str) -> Result<Major, Error> {
-    find_major(bin_dir, Owner::look_up(os_user)?).await
-}
-
-async fn find_major(bin_dir: &Path, owner: Owner) -> Result<Major, Error> {
-    let program = bin_dir.join("postgres");
-    let mut command = tool::command(&program, owner);
-    let name = program.display().to_string();
-    let text = tool::output_of(&name, command.arg("--version"))
+    Ok(Binaries::open(bin_dir, Owner::look_up(os_user)?)
         .await?
-        .stdout;
-    match Major::parse(&text) {
-        Some(major) if major >= version::OLDEST => Ok(major),
-        _ => Err(Error::UnsupportedVersion {
-            found: text.trim().to_owned(),
-        }),
-    }
+        .major())
 }
 
 /// Ignores poisoning: no critical section here can panic halfway through an update.

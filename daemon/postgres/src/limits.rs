@@ -6,6 +6,8 @@ use tokio::time::Instant;
 
 use crate::Error;
 
+/// Long enough for initdb on a slow disk.
+pub const INITDB: Duration = Duration::from_secs(300);
 /// One statement of `observe`.
 pub const OBSERVE: Duration = Duration::from_millis(500);
 /// One connection attempt.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::conf::conninfo;
 use crate::options::Upstream;
-use crate::{Databases, Error, Major, Owner, PostgresOptions, Tools, tool};
+use crate::{Binaries, Databases, Error, Owner, PostgresOptions, Tools, tool};
 
 /// Queries other servers with `psql`, which uses the same libpq settings as the real clients.
 #[derive(Clone)]
 pub struct Remote {
     pub(crate) options: Arc<PostgresOptions>,
-    pub(crate) major: Major,
+    pub(crate) binaries: Binaries,
     pub(crate) owner: Owner,
     pub(crate) databases: Databases,
     pub(crate) tools: Tools,
@@ -19,14 +19,14 @@ pub struct Remote {
 impl Remote {
     pub(crate) fn new(
         options: &Arc<PostgresOptions>,
-        major: Major,
+        binaries: &Binaries,
         owner: Owner,
         databases: &Databases,
         tools: &Tools,
     ) -> Self {
         Self {
             options: Arc::clone(options),
-            major,
+            binaries: binaries.clone(),
             owner,
             databases: databases.clone(),
             tools: tools.clone(),

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{CancelToken, Client, Config, NoTls, Row, Statement};
 
+use crate::Binaries;
 use crate::sql::{OWN_PID, SWITCHOVER_STATEMENTS};
 use crate::{Databases, Error, Major, PostgresOptions, Supervisor, limits, lock};
 
@@ -199,7 +200,7 @@ impl Session {
 #[derive(Clone)]
 pub struct Sessions {
     pub(crate) options: Arc<PostgresOptions>,
-    pub(crate) major: Major,
+    pub(crate) binaries: Binaries,
     supervisor: Arc<dyn Supervisor>,
     pub(crate) databases: Databases,
     shared: Arc<tokio::sync::Mutex<Option<Arc<Session>>>>,
@@ -212,13 +213,13 @@ pub struct Sessions {
 impl Sessions {
     pub(crate) fn new(
         options: &Arc<PostgresOptions>,
-        major: Major,
+        binaries: &Binaries,
         supervisor: &Arc<dyn Supervisor>,
         databases: &Databases,
     ) -> Self {
         Self {
             options: Arc::clone(options),
-            major,
+            binaries: binaries.clone(),
             supervisor: Arc::clone(supervisor),
             databases: databases.clone(),
             shared: Arc::default(),
@@ -257,7 +258,7 @@ impl Sessions {
             .dbname(database)
             .application_name("clusterd")
             .connect_timeout(limit)
-            .options(superuser_options(self.major, statement_limit));
+            .options(superuser_options(self.binaries.major(), statement_limit));
         let session = Session::open(&config, limit).await?;
         *lock(&self.server_version) = session.server_version;
         Ok(session)

@@ -15,7 +15,7 @@ use tokio::process::Command;
 
 use crate::supervisor::{Program, ToolExit};
 use crate::{
-    Error, Major, PostgresOptions, StateDir, Supervisor, durable_file, limits, lock, version,
+    Binaries, Error, PostgresOptions, StateDir, Supervisor, durable_file, limits, lock, version,
 };
 
 /// A cleanly stopped server has nothing to recover; this allows for a slow disk.
@@ -69,7 +69,7 @@ pub fn command(program: &Path, owner: Owner) -> Command {
 #[derive(Clone)]
 pub struct Tools {
     pub(crate) options: Arc<PostgresOptions>,
-    pub(crate) major: Major,
+    pub(crate) binaries: Binaries,
     pub(crate) owner: Owner,
     supervisor: Arc<dyn Supervisor>,
     pub(crate) state_dir: StateDir,
@@ -80,14 +80,14 @@ pub struct Tools {
 impl Tools {
     pub(crate) fn new(
         options: &Arc<PostgresOptions>,
-        major: Major,
+        binaries: &Binaries,
         owner: Owner,
         supervisor: &Arc<dyn Supervisor>,
         state_dir: &StateDir,
     ) -> Self {
         Self {
             options: Arc::clone(options),
-            major,
+            binaries: binaries.clone(),
             owner,
             supervisor: Arc::clone(supervisor),
             state_dir: state_dir.clone(),
@@ -97,7 +97,33 @@ impl Tools {
 
     /// The path of a PostgreSQL binary.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
-        self.options.bin_dir.join(name)
+        self.binaries.dir().join(name)
+    }
+
+    /// The same, for other binaries.
+    pub(crate) fn using(&self, binaries: Binaries) -> Tools {
+        Tools {
+            binaries,
+            installed: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    /// Runs a tool without a time limit, in a working directory and with additional variables.
+    pub(crate) async fn run_in(
+        &self,
+        directory: &Path,
+        env: &[(&str, &str)],
+        name: &str,
+        args: Vec<String>,
+    ) -> Result<(), Error> {
+        let mut all = vec![format!("--chdir={}", directory.display())];
+        all.extend(env.iter().map(|(key, value)| format!("{key}={value}")));
+        all.push(self.program(name).display().to_string());
+        all.extend(args);
+        self.run_program(name, "/usr/bin/env".into(), all, None)
+            .await
+            .map(drop)
     }
 
     /// Runs a short read-only tool and returns its output.

@@ -93,6 +93,26 @@ impl Major {
         }
     }
 
+    /// `initdb` enables checksums by default.
+    pub fn enables_checksums(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// `pg_upgrade` has `--no-sync`.
+    pub fn upgrades_without_sync(self) -> bool {
+        self.0 >= 15
+    }
+
+    /// An upgrade from this version keeps logical slots and the state of subscriptions.
+    pub fn upgrades_logical_replication(self) -> bool {
+        self.0 >= 17
+    }
+
+    /// An upgrade to this version keeps most planner statistics.
+    pub fn keeps_statistics_in_upgrade(self) -> bool {
+        self.0 >= 18
+    }
+
     /// `client_connection_check_interval` exists.
     pub fn has_client_connection_check(self) -> bool {
         self.0 >= 14

@@ -359,6 +359,12 @@ async fn grpc_routers(
                 planner: deps.restores,
             },
         ))
+        .add_service(v1::upgrades_server::UpgradesServer::new(
+            grpc::upgrades::UpgradeService {
+                cluster: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+            },
+        ))
         .add_service(v1::site_roles_server::SiteRolesServer::new(
             grpc::site_roles::SiteRoleService {
                 validator: Arc::clone(&deps.validator),

@@ -203,7 +203,7 @@ impl CopyDrills {
             .arg("--scratch")
             .arg(self.postgres.state_dir().join(SCRATCH));
         command.arg("--bin-dir");
-        command.arg(&self.postgres.options().bin_dir);
+        command.arg(self.postgres.bin_dir());
         command
     }
 }

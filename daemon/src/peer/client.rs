@@ -253,6 +253,26 @@ impl Peers {
         Ok(self.call(to, "Peer/ReadWal", body, limit, send).await?.data)
     }
 
+    /// Reads a part of the new catalogs of an upgrade.
+    ///
+    /// # Errors
+    /// No usable answer within `limit`.
+    pub async fn read_upgrade_package(
+        &self,
+        to: Target<'_>,
+        offset: u64,
+        limit: Duration,
+    ) -> Result<Vec<u8>, Error> {
+        let header = Some(self.header(to));
+        let body = v1::ReadUpgradePackageRequest { header, offset };
+        let send =
+            |mut client: Client, request| async move { client.read_upgrade_package(request).await };
+        Ok(self
+            .call(to, "Peer/ReadUpgradePackage", body, limit, send)
+            .await?
+            .data)
+    }
+
     /// Sends one step of a comparison of relation files.
     ///
     /// # Errors

@@ -154,6 +154,8 @@ pub trait PeerBackend: Send + Sync {
     async fn try_parameters(&self, settings: Settings) -> Vec<String>;
     /// Returns the first bytes of `tail`, if the leader has directed `from` to fetch it from this member.
     async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String>;
+    /// Returns a part of the new catalogs of an upgrade, if `from` is to link its files to them.
+    async fn read_upgrade_package(&self, from: MemberName, offset: u64) -> Result<Vec<u8>, String>;
     /// Answers one step of a comparison of relation files.
     async fn compare_files(&self, request: Vec<u8>) -> Result<Vec<u8>, String>;
 }

@@ -13,7 +13,7 @@ use cluster_host::atomic_file;
 use clusterd_guard::mutants::{self, Mutant};
 
 /// File name in the state directory. The guard also reads it.
-pub const FILE: &str = "member.json";
+pub const FILE: &str = DurableState::FILE;
 
 /// Why the record could not be read or written.
 #[derive(Debug, thiserror::Error)]

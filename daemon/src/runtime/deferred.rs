@@ -79,6 +79,14 @@ impl PeerBackend for DeferredBackend {
         backend.compare_files(request).await
     }
 
+    async fn read_upgrade_package(&self, from: MemberName, offset: u64) -> Result<Vec<u8>, String> {
+        self.inner
+            .get()
+            .ok_or(NOT_JOINED)?
+            .read_upgrade_package(from, offset)
+            .await
+    }
+
     async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String> {
         self.inner
             .get()

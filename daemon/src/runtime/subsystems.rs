@@ -26,6 +26,7 @@ use crate::notify::webhooks;
 use crate::ops::drills::runner::DrillTask;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::handoff::runner::StepRunner;
+use crate::ops::upgrade::runner::UpgradeRunner;
 use crate::peer::messages::MergedView;
 use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::actions::{ActionExecutor, Repository};
@@ -155,6 +156,11 @@ impl Subsystems<'_> {
             let scrubs = Box::pin(
                 Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()),
             );
+            let upgrades = UpgradeRunner {
+                cluster: ClusterHandle::new(self.status.subscribe(), self.proposer()),
+                postgres: postgres.clone(),
+                is_current: self.is_current.subscribe(),
+            };
             let shutdown = self.shutdown.clone();
             let prewarm = self.config.reconcile.prewarm;
             let start = run_when_released(hold.release.subscribe(), async move {
@@ -163,6 +169,7 @@ impl Subsystems<'_> {
                     tokio::spawn(tasks.clone().prewarm(config));
                 }
                 tokio::spawn(scrubs);
+                tokio::spawn(Box::pin(upgrades.run()));
                 if let Some(delay) = analyze_delay {
                     tokio::spawn(tasks.clone().analyze_after_promotion(delay));
                 }
@@ -327,10 +334,6 @@ impl Subsystems<'_> {
                 daemon_start: self.daemon_start.clone(),
                 addresses: self.config.advertise.clone(),
                 tags: self.config.tags.clone(),
-                server_version: self
-                    .server
-                    .as_ref()
-                    .map(|(postgres, _, _)| postgres.major().0 * 10_000),
                 is_witness: self.config.kind == MemberKind::Witness,
             },
             executor: self.executor(),

@@ -598,6 +598,10 @@ impl PeerBackend for World {
         Err("this member has no files".to_owned())
     }
 
+    async fn read_upgrade_package(&self, _: MemberName, _: u64) -> Result<Vec<u8>, String> {
+        Err("no upgrade".to_owned())
+    }
+
     async fn read_wal(&self, _: MemberName, _: WalTail) -> Result<Vec<u8>, String> {
         Err("this member has no WAL".to_owned())
     }

@@ -3,6 +3,7 @@
 
 pub mod admin;
 mod machine;
+pub mod majors;
 pub mod status;
 
 use std::fs;

@@ -8,3 +8,4 @@ mod package;
 mod readme;
 mod sites;
 mod updates;
+mod upgrade;

@@ -46,7 +46,7 @@ pub(super) async fn rehearse(
     let opened = std::fs::set_permissions(scratch.path(), Permissions::from_mode(0o711));
     opened.map_err(|cause| files::error("open", scratch.path(), cause))?;
     let directory = scratch.path().join("pooler");
-    let generated = PoolerConfig { port, ..config }.files(&directory, &primary, None);
+    let generated = PoolerConfig { port, ..config }.files(&directory, &primary, None, 0);
     for (name, text) in generated.unwrap_or_default() {
         files::write_state(&directory, name, &text, owner)?;
     }

@@ -10,7 +10,10 @@ use rustix::fs::Advice;
 use walkdir::WalkDir;
 
 /// Syncs the file system that contains `dir`, and reports failed writes below `dir`.
-pub(crate) fn sync(dir: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// A write has failed.
+pub fn sync(dir: &Path) -> io::Result<()> {
     // One `syncfs` is faster than syncing file by file, even if that has to follow.
     rustix::fs::syncfs(File::open(dir)?)?;
     if system::syncfs_reports_errors() {

@@ -214,6 +214,7 @@ fn dispatch(
         Command::Drill(command) => drill::apply(state, at, command),
         Command::Security(command) => security::apply(state, at, command),
         Command::Site(command) => site::apply(state, at, command),
+        Command::Upgrade(id, command) => super::handlers::upgrade::apply(state, at, id, command),
     }
 }
 

@@ -5,9 +5,14 @@
 //! `tests/rules/operations` compares the two for every pair and writes the manual's table.
 
 use super::command::security::tls::TlsCommand;
-use super::command::{Command, DrillCommand, Rejected, SecurityCommand, SiteCommand};
+use super::command::{
+    Command, DrillCommand, Rejected, SecurityCommand, SiteCommand, UpgradeCommand,
+};
 use crate::model::backup::drill::DrillKind;
-use crate::model::operations::open::{HandoffPhase, Operation, OperationKind, RestorePhase};
+use crate::model::operations::open::{
+    HandoffPhase, Operation, OperationKind, RestorePhase, UpgradePhase,
+};
+use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::{ClusterState, MemberName, RequestKind, RunKind};
 
 /// An operation that is about to start. Automatic failover is not one: nothing here can refuse it.
@@ -45,6 +50,7 @@ pub enum Start {
     MemberReplacement,
     Maintenance,
     Schedule,
+    Upgrade,
 }
 
 /// When an open operation prevents a start.
@@ -62,13 +68,15 @@ pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
     use RestorePhase::*;
     use Start::*;
     // These reduce redundancy and can wait, so they give way to other work.
-    const DEFERRABLE: &[Start] = &[FailoverDrill, Repair, MemberRemoval];
+    const DEFERRABLE: &[Start] = &[FailoverDrill, Repair, MemberRemoval, Upgrade];
     // Only one operation at a time may choose the next primary.
     const MOVES: &[Start] = &[Switchover, Failover];
     // These would invalidate the data that an undo returns to.
     const NEW_DATA: &[Start] = &[Restore, Demotion, ForcedDemotion];
     // These depend on which site is active.
-    const SITE: &[Start] = &[Demotion, FailoverDrill, SiteDrill, Pairing];
+    const SITE: &[Start] = &[Demotion, FailoverDrill, SiteDrill, Pairing, Upgrade];
+    // These need a running server.
+    const SERVER: &[Start] = &[Restart, RollingRestart, Reinit, Snapshot, Backup];
 
     let refused: &[&[Start]] = match running {
         Open::Switchover | Open::Failover => &[DEFERRABLE, MOVES, &[Demotion]],
@@ -79,21 +87,26 @@ pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
         Open::Restore(Stopping) => &[DEFERRABLE, NEW_DATA, MOVES],
         // The survivors of a lost majority could hold data of different generations.
         Open::Restore(Promoting | Undoing) => &[DEFERRABLE, NEW_DATA, MOVES, &[QuorumRecovery]],
-        Open::Restore(Reverting) => &[&[Restore, QuorumRecovery]],
+        Open::Restore(Reverting) => &[&[Restore, QuorumRecovery, Upgrade]],
+        Open::Upgrade(UpgradePhase::Converting) => &[DEFERRABLE, NEW_DATA, MOVES, SITE, SERVER],
+        Open::Upgrade(UpgradePhase::Switching) => {
+            &[DEFERRABLE, NEW_DATA, MOVES, SITE, SERVER, &[QuorumRecovery]]
+        }
+        Open::Upgrade(UpgradePhase::Unconfirmed) => &[DEFERRABLE, NEW_DATA, SITE],
         // A change of primary invalidates the copy, which is acceptable except for a drill.
-        Open::Snapshot => &[&[Snapshot, FailoverDrill]],
-        Open::Backup => &[&[Backup, FailoverDrill]],
+        Open::Snapshot => &[&[Snapshot, FailoverDrill, Upgrade]],
+        Open::Backup => &[&[Backup, FailoverDrill, Upgrade]],
         Open::Verify => &[&[Verify]],
         Open::Prune => &[&[Prune]],
-        Open::Drill => &[&[FailoverDrill, RestoreDrill, SiteDrill]],
+        Open::Drill => &[&[FailoverDrill, RestoreDrill, SiteDrill, Upgrade]],
         Open::Demotion => &[SITE, MOVES, &[Restore, Unpairing]],
         Open::Promotion => &[SITE],
         Open::Handoff(HandoffPhase::Unconfirmed) => &[&[Promotion]],
         Open::Handoff(HandoffPhase::Confirmed) => &[SITE, &[Promotion]],
         Open::CaRotation => &[&[CaRotation]],
-        Open::Pause => &[&[FailoverDrill, Repair, Schedule]],
+        Open::Pause => &[&[FailoverDrill, Repair, Schedule, Upgrade]],
         Open::Maintenance if starting == Repair => return Some(Conflict::SameMember),
-        Open::Maintenance | Open::MemberJoin => &[&[FailoverDrill]],
+        Open::Maintenance | Open::MemberJoin => &[&[FailoverDrill, Upgrade]],
         Open::Schedule if starting == MemberRemoval => return Some(Conflict::SameMember),
         Open::Scrub
         | Open::Schedule
@@ -185,6 +198,14 @@ impl Start {
                 SecurityCommand::Tls(TlsCommand::TrustNext { .. }) => Start::CaRotation,
                 _ => return None,
             },
+            Command::Upgrade(id, command) => {
+                let own = state.upgrades.latest.as_ref().filter(|it| it.id == *id);
+                match (&**command, own.map(|it| it.stage)) {
+                    (UpgradeCommand::Begin(_), None)
+                    | (UpgradeCommand::Proceed, Some(UpgradeStage::Checking)) => Start::Upgrade,
+                    _ => return None,
+                }
+            }
             Command::Site(command) => Start::of_site(state, command)?,
             Command::AddMember { .. } => Start::MemberAddition,
             Command::RemoveMember { .. } => Start::MemberRemoval,

@@ -131,6 +131,7 @@ impl Command {
             Command::Site(command) if command.stores_exchange() => SITE_CONTINUITY,
             Command::Grant(grant) if grant.last_write_unix_ms.is_some() => SITE_CONTINUITY,
             Command::Security(_) => SECURITY,
+            Command::Upgrade(..) => LIFECYCLE,
             Command::Drill(_) => DRILLS,
             Command::Site(command) if command.stores_networks() => DRILLS,
             Command::ChangeSettings { change, .. }

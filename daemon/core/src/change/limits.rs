@@ -144,6 +144,7 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         Command::EndBackup { outcome, .. } => backup_texts(outcome),
         Command::Site(site) => site_texts(site),
         Command::Drill(drill) => drill_texts(drill),
+        Command::Upgrade(_, command) => command.texts(),
         Command::Form { .. }
         | Command::Noop { .. }
         | Command::Describe { .. }

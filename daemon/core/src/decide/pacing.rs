@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::replication::sync_standbys::{ObservedStandby, SyncReport};
 use crate::model::site::RemoteServer;
 use crate::model::{ClusterState, MemberReport, PostgresStatus};
@@ -107,7 +108,8 @@ fn is_settled(state: &ClusterState) -> bool {
         Some(epoch_state) => epoch_state.is_activated,
         None => state.current_standby_leader().is_some(),
     };
-    has_source && !state.site.is_changing_role()
+    let is_upgrading = state.upgrade_stage().is_some_and(|it| it.holds_grants());
+    has_source && !state.site.is_changing_role() && !is_upgrading
 }
 
 /// Whether a member may poll slowly, given the reason code of its latest verdict, if any.
@@ -124,6 +126,11 @@ pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
                 | "diverged-waits"
         )
     );
-    (state.system_identifier.is_none() || is_parked || is_settled(state) && is_steady)
+    // Polling would take CPU from `pg_upgrade`, whose end changes the state.
+    let is_converting = state.upgrade_in(UpgradeStage::Converting).is_some();
+    (state.system_identifier.is_none()
+        || is_parked
+        || is_converting
+        || is_settled(state) && is_steady)
         && state.moving_request().is_none()
 }

@@ -152,6 +152,12 @@ reasons! {
     /// no data was changed.
     #[strum(serialize = "restore-void")]
     RestoreAbandoned(member: MemberName) => member,
+    /// A stage of the major upgrade is complete.
+    UpgradeAdvances(stage: &'static str) => stage,
+    /// A major upgrade is in progress (see `clusterctl upgrade status`).
+    UpgradeWaits(stage: &'static str, members: Vec<MemberName>) => format!("{stage} {}", join_names(members)).trim_end(),
+    /// The major upgrade cannot continue, so the old version starts again with all its data.
+    UpgradeFails(why: String) => why,
     /// Starting failover: the primary has not renewed its lease, so its epoch is revoked.
     PrimarySilent(age: Duration) => format!("for {} ms", age.as_millis()),
     /// Failover is delayed until the primary's lease expires, because there were several failovers
@@ -406,12 +412,14 @@ reasons! {
     /// Installing the restored copy as this member's data directory.
     #[strum(serialize = "take-restored")]
     InstallRestoredData,
-    /// The restore was undone; moving the pre-restore data directory back.
+    /// The restore or upgrade was undone; moving the previous data directory back.
     #[strum(serialize = "take-back")]
     ReinstatePreviousData,
-    /// Removing the pre-restore data directory, which is no longer needed.
+    /// Removing the data directory from before a restore or upgrade, which is no longer needed.
     #[strum(serialize = "drop-aside")]
     RemovePreviousData,
+    /// Performing this member's step of a major upgrade or its undo.
+    UpgradeStep(step: &'static str) => step,
 }
 
 impl Reason {

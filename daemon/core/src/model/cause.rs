@@ -20,6 +20,8 @@ pub enum Cause {
     Restart,
     /// An in-place restore, or its undo.
     Restore,
+    /// A major upgrade, or its undo.
+    Upgrade,
     /// The site is becoming a standby cluster.
     DemoteCluster,
     /// The standby cluster was promoted.
@@ -56,7 +58,11 @@ impl Cause {
     pub fn is_requested(&self) -> bool {
         matches!(
             self,
-            Cause::Switchover | Cause::ManualFailover | Cause::Restart | Cause::Restore
+            Cause::Switchover
+                | Cause::ManualFailover
+                | Cause::Restart
+                | Cause::Restore
+                | Cause::Upgrade
         )
     }
 
@@ -73,6 +79,7 @@ impl Cause {
             Cause::ManualFailover => "manual failover requested",
             Cause::Restart => "restart requested",
             Cause::Restore => "restore requested",
+            Cause::Upgrade => "major upgrade",
             Cause::DemoteCluster => "demotion of the site",
             Cause::PromoteCluster => "promotion of the site",
             Cause::QuorumRecovery => "the Raft majority was lost",

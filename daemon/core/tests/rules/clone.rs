@@ -137,6 +137,7 @@ pub fn with_view<T>(
         durable: &durable,
         postgres,
         system_identifier: Some(1),
+        major: 15,
         set: &set,
         holder: &Holder::default(),
         health,

@@ -156,6 +156,7 @@ impl Member {
             durable: &self.durable,
             postgres,
             system_identifier: Some(1),
+            major: 15,
             set: &set,
             holder: &holder,
             health: &self.health,

@@ -138,6 +138,7 @@ impl Member {
                     now,
                     me: &self.me,
                     durable: &self.durable,
+                    major: 15,
                     set: &set,
                     holder: &holder,
                     busy: self.busy.as_ref(),

@@ -48,7 +48,7 @@ impl Sessions {
     pub async fn start_backup_mode(&self, label: &str) -> Result<BackupMode, Error> {
         self.wait_for_new_tablespaces().await?;
         // Stopping does not wait for the archiver, because the backup includes its WAL.
-        let (start_call, stop_call) = if self.major.0 >= 15 {
+        let (start_call, stop_call) = if self.binaries.major().0 >= 15 {
             ("pg_backup_start($1, true)", "pg_backup_stop(false)")
         } else {
             (

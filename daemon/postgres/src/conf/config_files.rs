@@ -174,7 +174,7 @@ impl ConfigFiles {
             // can change.
             fixed.push(("sync_replication_slots".to_owned(), "on".to_owned()));
         }
-        if self.major.has_allow_alter_system() {
+        if self.binaries.major().has_allow_alter_system() {
             fixed.push(("allow_alter_system".to_owned(), "off".to_owned()));
         }
         // Recovery rejects values below the primary's, so run with the higher value. The lower one
@@ -215,7 +215,7 @@ impl ConfigFiles {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        if self.major.has_client_connection_check() {
+        if self.binaries.major().has_client_connection_check() {
             all.insert(
                 "client_connection_check_interval".to_owned(),
                 "1s".to_owned(),
@@ -227,7 +227,8 @@ impl ConfigFiles {
         }
         // After a crash the server fsyncs the data directory before it replays WAL. One `syncfs`
         // call avoids syncing file by file, which takes seconds with thousands of files.
-        if self.major.has_recovery_init_sync_method() && system::syncfs_reports_errors() {
+        if self.binaries.major().has_recovery_init_sync_method() && system::syncfs_reports_errors()
+        {
             all.insert("recovery_init_sync_method".to_owned(), "syncfs".to_owned());
         }
         let imported = self.data.imported().parameters;
@@ -345,7 +346,7 @@ impl ConfigFiles {
             &inputs.sync_names
         };
         line("synchronous_standby_names", names);
-        if self.major.has_failover_slots() {
+        if self.binaries.major().has_failover_slots() {
             line(
                 "synchronized_standby_slots",
                 &synchronized_standby_slots(inputs),

@@ -222,7 +222,7 @@ impl ConfigFiles {
                 text,
                 "{kind} postgres,clusterd {rewind} {address} scram-sha-256"
             );
-            if self.major.has_failover_slots() && members.contains(address) {
+            if self.binaries.major().has_failover_slots() && members.contains(address) {
                 // For slot synchronization by the other members' servers.
                 let _ = writeln!(
                     text,

@@ -77,6 +77,16 @@ impl DataDir {
         Ok(())
     }
 
+    /// Gives another data directory the imported configuration, except for these parameters.
+    pub(crate) fn export_imported(&self, to: &Path, obsolete: &[String]) -> Result<(), Error> {
+        let mut imported = self.imported();
+        imported
+            .parameters
+            .retain(|name, _| !obsolete.contains(name));
+        let json = self.state_dir.encode(FILE, &imported)?;
+        durable_file::replace(&to.join(FILE), &json, self.owner)
+    }
+
     /// The imported configuration, if any. An unreadable file is logged and ignored, so that it
     /// cannot prevent a start.
     pub(crate) fn imported(&self) -> Imported {

@@ -19,15 +19,15 @@ use cluster_core::model::cluster::view::ConfiguredUpstream;
 
 use crate::options::Gate;
 use crate::{
-    ConfigInputs, DataDir, Databases, Major, Owner, PostgresOptions, ServerLog, StateDir, Upstream,
-    lock,
+    Binaries, ConfigInputs, DataDir, Databases, Owner, PostgresOptions, ServerLog, StateDir,
+    Upstream, lock,
 };
 
 /// Generates the configuration files, and remembers what the server accepted.
 #[derive(Clone)]
 pub struct ConfigFiles {
     pub(crate) options: Arc<PostgresOptions>,
-    pub(crate) major: Major,
+    pub(crate) binaries: Binaries,
     owner: Owner,
     pub(crate) state_dir: StateDir,
     pub(crate) databases: Databases,
@@ -43,7 +43,7 @@ pub struct ConfigFiles {
 impl ConfigFiles {
     pub(crate) fn new(
         options: &Arc<PostgresOptions>,
-        major: Major,
+        binaries: &Binaries,
         owner: Owner,
         state_dir: &StateDir,
         databases: &Databases,
@@ -52,7 +52,7 @@ impl ConfigFiles {
     ) -> Self {
         Self {
             options: Arc::clone(options),
-            major,
+            binaries: binaries.clone(),
             owner,
             state_dir: state_dir.clone(),
             databases: databases.clone(),

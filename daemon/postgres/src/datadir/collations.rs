@@ -15,7 +15,7 @@ impl Sessions {
     /// # Errors
     /// The server does not respond.
     pub async fn collations(&self) -> Result<Collations, Error> {
-        if !self.major.reports_collation_versions() {
+        if !self.binaries.major().reports_collation_versions() {
             return Ok(Collations::default());
         }
         let rows = self.query(limits::STATEMENT, sql::COLLATIONS, &[]).await?;

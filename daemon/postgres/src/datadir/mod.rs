@@ -18,13 +18,13 @@ pub(crate) mod volumes;
 
 use std::sync::Arc;
 
-use crate::{Major, Owner, PostgresOptions, StateDir, WalDir};
+use crate::{Binaries, Owner, PostgresOptions, StateDir, WalDir};
 
 /// The files of the data directory. It caches nothing and takes no lock.
 #[derive(Clone)]
 pub struct DataDir {
     pub(crate) options: Arc<PostgresOptions>,
-    major: Major,
+    binaries: Binaries,
     pub(crate) owner: Owner,
     pub(crate) state_dir: StateDir,
     pub(crate) wal: WalDir,
@@ -33,14 +33,14 @@ pub struct DataDir {
 impl DataDir {
     pub(crate) fn new(
         options: &Arc<PostgresOptions>,
-        major: Major,
+        binaries: &Binaries,
         owner: Owner,
         state_dir: &StateDir,
         wal: &WalDir,
     ) -> Self {
         Self {
             options: Arc::clone(options),
-            major,
+            binaries: binaries.clone(),
             owner,
             state_dir: state_dir.clone(),
             wal: wal.clone(),

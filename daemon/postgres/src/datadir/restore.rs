@@ -119,18 +119,21 @@ impl Postgres {
     /// # Errors
     /// The restored copy is missing, or a file operation failed.
     pub async fn activate_restored(&self) -> Result<(), Error> {
+        self.activate(DataDirSlot::Restored).await
+    }
+
+    pub(crate) async fn activate(&self, slot: DataDirSlot) -> Result<(), Error> {
         let _lock = self.inner.change_lock.lock().await;
         self.postmaster().require_stopped().await?;
         let data = &self.options().data_dir;
-        let restored = DataDirSlot::Restored.path_for(data);
+        let restored = slot.path_for(data);
         if !restored.exists() && has_no_data(data) {
-            let why = "the restored copy is missing; run `clusterctl restore undo` to return to \
-                 the pre-restore data";
+            let why = "the new data directory is missing; undo the restore or upgrade";
             return Err(Error::unusable(why));
         }
         self.volumes().require_mounts().await?;
         move_directory(&restored, data)?;
-        tablespaces::move_all(data, Some(DataDirSlot::Restored), None)?;
+        tablespaces::move_all(data, Some(slot), None)?;
         if let Some(wal) = &self.data().separate_wal_dir()? {
             self.data().move_wal_out(data, wal)?;
         }
@@ -179,6 +182,7 @@ impl Postgres {
             move_directory(&pre_restore, wal)?;
             relink(data, &[(pre_restore, wal.clone())])?;
         }
+        self.data().reenable()?;
         self.data().abandon_staged();
         self.state_dir().clear_markers()?;
         if was_unfinished {

@@ -1,4 +1,4 @@
-//! Where the directories of an in-place restore, and copies of diverged data, are kept.
+//! Where the directories of an in-place restore or an upgrade, and copies of diverged data, are kept.
 
 use std::path::{Path, PathBuf};
 
@@ -20,6 +20,12 @@ pub(crate) enum DataDirSlot {
     Trash,
     /// The start of the name of each copy of diverged data.
     Diverged,
+    /// The data of a new major version, before it is activated.
+    Upgraded,
+    /// The file from which a standby builds that data.
+    Package,
+    /// The scratch database with which an upgrade is checked.
+    Rehearsal,
 }
 
 impl DataDirSlot {
@@ -29,6 +35,9 @@ impl DataDirSlot {
             DataDirSlot::Restored => "restored",
             DataDirSlot::Trash => "doomed",
             DataDirSlot::Diverged => "diverged",
+            DataDirSlot::Upgraded => "upgraded",
+            DataDirSlot::Package => "package",
+            DataDirSlot::Rehearsal => "rehearsal",
         }
     }
 
@@ -40,7 +49,7 @@ impl DataDirSlot {
         }
     }
 
-    pub(super) fn path_for(self, current: &Path) -> PathBuf {
+    pub(crate) fn path_for(self, current: &Path) -> PathBuf {
         let suffix = self.as_str();
         if is_fixed(current) {
             return work_dir(current, suffix);

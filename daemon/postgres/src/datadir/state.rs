@@ -81,7 +81,7 @@ impl DataDir {
                 "the directory is not empty but has no PG_VERSION file".to_owned(),
             ));
         };
-        let own = self.major;
+        let own = self.binaries.major();
         let is_wrong = Major::parse(&found) != Some(own);
         Ok(is_wrong.then(|| {
             format!("the data has major version {found}, but the binaries have version {own}")
@@ -91,7 +91,7 @@ impl DataDir {
     pub(crate) fn kind_by_control(&self, control: &Result<ControlData, Error>) -> DataDirKind {
         match control {
             Ok(control) => DataDirKind::Adoptable {
-                major: self.major.0,
+                major: self.binaries.major().0,
                 system_identifier: control.system_identifier,
             },
             Err(error) => unusable(error.to_string(), true),

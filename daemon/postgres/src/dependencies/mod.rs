@@ -224,7 +224,7 @@ impl Dependencies {
 
     async fn list(&mut self, mut libraries: BTreeSet<String>) -> Result<(), Error> {
         // Before PostgreSQL 15, reading statistics can wait for the collector for ten seconds.
-        let session = if self.is_primary && self.sessions.major.0 < 15 {
+        let session = if self.is_primary && self.sessions.binaries.major().0 < 15 {
             Arc::new(self.sessions.connect().await?)
         } else {
             self.sessions.shared().await?

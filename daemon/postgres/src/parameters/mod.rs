@@ -121,7 +121,7 @@ impl Tools {
 }
 
 /// The name in `unrecognized configuration parameter "x"`.
-fn unknown_name(message: &str) -> Option<String> {
+pub(crate) fn unknown_name(message: &str) -> Option<String> {
     let (_, rest) = message.split_once("unrecognized configuration parameter \"")?;
     rest.split('"').next().map(str::to_owned)
 }

@@ -97,8 +97,8 @@ impl ConfigFiles {
             parameters.insert(name.to_owned(), value);
         }
         Ok(StartCheck {
-            bin_dir: options.bin_dir.clone(),
-            major: self.major,
+            bin_dir: self.binaries.dir(),
+            major: self.binaries.major(),
             os_user: options.os_user.clone(),
             data_dir: options.data_dir.clone(),
             scratch: self.state_dir.join("start-check"),

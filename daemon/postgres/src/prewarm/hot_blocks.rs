@@ -67,7 +67,7 @@ impl Remote {
             "SET statement_timeout = {}; SET jit = off;",
             SCAN_LIMIT.as_millis()
         );
-        if self.major.has_client_connection_check() {
+        if self.binaries.major().has_client_connection_check() {
             script += "SET client_connection_check_interval = 100;";
         }
         script += query;

@@ -154,7 +154,7 @@ impl Tools {
         let mut args = vec![
             format!(
                 "--dbname={}",
-                conninfo::basebackup(&self.options, self.major, upstream)
+                conninfo::basebackup(&self.options, self.binaries.major(), upstream)
             ),
             format!("--pgdata={}", dirs.data.staging.display()),
             "--wal-method=stream".to_owned(),
@@ -170,7 +170,8 @@ impl Tools {
             args.push(format!("--max-rate={rate}"));
         }
         let compression = self.options.clone_compression.as_ref();
-        if let Some(method) = compression.filter(|_| self.major.has_server_compression()) {
+        if let Some(method) = compression.filter(|_| self.binaries.major().has_server_compression())
+        {
             args.push(format!("--compress=server-{method}"));
         }
         // The operator's options come last, so that they override ours.

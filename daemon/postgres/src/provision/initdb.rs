@@ -5,15 +5,11 @@
 //! 0600, never as an argument.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use crate::datadir::control_data::RECOVERY_PARAMETERS;
 use crate::datadir::state::DataDirKind;
 use crate::marker::Marker;
-use crate::{DataDir, Error, Postgres, Tools, durable_file};
-
-/// Long enough for initdb on a slow disk.
-const LIMIT: Duration = Duration::from_secs(300);
+use crate::{DataDir, Error, Postgres, Tools, durable_file, limits};
 
 /// What initdb derives from the locale and the time zone. Only these are kept from the data of a
 /// bootstrap command, whose other parameters may have been written for another host.
@@ -58,7 +54,8 @@ impl Postgres {
             self.data().import_initdb_choices(|_| true)?;
         }
         self.data().block_starts();
-        self.data().include_manual_start_conf()?;
+        self.data()
+            .include_manual_start_conf(&self.options().data_dir)?;
         // A restore records the recovery parameters itself, at the end of the restored WAL.
         if bootstrap.restore.is_empty() {
             self.record_parameters().await?;
@@ -95,7 +92,7 @@ impl Tools {
     async fn run_initdb(&self) -> Result<(), Error> {
         let password_file = self.state_dir.join("initdb-password");
         let args = self.initdb_arguments(&password_file)?;
-        let result = self.run("initdb", args, Some(LIMIT)).await;
+        let result = self.run("initdb", args, Some(limits::INITDB)).await;
         durable_file::remove(&password_file)?;
         result.map(drop)
     }
@@ -154,8 +151,8 @@ impl DataDir {
     }
 
     /// See `write_manual_start_conf`.
-    fn include_manual_start_conf(&self) -> Result<(), Error> {
-        let path = self.join("postgresql.conf");
+    pub(crate) fn include_manual_start_conf(&self, data: &std::path::Path) -> Result<(), Error> {
+        let path = data.join("postgresql.conf");
         let mut text = durable_file::read(&path)?.unwrap_or_default();
         text += &format!(
             "include_if_exists = '{}'\n",

@@ -110,8 +110,12 @@ impl Sessions {
             .query_one(limits::OBSERVE, sql::STARTUP_WAIT, &[])
             .await?;
         let wait: Option<String> = row.get("startup_wait");
-        let retries =
-            wait.is_some_and(|event| self.major.retry_wait_events().contains(&event.as_str()));
+        let retries = wait.is_some_and(|event| {
+            self.binaries
+                .major()
+                .retry_wait_events()
+                .contains(&event.as_str())
+        });
         Ok((retries, row.get("replayed")))
     }
 }

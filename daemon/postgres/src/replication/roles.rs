@@ -11,7 +11,7 @@ use crate::conf::conninfo::{quote_identifier, quote_literal};
 use crate::databases::MAINTENANCE;
 use crate::options::Role;
 use crate::session::Session;
-use crate::{Error, Major, PostgresOptions, Sessions, StateDir, limits};
+use crate::{Binaries, Error, PostgresOptions, Sessions, StateDir, limits};
 
 /// Settings that the members' roles copy from the daemon's session. A role's default overrides
 /// those of the database and the cluster, even for superuser-only settings.
@@ -48,7 +48,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 #[derive(Clone)]
 pub struct Roles {
     pub(crate) options: Arc<PostgresOptions>,
-    major: Major,
+    binaries: Binaries,
     pub(crate) state_dir: StateDir,
     pub(crate) sessions: Sessions,
     /// Serializes role changes: PostgreSQL rejects concurrent updates of a catalog row.
@@ -58,13 +58,13 @@ pub struct Roles {
 impl Roles {
     pub(crate) fn new(
         options: &Arc<PostgresOptions>,
-        major: Major,
+        binaries: &Binaries,
         state_dir: &StateDir,
         sessions: &Sessions,
     ) -> Self {
         Self {
             options: Arc::clone(options),
-            major,
+            binaries: binaries.clone(),
             state_dir: state_dir.clone(),
             sessions: sessions.clone(),
             lock: Arc::default(),
@@ -183,7 +183,11 @@ impl Roles {
     }
 
     fn role_settings(&self) -> Vec<&'static str> {
-        let newer = self.major.session_overrides().map(|(name, _)| name);
+        let newer = self
+            .binaries
+            .major()
+            .session_overrides()
+            .map(|(name, _)| name);
         ROLE_SETTINGS.into_iter().chain(newer).collect()
     }
 
@@ -207,7 +211,7 @@ impl Roles {
         for role in [&replication, &rewind] {
             text += &self.isolate(role);
         }
-        if self.major.has_reserved_connections() {
+        if self.binaries.major().has_reserved_connections() {
             text += &format!("GRANT pg_use_reserved_connections TO {replication}, {rewind};");
         }
         // A grant in a template would be copied into users' databases.

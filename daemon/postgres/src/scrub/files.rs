@@ -92,7 +92,7 @@ impl Files {
         let number = |column: usize| row.get::<_, i32>(column).unsigned_abs();
         Ok(Files {
             data_dir: scrubber.options.data_dir.clone(),
-            version: format!("PG_{}_{}", scrubber.major.0, number(3)),
+            version: format!("PG_{}_{}", scrubber.binaries.major().0, number(3)),
             format: PageFormat {
                 block_size: number(0) as usize,
                 has_checksums: row.get(2),

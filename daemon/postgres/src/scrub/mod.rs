@@ -13,7 +13,7 @@ use cluster_core::model::operations::integrity::Coverage;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_postgres::error::SqlState;
 
-use crate::{Error, Major, PostgresOptions, Sessions, lock};
+use crate::{Binaries, Error, PostgresOptions, Sessions, lock};
 use compare::Comparison;
 pub use compare::OtherMembers;
 use files::Files;
@@ -93,7 +93,7 @@ impl ScrubRun<'_> {
 #[derive(Clone)]
 pub struct Scrubber {
     options: Arc<PostgresOptions>,
-    major: Major,
+    binaries: Binaries,
     sessions: Sessions,
     others: Arc<OnceLock<Arc<dyn OtherMembers>>>,
     /// Why a backup could not read the data, until the next scrub takes it.
@@ -101,10 +101,14 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    pub(crate) fn new(options: &Arc<PostgresOptions>, major: Major, sessions: &Sessions) -> Self {
+    pub(crate) fn new(
+        options: &Arc<PostgresOptions>,
+        binaries: &Binaries,
+        sessions: &Sessions,
+    ) -> Self {
         Self {
             options: Arc::clone(options),
-            major,
+            binaries: binaries.clone(),
             sessions: sessions.clone(),
             others: Arc::default(),
             backup_read_error: Arc::default(),

@@ -32,7 +32,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 impl Slots {
     /// The slot's state file, in Base64. PostgreSQL replaces the file atomically.
     pub(crate) fn state_of_slot(&self, name: &str) -> Option<String> {
-        if self.major.has_failover_slots() {
+        if self.binaries.major().has_failover_slots() {
             return None;
         }
         let bytes = std::fs::read(self.slot_directory(name).join("state")).ok()?;

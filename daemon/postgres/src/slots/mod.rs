@@ -21,7 +21,7 @@ use tokio_postgres::error::SqlState;
 use crate::options::ConfigInputs;
 use crate::parameters::host::is_true;
 use crate::session::Text;
-use crate::{ConfigFiles, DataDir, Error, Major, Owner, Sessions, StateDir, limits, sql};
+use crate::{Binaries, ConfigFiles, DataDir, Error, Owner, Sessions, StateDir, limits, sql};
 
 /// Creating a logical slot waits for all running transactions. Longer ones are rare, and creation
 /// is retried.
@@ -68,7 +68,7 @@ impl WantedSlot {
 /// Maintains the server's replication slots.
 #[derive(Clone)]
 pub struct Slots {
-    major: Major,
+    binaries: Binaries,
     owner: Owner,
     state_dir: StateDir,
     data: DataDir,
@@ -79,14 +79,14 @@ pub struct Slots {
 
 impl Slots {
     pub(crate) fn new(
-        major: Major,
+        binaries: &Binaries,
         owner: Owner,
         state_dir: &StateDir,
         data: &DataDir,
         sessions: &Sessions,
     ) -> Self {
         Self {
-            major,
+            binaries: binaries.clone(),
             owner,
             state_dir: state_dir.clone(),
             data: data.clone(),
@@ -241,7 +241,7 @@ impl Slots {
                     let session = self.sessions.connect_to(database, LOGICAL_LIMIT).await?;
                     // Creation waits for the lock of every running transaction.
                     session.batch(limit, "SET lock_timeout = 0").await?;
-                    let create = if self.major.has_failover_slots() {
+                    let create = if self.binaries.major().has_failover_slots() {
                         sql::CREATE_LOGICAL_SLOT
                     } else {
                         sql::CREATE_LOCAL_LOGICAL_SLOT
@@ -281,7 +281,8 @@ impl ConfigFiles {
     /// Whether PostgreSQL's slot synchronization is enabled for a standby that starts now.
     pub(crate) fn copies_logical_slots(&self) -> bool {
         let parameters = self.current_parameters();
-        self.major.has_failover_slots() && logical_slot_problem_with(&parameters).is_none()
+        self.binaries.major().has_failover_slots()
+            && logical_slot_problem_with(&parameters).is_none()
     }
 }
 

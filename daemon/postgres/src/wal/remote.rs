@@ -60,7 +60,7 @@ impl Remote {
     /// psql could not be started.
     pub fn open_session(&self, host: &str, port: u16) -> Result<RemoteSession, Error> {
         let authority = self.options.source_authority();
-        let connection = conninfo::probe(&self.options, self.major, host, port);
+        let connection = conninfo::probe(&self.options, self.binaries.major(), host, port);
         let mut command = tool::command(&self.tools.program("psql"), self.owner);
         command
             .args(["-XAtqw", "-v", "ON_ERROR_STOP=1", "-d", &connection])
@@ -79,7 +79,7 @@ impl Remote {
             child,
             input,
             output: BufReader::new(output),
-            recovery_parameter: self.major.recovery_parameter(),
+            recovery_parameter: self.binaries.major().recovery_parameter(),
             history: None,
         })
     }

@@ -80,6 +80,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Handoffs", "GetHandoff")
         | ("Poolers", "GetEndpoint")
         | ("Restores", "Get")
+        | ("Upgrades", "GetUpgrade")
         | ("Scrubs", "ListScrubs")
         | ("SiteRoles", "GetDemotion" | "ListDiverged")
         | ("Snapshots", "Get" | "List") => Rule::Read,
@@ -112,6 +113,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Admin", "ChangeSettings" | "AddMember" | "RemoveMember" | "ReplaceMember")
         | ("Certificates", "SetTlsMode" | "IssueCertificate" | "RotateAuthority")
         | ("Repository", "PruneBackups" | "PrepareRepository" | "ConfirmArchiving")
+        | ("Upgrades", "CheckUpgrade" | "StartUpgrade" | "UndoUpgrade" | "ConfirmUpgrade")
         | ("SiteRoles", "DemoteSite")
         | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
         ("Access", "ListCredentials") | ("Enrollment", "Enroll") | ("Sites", "DescribeSite") => {

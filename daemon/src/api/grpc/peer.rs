@@ -201,6 +201,17 @@ impl v1::peer_server::Peer for PeerService {
         Ok(Response::new(v1::ReadWalReply { data }))
     }
 
+    async fn read_upgrade_package(
+        &self,
+        request: Request<v1::ReadUpgradePackageRequest>,
+    ) -> Result<Response<v1::ReadUpgradePackageReply>, Status> {
+        let body = request.get_ref();
+        let from = self.authenticate(&request, body.header.as_ref(), "Peer/ReadUpgradePackage")?;
+        let data = self.backend.read_upgrade_package(from, body.offset).await;
+        let data = data.map_err(Status::failed_precondition)?;
+        Ok(Response::new(v1::ReadUpgradePackageReply { data }))
+    }
+
     async fn try_parameters(
         &self,
         request: Request<v1::TryParametersRequest>,

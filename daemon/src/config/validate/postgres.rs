@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::cluster::address::without_brackets;
+use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::settings::parameters;
 use cluster_core::model::{MemberKind, MemberName, units};
 use cluster_postgres::{AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role};
@@ -67,6 +68,13 @@ const SSL_MODES: [&str; 6] = [
     "verify-ca",
     "verify-full",
 ];
+
+/// The major version that an upgrade has put in place of the configured one. A record that cannot
+/// be read is reported when the daemon starts.
+fn upgraded_major(state_dir: &Path) -> Option<u32> {
+    let record = std::fs::read(state_dir.join(DurableState::FILE)).ok()?;
+    serde_json::from_slice::<DurableState>(&record).ok()?.major
+}
 
 impl Validator<'_> {
     /// Returns `None` on a witness.
@@ -191,6 +199,10 @@ impl Validator<'_> {
     /// Returns the directory of the socket.
     fn directories(&mut self, table: &mut PostgresTable, state_dir: &Path) -> PathBuf {
         self.directory("postgres.bin_dir", &table.bin_dir);
+        if let Some(major) = upgraded_major(state_dir) {
+            let found = cluster_host::installation::find(&table.bin_dir, major);
+            table.bin_dir = found.unwrap_or_else(|| table.bin_dir.clone());
+        }
         if table.bin_dir.is_absolute() {
             let missing: Vec<&str> = PROGRAMS
                 .into_iter()

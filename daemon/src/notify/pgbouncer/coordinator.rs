@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::endpoint::PoolersReport;
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::{Epoch, MemberName};
 use cluster_host::clock::millis;
 use cluster_pooler::route::HEARTBEAT;
@@ -22,6 +23,8 @@ const MAX_POOLERS: usize = 1024;
 /// The attached poolers that a report names. Reports are sent several times a second.
 const MAX_REPORTED: usize = 32;
 const MAX_NOTES: usize = 8;
+/// How long clients wait during a major upgrade, which takes as long as its schema is large.
+const UPGRADE_HOLD_SECONDS: u32 = 3600;
 /// After a planned stop, clients are held until the status is this much newer, and so shows whether
 /// the server admits them.
 const OBSERVATION_MARGIN: Duration = Duration::from_millis(300);
@@ -225,12 +228,21 @@ fn instruction(
             false,
         ),
     };
+    let is_upgrading = status
+        .state
+        .upgrade_stage()
+        .is_some_and(UpgradeStage::holds_grants);
     let mut instruction = PoolerInstruction {
         epoch: epoch.0,
         serves: !holds && status.admits_clients(lease),
         round: if has_round { announcement.round } else { 0 },
         profile: announcement.profile.clone().filter(|_| is_member),
         revision: 0,
+        hold_seconds: if is_upgrading {
+            UPGRADE_HOLD_SECONDS
+        } else {
+            0
+        },
     };
     instruction.revision = crc32fast::hash(&instruction.encode_to_vec());
     instruction

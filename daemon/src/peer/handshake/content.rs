@@ -108,6 +108,12 @@ impl Content for v1::ReadWalRequest {
     }
 }
 
+impl Content for v1::ReadUpgradePackageRequest {
+    fn content(&self, add: &mut dyn FnMut(&[u8])) {
+        add(&self.offset.to_be_bytes());
+    }
+}
+
 impl Content for v1::InspectSurvivorRequest {
     fn content(&self, add: &mut dyn FnMut(&[u8])) {
         for name in &self.lost {

@@ -64,7 +64,7 @@ impl ActionExecutor {
     }
 
     /// Runs the hook and a checkpoint while clients still write.
-    async fn prepare_shutdown(&self) {
+    pub(super) async fn prepare_shutdown(&self) {
         self.callbacks.before_stop().await;
         let started = Instant::now();
         self.checkpoint().await;
@@ -73,7 +73,7 @@ impl ActionExecutor {
         }
     }
 
-    async fn stop_primary(&self) -> Result<(), Error> {
+    pub(super) async fn stop_primary(&self) -> Result<(), Error> {
         let stopped = self.postgres.stop(StopMode::Fast, STOP_LIMIT).await;
         stopped.map_err(failed_to("stop PostgreSQL"))
     }

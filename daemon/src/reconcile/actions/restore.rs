@@ -10,10 +10,10 @@ use cluster_core::model::{ClusterState, Epoch, Incarnation, RequestId};
 use super::{ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
 /// The outcome of any step that replaces the data directory.
-const DATA_DIR_REPLACED: ActionOutcome = ActionOutcome::Rejoined { request: None };
+pub(super) const DATA_DIR_REPLACED: ActionOutcome = ActionOutcome::Rejoined { request: None };
 
 impl ActionExecutor {
-    async fn stop_for_swap(&self) -> Result<(), Error> {
+    pub(super) async fn stop_for_swap(&self) -> Result<(), Error> {
         self.callbacks.before_stop().await;
         let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
         stopped.map(drop).map_err(failed_to("stop PostgreSQL"))
@@ -37,6 +37,8 @@ impl ActionExecutor {
                     line: record.line,
                     marker: marker.or(was_unfinished.then_some(Marker::Clone)),
                     is_returning: false,
+                    major: None,
+                    is_linked: false,
                 });
                 record.promoted = Epoch::NONE;
             })
@@ -80,6 +82,9 @@ impl ActionExecutor {
                     }
                 })
                 .await?;
+        }
+        if let Some(major) = previous_data.major {
+            self.use_binaries(major).await?;
         }
         let returned = self
             .postgres

@@ -43,6 +43,10 @@ impl PeerBackend for Backend {
         answer.map_err(|error| error.to_string())
     }
 
+    async fn read_upgrade_package(&self, from: MemberName, offset: u64) -> Result<Vec<u8>, String> {
+        self.serve_package(&from, offset).await
+    }
+
     async fn read_wal(&self, from: MemberName, tail: WalTail) -> Result<Vec<u8>, String> {
         self.serve_wal(&from, tail).await
     }
@@ -228,6 +232,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::Restored { member, .. } => member == from,
         Command::Site(command) => command.is_request(),
         Command::Drill(command) => command.may_come_from(from),
+        Command::Upgrade(_, command) => command.may_come_from(from),
         Command::Security(command) => command.may_come_from(from),
         Command::Ask { .. }
         | Command::ReportBackups { .. }

@@ -7,6 +7,7 @@ mod other_site;
 mod renewals;
 mod reporter;
 mod reports;
+mod upgrade_package;
 mod validation;
 mod wal_copy;
 

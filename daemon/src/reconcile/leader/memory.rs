@@ -33,6 +33,8 @@ pub(super) struct LeaderMemory {
     pub(super) outage: OutageTimer,
     /// The revision of the site's state, and when this leader first saw it.
     pub(super) site_changed: (u64, BootTime),
+    /// The log index of the latest upgrade's stage, and when this leader first saw it.
+    pub(super) upgrade_changed: (u64, BootTime),
 }
 
 impl LeaderMemory {
@@ -51,6 +53,7 @@ impl LeaderMemory {
             logged_verdict: None,
             outage: OutageTimer::default(),
             site_changed: (0, now()),
+            upgrade_changed: (0, now()),
         }
     }
 
@@ -73,6 +76,14 @@ impl LeaderMemory {
         let at = now();
         if self.site_changed.0 != state.site.revision {
             self.site_changed = (state.site.revision, at);
+        }
+        let stage = state
+            .upgrades
+            .latest
+            .as_ref()
+            .map_or(0, |it| it.stage_index);
+        if self.upgrade_changed.0 != stage {
+            self.upgrade_changed = (stage, at);
         }
         let ended = state
             .latest_epoch

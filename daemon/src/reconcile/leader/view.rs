@@ -84,6 +84,7 @@ impl LeaderLoop {
             recent_grants: &recent,
             request_ages: &request_ages,
             wall_unix_ms: Some(now_unix_ms()).filter(|ms| *ms > 0),
+            upgrade_age: at.since(memory.upgrade_changed.1),
             site: SiteView {
                 contact: other_site.contact(state, at),
                 unchanged_for: at.since(memory.site_changed.1),

@@ -309,6 +309,9 @@ impl MemberMemory {
             ActionOutcome::Undrained => self.drained = None,
             ActionOutcome::StoppedForRestart(epoch) => self.stopped_for_restart(epoch),
             ActionOutcome::StoppedForDemotion(epoch) => self.stopped_for_demotion(epoch),
+            ActionOutcome::StoppedForUpgrade(epoch) => {
+                self.relinquished = Some((epoch, Cause::Upgrade))
+            }
             ActionOutcome::StoppedToLower(epoch) => {
                 self.stopped_for_restart(epoch);
                 self.lowering = Some(ParameterLowering {

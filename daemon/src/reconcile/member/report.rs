@@ -75,10 +75,7 @@ impl MemberLoop {
         let mut health = self.findings.health();
         health.feature_version = Some(FEATURE_VERSION);
         health.raft_election_ms = Some(millis(self.store.timers().election()));
-        health.keeps_previous_data = durable
-            .previous_data
-            .as_ref()
-            .and_then(|previous_data| previous_data.intact_restore_id().cloned());
+        health.keeps_previous_data = durable.intact_previous_data().cloned();
         health.poolers = self
             .executor
             .as_ref()
@@ -153,10 +150,12 @@ impl MemberLoop {
             postgres,
             PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
         );
-        let executor = self.executor.as_ref().filter(|_| is_running);
-        executor
-            .and_then(|executor| executor.postgres.sessions().server_version())
-            .or(self.identity.server_version)
+        let server = &self.executor.as_ref()?.postgres;
+        let running = server
+            .sessions()
+            .server_version()
+            .filter(|it| is_running && it / 10_000 == server.major().0);
+        running.or(Some(server.major().0 * 10_000))
     }
 
     fn update_flush_marks(&self, own: &MemberReport, applied: &AppliedState) -> FlushMarks {

@@ -66,7 +66,7 @@ impl RunningAction {
 pub(crate) fn is_long(action_name: &str) -> bool {
     matches!(
         action_name,
-        "initdb" | "clone" | "rewind" | KEEPING_DIVERGED
+        "initdb" | "clone" | "rewind" | "pg_upgrade" | KEEPING_DIVERGED
     )
 }
 
@@ -107,6 +107,7 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::InstallRestoredData { .. } => "installing the restored data directory",
         Action::ReinstatePreviousData => "reinstating the pre-restore data directory",
         Action::RemovePreviousData => "removing the pre-restore data directory",
+        Action::Upgrade(step) => step.name(),
     }
 }
 

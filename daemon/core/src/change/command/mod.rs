@@ -5,6 +5,7 @@ mod payloads;
 mod rejected;
 pub mod security;
 mod site;
+mod upgrade;
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,7 @@ pub use payloads::{Grant, MaintenanceSpec, ScheduleSpec, SnapshotSpec};
 pub use rejected::Rejected;
 pub use security::SecurityCommand;
 pub use site::SiteCommand;
+pub use upgrade::UpgradeCommand;
 
 /// A command with its format version and the proposer's wall-clock time. The time is only displayed
 /// in the history and never affects whether the command is accepted.
@@ -457,4 +459,6 @@ pub enum Command {
     Drill(Box<DrillCommand>),
     /// Changes credentials, certificate authorities, the audit log or delivery positions.
     Security(Box<SecurityCommand>),
+    /// Advances the major upgrade with this id.
+    Upgrade(RequestId, Box<UpgradeCommand>),
 }

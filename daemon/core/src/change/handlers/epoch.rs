@@ -55,6 +55,7 @@ pub(in crate::change) fn grant(
     if grant.timeline <= state.ledger.highest() {
         return Err(Rejected::TimelineUsed(grant.timeline));
     }
+    super::upgrade::check_may_serve(state)?;
     standby_cluster::check_own_primary(state)?;
     if state.site.stops_primary() {
         standby_cluster::check_no_demotion(state)?;

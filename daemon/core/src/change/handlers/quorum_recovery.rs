@@ -10,6 +10,7 @@ use crate::change::command::Rejected;
 use crate::change::context::{EntryContext, record_action};
 use crate::model::cluster::history::stored_text;
 use crate::model::cluster::lease::Preset;
+use crate::model::operations::open::{OperationKind, UpgradePhase};
 use crate::model::operations::quorum_recovery::QuorumRecovery;
 use crate::model::replication::cascade;
 use crate::model::site::WalEnd;
@@ -48,6 +49,14 @@ pub struct RecoverySpec {
 /// The cluster is switching to or from restored data.
 pub fn recover(old: &ClusterState, spec: &RecoverySpec) -> Result<ClusterState, Rejected> {
     let stage = old.restore.as_ref().map(|restore| &restore.stage);
+    let upgrade = old.open_upgrade().map(|open| open.kind);
+    if upgrade == Some(OperationKind::Upgrade(UpgradePhase::Switching)) {
+        return Err(Rejected::Refused(
+            "the majority was lost while an upgrade was replacing the data; restore a new cluster \
+             from the repository instead"
+                .to_owned(),
+        ));
+    }
     if old.awaited_copy().is_some()
         || old.is_undo_in_progress()
         || matches!(stage, Some(RestoreStage::Undoing(_)))
@@ -115,6 +124,15 @@ fn cancel_operations(
         && matches!(open.stage, RestoreStage::Copying | RestoreStage::Copied(_))
     {
         restore::fail(state, at, &open.id, CAUSE)?;
+    }
+    if let Some(open) = state
+        .upgrades
+        .latest
+        .clone()
+        .filter(|it| it.stage.precedes_switch())
+    {
+        let failure = crate::change::command::UpgradeCommand::Fail(CAUSE.to_owned());
+        super::upgrade::apply(state, at, &open.id, &failure)?;
     }
     // A paused cluster would not choose a primary.
     if state.pause.take().is_some() {

@@ -246,6 +246,10 @@ pub(in crate::change) fn activate(
         )));
     };
     check_acknowledged(&live, by)?;
+    if !was_activated {
+        super::upgrade::check_may_serve(state)?;
+    }
+    super::upgrade::on_activation(state, at);
     if let Some(epoch_state) = &mut state.latest_epoch {
         epoch_state.is_activated = true;
     }

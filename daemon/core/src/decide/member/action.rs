@@ -199,6 +199,51 @@ pub enum Action {
     ReinstatePreviousData,
     /// Remove the pre-restore data directory.
     RemovePreviousData,
+    /// A step of a major upgrade.
+    Upgrade(UpgradeStep),
+}
+
+/// A member's step in a major upgrade.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpgradeStep {
+    /// Pause the poolers and shut the primary down cleanly.
+    Stop {
+        /// The primary's epoch.
+        epoch: Epoch,
+    },
+    /// Run `pg_upgrade`, which builds a new data directory beside the old one.
+    Convert,
+    /// Stop the standby, and build a new data directory from its files and the source's catalogs.
+    Relink,
+    /// Remove that directory, and whatever an interrupted `pg_upgrade` left in the old one.
+    Discard,
+    /// Stop PostgreSQL, and move the data directory aside.
+    MoveAside,
+    /// Make the new directory the data directory, and change the binaries.
+    Install {
+        /// Its incarnation.
+        incarnation: Incarnation,
+    },
+    /// Change the binaries of a member without data.
+    UseBinaries {
+        /// Their major version.
+        major: u32,
+    },
+}
+
+impl UpgradeStep {
+    /// The step's name in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            UpgradeStep::Stop { .. } => "stop",
+            UpgradeStep::Convert => "pg_upgrade",
+            UpgradeStep::Relink => "relinking",
+            UpgradeStep::Discard => "discarding the converted data directory",
+            UpgradeStep::MoveAside => "moving the data directory aside",
+            UpgradeStep::Install { .. } => "installing the converted data directory",
+            UpgradeStep::UseBinaries { .. } => "changing the binaries",
+        }
+    }
 }
 
 impl Action {
@@ -235,6 +280,7 @@ impl Action {
                 | Action::SavePreviousData { .. }
                 | Action::InstallRestoredData { .. }
                 | Action::ReinstatePreviousData
+                | Action::Upgrade(_)
         )
     }
 

@@ -6,7 +6,7 @@ use crate::model::cluster::view::MemberView;
 use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{ClusterState, Epoch, MemberName, PostgresStatus, RequestId, RequestKind};
 
-use super::Action;
+use super::{Action, UpgradeStep};
 
 /// Why a running action is no longer wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
@@ -72,6 +72,15 @@ pub fn cancellation(
         Action::Drain { request, .. } => {
             epoch_ended(now, began.epoch()).or_else(|| request_ended(now, request))
         }
+        Action::Upgrade(UpgradeStep::Stop { .. } | UpgradeStep::Convert | UpgradeStep::Relink) => {
+            let pair = now
+                .upgrades
+                .latest
+                .as_ref()
+                .zip(began.upgrades.latest.as_ref());
+            pair.is_none_or(|(now, began)| now.id != began.id || !now.stage.precedes_switch())
+                .then_some(Cancellation::RequestEnded)
+        }
         // These wait for no other server, and what they begin must be finished in any epoch.
         Action::Idle
         | Action::Initdb
@@ -100,6 +109,7 @@ pub fn cancellation(
         | Action::SavePreviousData { .. }
         | Action::InstallRestoredData { .. }
         | Action::ReinstatePreviousData
+        | Action::Upgrade(_)
         | Action::RemovePreviousData => None,
     }
 }

@@ -224,6 +224,9 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
     if !primary.is_open {
         return act(Action::Open { epoch }, Reason::AdmitClients(epoch));
     }
+    if let Some(verdict) = super::upgrade::stop(view, epoch) {
+        return verdict;
+    }
     if let Some(verdict) = lower_parameters::stop(view, epoch_state, primary) {
         return verdict;
     }

@@ -92,5 +92,6 @@ fn may_leave_stopped(action: &Action) -> bool {
             | Action::SavePreviousData { .. }
             | Action::InstallRestoredData { .. }
             | Action::ReinstatePreviousData
+            | Action::Upgrade(_)
     )
 }

@@ -220,6 +220,7 @@ mod tests {
             durable,
             postgres,
             system_identifier: Some(7),
+            major: 15,
             set: &ProcessSet::default(),
             holder: &Holder::default(),
             health: &Health::default(),

@@ -86,8 +86,11 @@ pub fn clean_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerd
     let previous_data = view.durable.previous_data.as_ref()?;
     let is_healthy = matches!(verdict.reason, Reason::Serving(_) | Reason::Following(..));
     let restore = view.state.restore.as_ref();
-    let is_needed =
-        restore.is_some_and(|restore| restore.id == previous_data.restore && restore.is_open());
+    let is_needed = restore
+        .is_some_and(|restore| restore.id == previous_data.restore && restore.is_open())
+        || view.state.upgrades.latest.as_ref().is_some_and(|upgrade| {
+            upgrade.id == previous_data.restore && upgrade.stage.keeps_previous_data()
+        });
     (is_healthy && verdict.action == Action::Idle && !is_needed)
         .then(|| act(Action::RemovePreviousData, Reason::RemovePreviousData))
 }

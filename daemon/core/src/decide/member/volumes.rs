@@ -14,7 +14,7 @@ use super::cloning::follows;
 use super::fencing::held_epoch;
 use super::holder::release_grant;
 use super::storage::better_off;
-use super::{Action, MemberVerdict, act, idle};
+use super::{Action, MemberVerdict, UpgradeStep, act, idle};
 use crate::decide::reason::Reason;
 
 /// The recorded cause for ending the epoch.
@@ -94,6 +94,12 @@ fn while_incomplete(
         Action::SavePreviousData { .. }
         | Action::InstallRestoredData { .. }
         | Action::ReinstatePreviousData
+        | Action::Upgrade(
+            UpgradeStep::Discard
+            | UpgradeStep::MoveAside
+            | UpgradeStep::Install { .. }
+            | UpgradeStep::UseBinaries { .. },
+        )
         | Action::RemovePreviousData => !missing.is_unmounted,
         _ => false,
     };

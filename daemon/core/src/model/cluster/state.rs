@@ -25,6 +25,7 @@ use crate::model::operations::maintenance::Maintenance;
 use crate::model::operations::quorum_recovery::QuorumRecovery;
 use crate::model::operations::request::Request;
 use crate::model::operations::schedule::{Schedule, ScheduleSlot};
+use crate::model::operations::upgrade::Upgrades;
 use crate::model::replication::archive_only;
 use crate::model::replication::cascade;
 use crate::model::replication::delayed;
@@ -242,6 +243,9 @@ pub struct ClusterState {
     /// Credentials, certificate authorities, the audit log and webhook delivery positions.
     #[serde(default, skip_serializing_if = "SecurityState::is_empty")]
     pub security: SecurityState,
+    /// Major upgrades.
+    #[serde(default, skip_serializing_if = "Upgrades::is_empty")]
+    pub upgrades: Upgrades,
 }
 
 impl ClusterState {

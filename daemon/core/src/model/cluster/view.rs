@@ -80,6 +80,8 @@ pub struct ClusterView<'a> {
     pub wall_unix_ms: Option<u64>,
     /// The paired site, and the timers of site operations.
     pub site: SiteView<'a>,
+    /// The time since this leader first saw the latest upgrade in its current stage.
+    pub upgrade_age: Duration,
 }
 
 impl<'a> ClusterView<'a> {
@@ -113,6 +115,7 @@ impl<'a> ClusterView<'a> {
             request_ages,
             wall_unix_ms: None,
             site: SiteView::default(),
+            upgrade_age: Duration::ZERO,
         }
     }
 
@@ -180,13 +183,33 @@ pub struct DurableState {
     /// until the new one contains this position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_at: Option<WalEnd>,
+    /// The major version to run, once an upgrade has overridden that of the configured binaries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub major: Option<u32>,
+    /// Unfinished work for an upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<crate::model::operations::upgrade::Conversion>,
 }
 
-/// A pre-restore data directory, kept unchanged next to the one in use.
+impl DurableState {
+    /// The name of its file in the state directory.
+    pub const FILE: &str = "member.json";
+
+    /// The restore or upgrade that the previous data directory can undo. That needs a directory
+    /// without an interrupted rewind or clone, whose files no later WAL has changed.
+    pub fn intact_previous_data(&self) -> Option<&crate::model::ids::RequestId> {
+        let previous = self.previous_data.as_ref()?;
+        let is_whole = previous.marker.is_none() && previous.incarnation.is_some();
+        let is_changed = previous.is_linked && self.line.is_some();
+        (is_whole && !is_changed).then_some(&previous.restore)
+    }
+}
+
+/// The data directory from before a restore or upgrade, kept unchanged next to the one in use.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PreRestoreData {
-    /// The restore that replaced it.
+    /// The restore or upgrade that replaced it.
     pub restore: crate::model::ids::RequestId,
     /// Its incarnation, or `None` if the member had no data directory.
     pub incarnation: Option<Incarnation>,
@@ -200,15 +223,12 @@ pub struct PreRestoreData {
     /// Whether it is being moved back. The directory that replaced it is already removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_returning: bool,
-}
-
-impl PreRestoreData {
-    /// The restore id, if the directory is intact (no interrupted rewind or clone) and can be used
-    /// to undo the restore.
-    pub fn intact_restore_id(&self) -> Option<&crate::model::ids::RequestId> {
-        let is_whole = self.marker.is_none() && self.incarnation.is_some();
-        is_whole.then_some(&self.restore)
-    }
+    /// Its major version, if an upgrade or its undo replaced it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub major: Option<u32>,
+    /// Whether it shares its files with the directory that replaced it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_linked: bool,
 }
 
 /// A clone that failed for lack of disk space.
@@ -343,6 +363,8 @@ pub struct MemberView<'a> {
     pub postgres: &'a PostgresStatus,
     /// System identifier of the data directory, when it has one.
     pub system_identifier: Option<u64>,
+    /// The major version of the binaries in use.
+    pub major: u32,
     /// The guard's report on the PostgreSQL processes.
     pub set: &'a ProcessSet,
     /// The lease that this member holds.

@@ -131,6 +131,14 @@ pub enum EventKind {
     RestoreUndo,
     RestoreUndone,
 
+    // Major upgrades.
+    /// An upgrade entered its next stage.
+    Upgrade,
+    /// An undo began, which discards the commits of the new version.
+    UpgradeUndo,
+    UpgradeConfirmed,
+    UpgradeFailed,
+
     // Sites.
     SitePaired,
     SiteUnpaired,
@@ -236,6 +244,9 @@ impl HistoryEntry {
             QuorumRecovered => Some(Outcome::Succeeded),
             SiteDemotionFailed | HandoffFailed => Some(Outcome::Failed),
             SiteSuperseded | SiteRejoined => None,
+            Upgrade | UpgradeUndo => Some(Outcome::Pending),
+            UpgradeConfirmed => Some(Outcome::Succeeded),
+            UpgradeFailed => Some(Outcome::Failed),
             Drill => Some(Outcome::Pending),
             DrillPassed | TlsChanged => Some(Outcome::Succeeded),
             DrillFailed | DrillSkipped => Some(Outcome::Failed),

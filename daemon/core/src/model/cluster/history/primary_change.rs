@@ -75,6 +75,8 @@ pub enum ChangeKind {
     Handoff,
     /// The recovery from a lost Raft majority.
     QuorumRecovery,
+    /// A major upgrade, or its undo.
+    Upgrade,
 }
 
 impl ChangeKind {
@@ -85,6 +87,7 @@ impl ChangeKind {
             Cause::Switchover => ChangeKind::Switchover,
             Cause::Restart => ChangeKind::Restart,
             Cause::Restore => ChangeKind::Restore,
+            Cause::Upgrade => ChangeKind::Upgrade,
             Cause::DemoteCluster => ChangeKind::Demotion,
             Cause::PromoteCluster => ChangeKind::Promotion,
             Cause::QuorumRecovery => ChangeKind::QuorumRecovery,

@@ -79,6 +79,8 @@ struct Reader {
     has_overrides: bool,
     /// Whether the current primary has acknowledged a commit without a synchronous standby.
     had_bypass: bool,
+    /// The undo of an upgrade is about to end the epoch.
+    discards_commits: bool,
     /// The time of the last write that survives the open promotion of the site or quorum recovery.
     last_write_unix_ms: Option<u64>,
 }
@@ -102,6 +104,7 @@ impl Reader {
                     change.loss = Estimate::Unknown;
                 }
             }
+            EventKind::UpgradeUndo => self.discards_commits = true,
             EventKind::QuorumRecovered => {
                 self.replace(self.site_change(Cause::QuorumRecovery, entry))
             }
@@ -182,7 +185,9 @@ impl Reader {
         if !cause.is_deliberate() {
             change.failure_index.get_or_insert(entry.index);
         }
-        if matches!(cause, Cause::Restore | Cause::DemoteCluster) {
+        if std::mem::take(&mut self.discards_commits)
+            || matches!(cause, Cause::Restore | Cause::DemoteCluster)
+        {
             change.loss = Estimate::Unknown;
         }
         if ChangeKind::of(&cause).is_unplanned()

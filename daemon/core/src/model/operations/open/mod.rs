@@ -4,6 +4,7 @@ mod backups;
 mod members;
 mod reported;
 mod sites;
+mod upgrade;
 
 pub use reported::ManualJob;
 
@@ -43,6 +44,8 @@ pub enum OperationKind {
     Maintenance,
     /// A switchover or restart that is not due yet.
     Schedule,
+    /// An upgrade to a new major version.
+    Upgrade(UpgradePhase),
 }
 
 impl OperationKind {
@@ -73,6 +76,18 @@ pub enum RestorePhase {
     Undoing,
     /// The previous data is valid again, and has no primary yet.
     Reverting,
+}
+
+/// How far an open upgrade has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::EnumIter)]
+pub enum UpgradePhase {
+    /// The primary stops, and new data directories are built beside the old ones.
+    #[default]
+    Converting,
+    /// The members change to the new database, or back to the old one.
+    Switching,
+    /// The new version runs, and the members keep their old data.
+    Unconfirmed,
 }
 
 /// How far an open handoff has come.
@@ -160,6 +175,7 @@ impl ClusterState {
     pub fn operations(&self) -> Vec<Operation> {
         members::requests(self)
             .chain(self.open_restore())
+            .chain(self.open_upgrade())
             .chain(backups::snapshots(self))
             .chain(backups::runs(self))
             .chain(backups::drill(self))

@@ -1,0 +1,318 @@
+//! Commands for a major upgrade.
+//!
+//! Epochs and timeline ids keep increasing across an upgrade. The new database starts on the first
+//! timeline, and the lineage tells its WAL from that of the old one, as after a restore.
+
+use std::collections::BTreeMap;
+
+use crate::change::command::{Rejected, UpgradeCommand};
+use crate::change::context::{Applied, EntryContext, record_action, require_database};
+use crate::model::backup::restore::{GenerationLineage, LineageRoot};
+use crate::model::operations::upgrade::{
+    PreUpgradeState, Predecessor, Upgrade, UpgradeSpec, UpgradeStage,
+};
+use crate::model::{
+    ClusterState, EventKind, Incarnation, MemberName, RequestId, SyncQuorum, SyncQuorumId,
+    TimelineId,
+};
+
+use super::restore::begin_generation;
+
+pub(in crate::change) fn apply(
+    state: &mut ClusterState,
+    at: EntryContext,
+    id: &RequestId,
+    command: &UpgradeCommand,
+) -> Result<Applied, Rejected> {
+    let mut upgrade = match (state.upgrades.latest.clone(), command) {
+        (Some(upgrade), _) if upgrade.id == *id => upgrade,
+        (_, UpgradeCommand::Begin(spec)) => return begin(state, at, id, spec),
+        _ => return refuse(format!("{id} is not the current upgrade")),
+    };
+    let before = upgrade.clone();
+    upgrade.stage = advance(state, at, &mut upgrade, command)?;
+    if upgrade == before {
+        return Ok(Applied::Unchanged);
+    }
+    if upgrade.stage != before.stage {
+        upgrade.stage_index = at.index;
+        // Checks change nothing, so they leave no history.
+        if before.stage != UpgradeStage::Checking || upgrade.stage == UpgradeStage::Stopping {
+            record_stage(state, at, &upgrade, command);
+        }
+    }
+    state.upgrades.latest = Some(upgrade);
+    Ok(Applied::Changed)
+}
+
+fn refuse<T>(why: impl Into<String>) -> Result<T, Rejected> {
+    Err(Rejected::Refused(why.into()))
+}
+
+fn begin(
+    state: &mut ClusterState,
+    at: EntryContext,
+    id: &RequestId,
+    spec: &UpgradeSpec,
+) -> Result<Applied, Rejected> {
+    let stage = state.upgrade_stage();
+    if stage.is_some_and(|stage| !stage.is_final() && stage != UpgradeStage::Checking) {
+        return refuse("another upgrade is not finished (see `clusterctl upgrade status`)");
+    }
+    check_quiet(state, spec)?;
+    for name in spec.relinked.iter().chain([&spec.keeper]) {
+        require_database(state, name)?;
+    }
+    if spec.to <= spec.from || spec.relinked.contains(&spec.keeper) {
+        return refuse("the plan of the upgrade is invalid");
+    }
+    state.upgrades.latest = Some(Upgrade {
+        id: id.clone(),
+        spec: spec.clone(),
+        at_unix_ms: at.unix_ms,
+        stage: UpgradeStage::Checking,
+        stage_index: at.index,
+        findings: BTreeMap::new(),
+        holders: BTreeMap::new(),
+        converted: None,
+        copies: BTreeMap::new(),
+        declined: BTreeMap::new(),
+        before: None,
+        is_analyzed: false,
+        cause: None,
+    });
+    Ok(Applied::Changed)
+}
+
+/// Checks that the source is the primary, and that nothing else is about to stop it.
+fn check_quiet(state: &ClusterState, spec: &UpgradeSpec) -> Result<(), Rejected> {
+    let primary = state.granted().filter(|it| it.is_activated);
+    if primary.is_none_or(|it| it.epoch != spec.epoch || it.holder != spec.source) {
+        return refuse(format!("{} is no longer the primary", spec.source));
+    }
+    let is_changing = state.moving_request().is_some()
+        || state.open_restore().is_some()
+        || state.site.is_changing_role()
+        || state.settings.standby_cluster.is_some();
+    if is_changing {
+        return refuse("another operation is changing the primary");
+    }
+    Ok(())
+}
+
+/// Adds the result of `command` to `upgrade`, and returns the next stage. A command whose effect
+/// has already occurred is accepted, because its sender may have missed the reply.
+fn advance(
+    state: &mut ClusterState,
+    at: EntryContext,
+    upgrade: &mut Upgrade,
+    command: &UpgradeCommand,
+) -> Result<UpgradeStage, Rejected> {
+    use UpgradeCommand::*;
+    use UpgradeStage::*;
+    let (stage, has_primary) = (upgrade.stage, state.granted().is_some());
+    Ok(match (command, stage) {
+        (Begin(_), _) => stage,
+        (Checked(member, findings), Checking) => {
+            upgrade.findings.insert(member.clone(), findings.clone());
+            stage
+        }
+        (Proceed, Checking) => {
+            check_quiet(state, &upgrade.spec)?;
+            if let Some(member) = state.unchecked_members(upgrade).first() {
+                return refuse(format!("the check of {member} has not passed"));
+            }
+            Stopping
+        }
+        (Proceed, _) if !stage.is_final() => stage,
+        (Stopped(holders), Stopping) if !has_primary => {
+            let spec = &upgrade.spec;
+            if !holders.contains_key(&spec.source) || !holders.contains_key(&spec.keeper) {
+                return refuse("the source and the keeper must have the shutdown checkpoint");
+            }
+            upgrade.holders = holders.clone();
+            Converting
+        }
+        (Staged(member, incarnation, converted), Converting | Relinking) => {
+            let is_expected = match upgrade.converted {
+                None => *member == upgrade.spec.source,
+                Some(known) => known == *converted && upgrade.holders.contains_key(member),
+            };
+            if !is_expected {
+                return refuse(format!("the upgrade expects no such data from {member}"));
+            }
+            upgrade.converted = Some(*converted);
+            upgrade.copies.insert(member.clone(), *incarnation);
+            Relinking
+        }
+        (Declined(member, why), Converting | Relinking) => {
+            upgrade.declined.insert(member.clone(), why.clone());
+            stage
+        }
+        (Switch, Relinking) if !has_primary => {
+            switch(state, at, upgrade)?;
+            Starting
+        }
+        (Fail(cause), _) if stage.precedes_switch() => {
+            upgrade.cause = Some(cause.clone());
+            Failed
+        }
+        (Undo { cause, .. }, _) if stage.precedes_switch() => {
+            upgrade.cause = Some(cause.clone());
+            Cancelled
+        }
+        (
+            Undo {
+                discards_commits: false,
+                ..
+            },
+            Unconfirmed,
+        ) => {
+            return refuse(
+                "the new version has admitted clients, so an undo discards their commits",
+            );
+        }
+        (Undo { cause, .. }, Starting | Unconfirmed) => {
+            upgrade.cause = Some(cause.clone());
+            Undoing
+        }
+        (Undo { .. }, Confirmed) => {
+            return refuse(
+                "cannot undo the upgrade: it was confirmed, and the old data was discarded",
+            );
+        }
+        (Undo { .. }, _) | (Fail(_), Failed | Cancelled) | (Confirm { .. }, Confirmed) => stage,
+        (SwitchBack, Undoing) if !has_primary => {
+            switch_back(state, upgrade)?;
+            Reverting
+        }
+        (Analyzed, Unconfirmed | Confirmed) => {
+            upgrade.is_analyzed = true;
+            stage
+        }
+        (Confirm { .. }, Unconfirmed) if state.activated_quorum().is_some() => Confirmed,
+        (Confirm { .. }, Unconfirmed) => {
+            return refuse("cannot confirm the upgrade: the cluster has no primary");
+        }
+        _ => {
+            let stage = <&str>::from(stage);
+            return Err(Rejected::InvalidState(format!(
+                "this step is not possible while the upgrade is in the stage \"{stage}\""
+            )));
+        }
+    })
+}
+
+fn switch(
+    state: &mut ClusterState,
+    at: EntryContext,
+    upgrade: &mut Upgrade,
+) -> Result<(), Rejected> {
+    let Some((converted, old)) = upgrade.converted.zip(state.system_identifier) else {
+        return refuse("the database has not been converted");
+    };
+    upgrade.before = Some(PreUpgradeState {
+        base: std::mem::replace(&mut state.ledger.base, TimelineId::FIRST),
+        lineage: state.lineage.take().map(Box::new),
+    });
+    state.upgrades.predecessors.push(Predecessor {
+        system_identifier: old,
+        major: upgrade.spec.from,
+        until_unix_ms: at.unix_ms,
+    });
+    let root = LineageRoot::Place {
+        timeline: TimelineId::FIRST,
+        end: converted.end,
+    };
+    let database = (converted.system_identifier, upgrade.spec.to);
+    replace_database(state, database, root, &upgrade.copies);
+    Ok(())
+}
+
+fn switch_back(state: &mut ClusterState, upgrade: &Upgrade) -> Result<(), Rejected> {
+    let Some((before, old)) = upgrade
+        .before
+        .clone()
+        .zip(state.upgrades.predecessors.pop())
+    else {
+        return refuse("the upgrade has not switched");
+    };
+    state.ledger.base = before.base;
+    let root = LineageRoot::Undone {
+        epoch: upgrade.spec.epoch,
+        lineage: before.lineage,
+    };
+    let database = (old.system_identifier, old.major);
+    replace_database(state, database, root, &upgrade.holders);
+    Ok(())
+}
+
+/// Starts a generation whose first primary needs the seal of one of `copies`, each of which has
+/// every commit.
+fn replace_database(
+    state: &mut ClusterState,
+    (system_identifier, major): (u64, u32),
+    root: LineageRoot,
+    copies: &BTreeMap<MemberName, Incarnation>,
+) {
+    let after = state.epoch();
+    state.system_identifier = Some(system_identifier);
+    state.upgrades.major = Some(major);
+    state.last_quorum = SyncQuorumId(state.last_quorum.0 + 1);
+    state.live_quorums = vec![SyncQuorum {
+        id: state.last_quorum,
+        epoch: after,
+        k: u32::try_from(copies.len()).unwrap_or(u32::MAX),
+        set: copies.clone(),
+    }];
+    let copy = None;
+    begin_generation(state, GenerationLineage { after, root, copy });
+}
+
+fn record_stage(
+    state: &mut ClusterState,
+    at: EntryContext,
+    upgrade: &Upgrade,
+    command: &UpgradeCommand,
+) {
+    let by = match command {
+        UpgradeCommand::Proceed => Some(upgrade.spec.by.as_str()),
+        UpgradeCommand::Confirm { by } => Some(by.as_str()),
+        _ => None,
+    };
+    let kind = match upgrade.stage {
+        UpgradeStage::Failed | UpgradeStage::Cancelled => EventKind::UpgradeFailed,
+        UpgradeStage::Confirmed => EventKind::UpgradeConfirmed,
+        UpgradeStage::Undoing if state.activated_quorum().is_some() => EventKind::UpgradeUndo,
+        _ => EventKind::Upgrade,
+    };
+    let (spec, stage) = (&upgrade.spec, <&str>::from(upgrade.stage));
+    let cause = upgrade.cause.iter().map(|cause| format!(" ({cause})"));
+    let cause: String = cause.collect();
+    let text = format!("PostgreSQL {} to {}: {stage}{cause}", spec.from, spec.to);
+    record_action(state, at, kind, by, text);
+}
+
+/// Rejects a grant or a first activation while an upgrade needs the database stopped.
+pub(in crate::change) fn check_may_serve(state: &ClusterState) -> Result<(), Rejected> {
+    if state
+        .upgrade_stage()
+        .is_some_and(UpgradeStage::holds_grants)
+    {
+        return refuse("an upgrade is in progress (see `clusterctl upgrade status`)");
+    }
+    Ok(())
+}
+
+/// Called when a primary admits clients.
+pub(in crate::change) fn on_activation(state: &mut ClusterState, at: EntryContext) {
+    let Some(upgrade) = &mut state.upgrades.latest else {
+        return;
+    };
+    upgrade.stage = match upgrade.stage {
+        UpgradeStage::Starting => UpgradeStage::Unconfirmed,
+        UpgradeStage::Reverting => UpgradeStage::Undone,
+        _ => return,
+    };
+    upgrade.stage_index = at.index;
+}

@@ -1,0 +1,61 @@
+//! The PostgreSQL binaries in use, which a major upgrade changes while the daemon runs.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use cluster_host::installation;
+use cluster_host::user::Owner;
+
+use crate::{Error, Major, lock, tool, version};
+
+/// A binary directory and its major version. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Binaries(Arc<Mutex<(PathBuf, Major)>>);
+
+impl Binaries {
+    /// Runs the server in `bin_dir` to learn its version.
+    pub(crate) async fn open(bin_dir: &Path, owner: Owner) -> Result<Binaries, Error> {
+        let program = bin_dir.join("postgres");
+        let mut command = tool::command(&program, owner);
+        let name = program.display().to_string();
+        let text = tool::output_of(&name, command.arg("--version"))
+            .await?
+            .stdout;
+        match Major::parse(&text) {
+            Some(major) if major >= version::OLDEST => {
+                Ok(Binaries(Arc::new(Mutex::new((bin_dir.to_owned(), major)))))
+            }
+            _ => Err(Error::UnsupportedVersion {
+                found: text.trim().to_owned(),
+            }),
+        }
+    }
+
+    /// The installation of another major version.
+    pub(crate) async fn of(&self, major: Major, owner: Owner) -> Result<Binaries, Error> {
+        let missing = || {
+            let path = installation::sibling_name(&self.dir(), major.0);
+            let path = path.unwrap_or_else(|| installation::debian_bin_dir(major.0));
+            let why = format!("PostgreSQL {major} is not installed in {}", path.display());
+            Error::Upgrade { why }
+        };
+        let bin_dir = installation::find(&self.dir(), major.0).ok_or_else(missing)?;
+        let found = Binaries::open(&bin_dir, owner).await?;
+        (found.major() == major)
+            .then_some(found)
+            .ok_or_else(missing)
+    }
+
+    pub(crate) fn dir(&self) -> PathBuf {
+        lock(&self.0).0.clone()
+    }
+
+    pub(crate) fn major(&self) -> Major {
+        lock(&self.0).1
+    }
+
+    pub(crate) fn replace(&self, other: &Binaries) {
+        let new = lock(&other.0).clone();
+        *lock(&self.0) = new;
+    }
+}
