@@ -7,6 +7,7 @@ use crate::model::cluster::state::Pause;
 use crate::model::{Addresses, ClusterState, Incarnation, MemberName, Tags};
 
 use super::command::{Command, Rejected, StampedCommand};
+use super::conflicts::{self, Start};
 use super::context::{Applied, EntryContext, changed, member_mut, record_history};
 use super::handlers::{
     backup, bootstrap, catalog, drill, epoch, integrity, maintenance, members, missing_members,
@@ -28,6 +29,9 @@ pub fn apply(
         index,
         unix_ms: stamp.at_unix_ms,
     };
+    if let Some(start) = Start::of(state, &stamp.command) {
+        conflicts::check_upgrade(state, start)?;
+    }
     let applied = dispatch(state, at, &stamp.command)?;
     drill::attribute(state, at);
     Ok(applied)

@@ -167,18 +167,38 @@ pub fn check(state: &ClusterState, command: &Command) -> Result<(), Rejected> {
     found.map_or(Ok(()), |text| Err(Rejected::Refused(text)))
 }
 
+/// The check of `apply` for the pairs that include an upgrade. Changing one of those pairs in the
+/// table therefore needs a new feature version.
+///
+/// # Errors
+///
+/// The operation that prevents `starting`.
+pub fn check_upgrade(state: &ClusterState, starting: Start) -> Result<(), Rejected> {
+    let open = match starting {
+        Start::Upgrade => state.operations(),
+        _ => Vec::from_iter(state.open_upgrade()),
+    };
+    obstacle_among(open, starting, None).map_or(Ok(()), |text| Err(Rejected::Refused(text)))
+}
+
+impl From<&RequestKind> for Start {
+    fn from(kind: &RequestKind) -> Start {
+        match kind {
+            RequestKind::Switchover { .. } => Start::Switchover,
+            RequestKind::Failover { .. } => Start::Failover,
+            RequestKind::Restart { .. } => Start::Restart,
+            RequestKind::RestartPending => Start::RollingRestart,
+            RequestKind::Reload { .. } => Start::Reload,
+            RequestKind::Reinit { .. } => Start::Reinit,
+        }
+    }
+}
+
 impl Start {
     /// What `command` starts. A client may repeat a command, and the repetition starts nothing.
     pub fn of(state: &ClusterState, command: &Command) -> Option<Start> {
         Some(match command {
-            Command::Ask { id, kind, .. } if !state.requests.contains_key(id) => match kind {
-                RequestKind::Switchover { .. } => Start::Switchover,
-                RequestKind::Failover { .. } => Start::Failover,
-                RequestKind::Restart { .. } => Start::Restart,
-                RequestKind::RestartPending => Start::RollingRestart,
-                RequestKind::Reload { .. } => Start::Reload,
-                RequestKind::Reinit { .. } => Start::Reinit,
-            },
+            Command::Ask { id, kind, .. } if !state.requests.contains_key(id) => kind.into(),
             Command::BeginRestore { id, .. } if state.restore.iter().all(|it| it.id != *id) => {
                 Start::Restore
             }

@@ -128,9 +128,6 @@ fn removal_blocker(state: &ClusterState, name: &MemberName) -> Option<String> {
     {
         return Some("a cluster restore is in progress or not yet confirmed".to_owned());
     }
-    if state.open_upgrade().is_some() {
-        return Some("an upgrade is in progress or not yet confirmed".to_owned());
-    }
     if let Some(request) = state.open_requests().first() {
         return Some(format!("{} is in progress", request.kind.verb()));
     }

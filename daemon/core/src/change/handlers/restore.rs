@@ -49,9 +49,6 @@ pub(in crate::change) fn begin(
             ));
         }
     }
-    if state.open_upgrade().is_some() {
-        return refused("an upgrade is not finished (see `clusterctl upgrade status`)".to_owned());
-    }
     require_database(state, &spec.member)?;
     if state.system_identifier.is_none() || state.latest_epoch.is_none() {
         return Err(Rejected::InvalidState(
@@ -350,7 +347,6 @@ pub(in crate::change) fn check_grant(
 
 /// Rejects a switchover or failover while a new generation is starting.
 pub(in crate::change) fn check_move(state: &ClusterState) -> Result<(), Rejected> {
-    super::upgrade::check_may_serve(state)?;
     let is_turning = state
         .restore
         .as_ref()

@@ -55,10 +55,6 @@ fn begin(
     id: &RequestId,
     spec: &UpgradeSpec,
 ) -> Result<Applied, Rejected> {
-    let stage = state.upgrade_stage();
-    if stage.is_some_and(|stage| !stage.is_final() && stage != UpgradeStage::Checking) {
-        return refuse("another upgrade is not finished (see `clusterctl upgrade status`)");
-    }
     check_quiet(state, spec)?;
     for name in spec.relinked.iter().chain([&spec.keeper]) {
         require_database(state, name)?;
@@ -90,11 +86,7 @@ fn check_quiet(state: &ClusterState, spec: &UpgradeSpec) -> Result<(), Rejected>
     if primary.is_none_or(|it| it.epoch != spec.epoch || it.holder != spec.source) {
         return refuse(format!("{} is no longer the primary", spec.source));
     }
-    let is_changing = state.moving_request().is_some()
-        || state.open_restore().is_some()
-        || state.site.is_changing_role()
-        || state.settings.standby_cluster.is_some();
-    if is_changing {
+    if state.settings.standby_cluster.is_some() {
         return refuse("another operation is changing the primary");
     }
     Ok(())

@@ -52,7 +52,11 @@ fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
     // The first backup of a promoted site is the parent of the scheduled one.
     let handoff = view.state.site.handoff.as_ref();
     let is_protecting = handoff.is_some_and(|it| it.is_running(HandoffStep::Protection));
-    if view.state.pause.is_some() || !is_open || !has_all_reports || is_protecting {
+    let is_upgrading = view
+        .state
+        .upgrade_stage()
+        .is_some_and(|it| it.holds_grants());
+    if view.state.pause.is_some() || !is_open || !has_all_reports || is_protecting || is_upgrading {
         return Verdict::Pass;
     }
     let Some(due_unix_ms) = due_time(view, kind) else {
