@@ -66,6 +66,7 @@ pub fn action_after_promise(
     };
     let verdict = decide_member(&MemberView {
         now: BootTime::default(),
+        major: 15,
         me: &me,
         is_witness: false,
         state,

@@ -59,6 +59,8 @@ fn asked_to_restart() -> Member {
     restart(&mut state);
     let durable = DurableState {
         replaced_at: None,
+        major: None,
+        conversion: None,
         incarnation: Some(Incarnation(1)),
         min_epoch: Epoch(1),
         used: Epoch(1),

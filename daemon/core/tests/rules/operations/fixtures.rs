@@ -5,15 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_core::change::command::security::tls::TlsCommand;
 use cluster_core::change::command::{
     COMMAND_VERSION, DrillCommand, MaintenanceSpec, ScheduleSpec, SecurityCommand, SiteCommand,
-    SnapshotSpec,
+    SnapshotSpec, UpgradeCommand,
 };
 use cluster_core::change::conflicts::Start;
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
 use cluster_core::model::backup::drill::{DrillFault, DrillKind, DrillRequest, DrillRunner};
 use cluster_core::model::backup::restore::{RestoreSpec, RestoreTarget, RestoredCopy};
-use cluster_core::model::operations::open::{HandoffPhase, OperationKind as Kind, RestorePhase};
+use cluster_core::model::operations::open::{
+    HandoffPhase, OperationKind as Kind, RestorePhase, UpgradePhase,
+};
 use cluster_core::model::operations::quorum_recovery::{QuorumRecovery, RaftGeneration};
 use cluster_core::model::operations::schedule::{DueTime, ScheduledAction};
+use cluster_core::model::operations::upgrade::{UpgradeSpec, UpgradeStage};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::security::tls::{Authority, TlsMode};
 use cluster_core::model::site::{
@@ -228,6 +231,16 @@ pub fn command(start: Start, number: u8) -> Option<Command> {
             force: true,
             by,
         })),
+        Start::Upgrade => UpgradeCommand::Begin(UpgradeSpec {
+            from: 17,
+            to: 18,
+            epoch: Epoch(1),
+            source: name("a"),
+            keeper: member,
+            relinked: [name("b")].into(),
+            by,
+        })
+        .of(&id),
         Start::Schedule => Command::Schedule(Box::new(ScheduleSpec {
             id,
             work: ScheduledAction::Switchover {
@@ -264,6 +277,14 @@ pub fn with_open(idle: &ClusterState, kind: Kind) -> ClusterState {
         Kind::Restore(phase) => {
             let restored = restore(phase);
             (state.restore, state.lineage) = (restored.restore, restored.lineage);
+        }
+        Kind::Upgrade(phase) => {
+            state.upgrades = after(Start::Upgrade).upgrades;
+            state.upgrades.latest.as_mut().expect("an upgrade").stage = match phase {
+                UpgradePhase::Converting => UpgradeStage::Stopping,
+                UpgradePhase::Switching => UpgradeStage::Starting,
+                UpgradePhase::Unconfirmed => UpgradeStage::Unconfirmed,
+            };
         }
         Kind::Snapshot => state.snapshots = after(Start::Snapshot).snapshots,
         Kind::Backup => state.backup_runs = after(Start::Backup).backup_runs,

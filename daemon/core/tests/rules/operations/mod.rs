@@ -8,7 +8,9 @@ use cluster_core::change::Command;
 use cluster_core::change::command::{DrillCommand, SiteCommand};
 use cluster_core::change::conflicts::{self, Conflict, Start, conflict};
 use cluster_core::decide::quorum_recovery::{RecoverySpec, recover};
-use cluster_core::model::operations::open::{HandoffPhase, OperationKind as Kind, RestorePhase};
+use cluster_core::model::operations::open::{
+    HandoffPhase, OperationKind as Kind, RestorePhase, UpgradePhase,
+};
 use cluster_core::model::operations::schedule::ScheduleSlot;
 use cluster_core::model::{
     ClusterState, Epoch, Incarnation, NodeId, RequestId, RequestOutcome, TimelineId,
@@ -23,6 +25,7 @@ fn kinds() -> impl Iterator<Item = Kind> {
     Kind::all().flat_map(|kind| match kind {
         Kind::Restore(_) => RestorePhase::iter().map(Kind::Restore).collect(),
         Kind::Handoff(_) => HandoffPhase::iter().map(Kind::Handoff).collect(),
+        Kind::Upgrade(_) => UpgradePhase::iter().map(Kind::Upgrade).collect(),
         // It is never in the replicated state.
         Kind::Scrub => Vec::new(),
         _ => vec![kind],
@@ -168,6 +171,7 @@ fn table() -> String {
         let phase = match kind {
             Kind::Restore(phase) => format!(", {phase:?}").to_lowercase(),
             Kind::Handoff(phase) => format!(", {phase:?}").to_lowercase(),
+            Kind::Upgrade(phase) => format!(", {phase:?}").to_lowercase(),
             _ => String::new(),
         };
         let cells = Start::iter().filter_map(|start| {
