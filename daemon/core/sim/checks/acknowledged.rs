@@ -199,6 +199,7 @@ impl World {
                 command,
                 Command::Activate { .. }
                     | Command::BeginGeneration { .. }
+                    | Command::Upgrade(..)
                     | Command::SetFirstTimeline { .. }
             )
         {

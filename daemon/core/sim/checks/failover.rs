@@ -46,8 +46,10 @@ impl World {
                 self.holder = self.index_of(&grant.member);
                 // `async` mode guarantees no durability, and a promoted site continues the other
                 // site's history.
+                // The first primary after an upgrade or its undo has every commit in any mode.
+                let is_first = before.is_new_generation() && before.open_upgrade().is_some();
                 if grant.loss.is_some()
-                    || before.settings.mode == Mode::Async
+                    || before.settings.mode == Mode::Async && !is_first
                     || before.standby_leader.is_some()
                 {
                     self.history.accepted_loss.insert(grant.epoch);
@@ -62,6 +64,7 @@ impl World {
                 self.check_grant(&before, grant);
             }
             Command::BeginGeneration { .. } => self.note_generation(),
+            Command::Upgrade(_, command) => _ = self.note_upgrade(&before, command),
             Command::Revoke { .. } => self.history.revoked_by = Some(vote),
             Command::Release { epoch, member, .. } => {
                 // A repeated release can commit after the next epoch was granted to another member.

@@ -79,6 +79,9 @@ impl World {
         {
             problems.push("L3: a restore is still open".to_owned());
         }
+        if state.open_upgrade().is_some() {
+            problems.push("L3: an upgrade is still open".to_owned());
+        }
         if state.previous_lease.is_some() {
             problems.push("L3: a lease change is not settled".to_owned());
         }
@@ -196,6 +199,7 @@ impl World {
             self.revert_settings();
             self.end_operations();
             self.end_restore();
+            self.end_upgrade();
             if self.now > force_after {
                 self.accept_loss();
             }

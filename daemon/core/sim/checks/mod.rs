@@ -1,5 +1,5 @@
 //! The properties that the simulation checks. Each violation begins with a property code (`S` for
-//! safety, `L` for liveness), which the module that checks it explains.
+//! safety, `L` for liveness, `U` for upgrades), which the module that checks it explains.
 
 pub mod acknowledged;
 pub mod failover;
@@ -8,6 +8,7 @@ pub mod one_primary;
 pub mod requests;
 pub mod seals;
 pub mod starts;
+pub mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +47,7 @@ pub struct RunHistory {
     /// How many times the acknowledged LSN of an epoch advanced.
     pub acknowledgements: u64,
     pub jumps: u32,
+    pub upgrades: upgrades::UpgradeHistory,
 }
 
 impl RunHistory {

@@ -4,6 +4,7 @@ use cluster_core::change::Command;
 use cluster_core::decide::member::pause::resumable_primary;
 use cluster_core::decide::{RuleVerdict, Verdict};
 use cluster_core::model::operations::request::Step;
+use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::{Cause, ClusterState};
 
 use crate::world::World;
@@ -32,7 +33,10 @@ impl World {
             .restore
             .as_ref()
             .is_some_and(|restore| restore.needs_new_generation());
-        let is_asked = is_open || was_asked || is_restored;
+        let is_asked = is_open
+            || was_asked
+            || is_restored
+            || state.upgrade_stage() == Some(UpgradeStage::Undoing);
         let is_move = matches!(**command, Command::Grant(_) | Command::Revoke { .. });
         let resumes = matches!(&**command, Command::Grant(grant)
             if resumable_primary(state) == Some(&grant.member));

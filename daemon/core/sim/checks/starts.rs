@@ -13,6 +13,7 @@ use crate::world::postgres::Process;
 impl World {
     /// Runs before PostgreSQL starts.
     pub fn check_start(&mut self, node: usize) {
+        self.check_version(node);
         let host = &self.nodes[node];
         let has_signal = host
             .postgres

@@ -10,6 +10,7 @@ pub(super) mod mutant;
 pub(super) mod operations;
 pub(super) mod restores;
 pub(super) mod settings;
+mod upgrades;
 pub(super) mod volumes;
 
 use cluster_core::change::Command;

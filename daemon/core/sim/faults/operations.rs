@@ -209,6 +209,7 @@ impl World {
             self.update_catalog(node, &state),
             self.advance_snapshot(node, &state),
             self.advance_restore(node, &state),
+            self.check_for_upgrade(node, &state),
         ];
         for command in commands.into_iter().flatten().map(Box::new) {
             self.send(node, leader, Message::Submit { command });

@@ -143,7 +143,7 @@ impl World {
     }
 
     /// Stops PostgreSQL in step 0 and returns the delay. Returns `None` in later steps.
-    fn stop_for_swap(&mut self, node: usize, step: u8) -> Option<Micros> {
+    pub fn stop_for_swap(&mut self, node: usize, step: u8) -> Option<Micros> {
         if step == 0 {
             let at = self.now + self.random.between(10 * MS, 200 * MS);
             let postgres = &mut self.nodes[node].postgres;
@@ -177,6 +177,8 @@ impl World {
             line: host.durable.line,
             marker: host.durable.marker.take(),
             is_returning: false,
+            major: None,
+            is_linked: false,
         });
         host.durable.promoted = Epoch::NONE;
         self.on_data_replaced(node);
@@ -233,7 +235,7 @@ impl World {
     }
 
     /// Resets the daemon's knowledge of the previous data directory.
-    fn on_data_replaced(&mut self, node: usize) {
+    pub fn on_data_replaced(&mut self, node: usize) {
         let daemon = &mut self.nodes[node].daemon;
         daemon.seal = None;
         daemon.needs_rewind = false;

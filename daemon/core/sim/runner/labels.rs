@@ -66,6 +66,7 @@ pub fn command(command: &Command) -> &'static str {
         Command::Site(_) => "Site",
         Command::Drill(_) => "Drill",
         Command::Security(_) => "Security",
+        Command::Upgrade(..) => "Upgrade",
     }
 }
 
@@ -129,6 +130,7 @@ pub const COMMANDS: &[&str] = &[
     "Site",
     "Drill",
     "Security",
+    "Upgrade",
 ];
 
 /// Returns the stage of the newest epoch.

@@ -302,6 +302,13 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "drill-skipped", ""), NO_DRILLS),
     (("reason", "drill-aborted", ""), NO_DRILLS),
     (("accepted", "Drill", ""), NO_DRILLS),
+    (("rule", "upgrade", ""), NO_UPGRADES),
+    (("reason", "upgrade-advances", ""), NO_UPGRADES),
+    (("reason", "upgrade-waits", ""), NO_UPGRADES),
+    (("reason", "upgrade-fails", ""), NO_UPGRADES),
+    (("reason", "upgrade-step", ""), NO_UPGRADES),
+    (("action", "Upgrade", ""), NO_UPGRADES),
+    (("accepted", "Upgrade", ""), NO_UPGRADES),
     (
         ("accepted", "Security", ""),
         "only the daemon proposes it; covered by unit tests and scenarios",
@@ -322,4 +329,5 @@ const NEVER_HELD: &str =
     "no simulated standby is paused or delayed; covered by rule tests and scenarios";
 const NEVER_CORRUPT: &str = "pages are damaged only in the schedules of `corruption.rs`";
 const NO_DRILLS: &str = "drills run only in the schedules of `drills.rs`";
+const NO_UPGRADES: &str = "upgrades run only in the schedules of `upgrades.rs`";
 const NEVER_FULL: &str = "no simulated disk is full; covered by rule tests";

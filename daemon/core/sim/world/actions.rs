@@ -313,9 +313,11 @@ impl World {
             Action::InstallRestoredData { incarnation } => {
                 self.take_restored(node, *incarnation, current_step)
             }
-            Action::ReinstatePreviousData => self.take_back(node, current_step),
+            Action::ReinstatePreviousData => self.reinstate(node, current_step),
+            Action::Upgrade(own) => self.upgrade_step(node, *own, current_step, step),
             Action::RemovePreviousData => {
                 self.nodes[node].postgres.previous_data = None;
+                self.nodes[node].postgres.upgrade.linked_at = None;
                 self.nodes[node].durable.previous_data = None;
                 None
             }
@@ -800,6 +802,7 @@ pub fn name(action: &Action) -> &'static str {
         Action::InstallRestoredData { .. } => "InstallRestoredData",
         Action::ReinstatePreviousData => "ReinstatePreviousData",
         Action::RemovePreviousData => "RemovePreviousData",
+        Action::Upgrade(_) => "Upgrade",
     }
 }
 
@@ -840,6 +843,7 @@ pub const NAMES: &[&str] = &[
     "RemovePreviousData",
     "KeepDiverged",
     "StopForDemotion",
+    "Upgrade",
 ];
 
 /// Describes an action for a transcript.
@@ -873,6 +877,7 @@ pub fn describe_action(action: &Action) -> String {
         Action::InstallRestoredData { .. } => "takes the restored copy".to_owned(),
         Action::ReinstatePreviousData => "restores its pre-restore data".to_owned(),
         Action::RemovePreviousData => "removes its pre-restore data".to_owned(),
+        Action::Upgrade(step) => format!("upgrades: {}", step.name()),
         other => name(other).to_lowercase(),
     }
 }

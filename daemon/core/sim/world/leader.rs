@@ -348,6 +348,9 @@ impl World {
                 None => WALL_UNIX_MS + self.now / MS,
             }),
             site: self.site_view(node),
+            upgrade_age: leader_state
+                .upgrade_changed
+                .map_or(Duration::ZERO, |(_, at)| now.since(at)),
         };
         query(&view)
     }
@@ -373,6 +376,14 @@ impl World {
         let (revision, changed) = (state.site.revision, &mut leader_state.site_changed);
         changed.take_if(|(seen, _)| *seen != revision);
         changed.get_or_insert((revision, now));
+        let stage = state
+            .upgrades
+            .latest
+            .as_ref()
+            .map_or(0, |it| it.stage_index);
+        let changed = &mut leader_state.upgrade_changed;
+        changed.take_if(|(seen, _)| *seen != stage);
+        changed.get_or_insert((stage, now));
     }
 
     fn has_caught_up(&self, leader: usize, id: NodeId) -> bool {

@@ -228,6 +228,7 @@ impl World {
                 .data
                 .as_ref()
                 .map(|data| data.system_identifier),
+            major: host.major(),
             set: &observation.set,
             holder: &host.holder,
             health: observation.health.as_deref().unwrap_or(&self.good_health),
@@ -685,9 +686,7 @@ impl World {
         self.receive_reports(node, leader);
         health.integrity = self.scrub(node, &observation.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
-        let previous_data = self.nodes[node].durable.previous_data.as_ref();
-        health.keeps_previous_data =
-            previous_data.and_then(|previous_data| previous_data.intact_restore_id().cloned());
+        health.keeps_previous_data = self.nodes[node].durable.intact_previous_data().cloned();
         let host = &self.nodes[node];
         let seal = host
             .daemon
@@ -712,7 +711,7 @@ impl World {
                 .data
                 .as_ref()
                 .map(|data| data.system_identifier),
-            server_version: Some(150_000),
+            server_version: Some(host.major() * 10_000),
             postgres: observation.postgres,
             min_epoch: host.durable.min_epoch,
             used: host.durable.used,

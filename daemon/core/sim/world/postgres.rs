@@ -13,6 +13,7 @@ use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, RequestId, Tim
 
 use crate::world::network::Micros;
 use crate::world::replication::Commits;
+use crate::world::upgrade::UpgradeFiles;
 
 /// A data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -179,6 +180,7 @@ pub struct Postgres {
     pub restored: Option<(RequestId, RestoredCopy, Data)>,
     /// The copies of diverged data, each with the log index at which the divergence was found.
     pub diverged: Vec<(u64, Data)>,
+    pub upgrade: UpgradeFiles,
 }
 
 impl Postgres {
@@ -200,6 +202,7 @@ impl Postgres {
             previous_data: None,
             restored: None,
             diverged: Vec::new(),
+            upgrade: UpgradeFiles::default(),
         }
     }
 
