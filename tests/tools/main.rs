@@ -9,6 +9,7 @@ mod roles;
 mod sites;
 mod storm;
 mod throughput;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -23,6 +24,7 @@ enum Tool {
     BenchFailover(failover::Arguments),
     BenchRoles(roles::Arguments),
     BenchThroughput(throughput::Arguments),
+    BenchUpgrade(upgrade::Arguments),
     Health(health::Arguments),
     Restores(restores::Arguments),
     Sites(sites::Arguments),
@@ -36,6 +38,7 @@ fn main() -> Result<ExitCode> {
         Tool::BenchFailover(arguments) => failover::run(arguments)?,
         Tool::BenchRoles(arguments) => roles::run(arguments)?,
         Tool::BenchThroughput(arguments) => throughput::run(arguments)?,
+        Tool::BenchUpgrade(arguments) => upgrade::run(&arguments)?,
         Tool::Health(arguments) => health::run(arguments)?,
         Tool::Restores(arguments) => restores::run(arguments)?,
         Tool::Sites(arguments) => sites::run(&arguments)?,

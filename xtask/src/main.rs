@@ -184,6 +184,12 @@ enum Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Compare the write outage of a major upgrade with a bare `pg_upgrade --link`.
+    Upgrade {
+        /// Pass arguments to the benchmark, such as `--size 512 --rounds 1` (size in megabytes).
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Compare pgbench throughput with plain PostgreSQL, in paired runs.
     Throughput {
         /// Pass arguments to the benchmark, such as `--mode sync --pairs 15 --seconds 30`.
@@ -210,6 +216,9 @@ fn main() -> ExitCode {
         Command::Bench {
             what: Bench::Roles { arguments },
         } => tools::release_tool("bench-roles", &arguments),
+        Command::Bench {
+            what: Bench::Upgrade { arguments },
+        } => tools::release_tool("bench-upgrade", &arguments),
         Command::Bench {
             what: Bench::Failover { arguments },
         } => tools::release_tool("bench-failover", &arguments),

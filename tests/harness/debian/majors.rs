@@ -47,9 +47,9 @@ impl UpgradeSite {
     pub fn start(from: u32, to: u32) -> Result<UpgradeSite> {
         let machines = Machines::debian_13(&format!("{} pgbouncer keepalived", install_package()))?;
         let mut setup = format!(
-            "install -d -o postgres -g postgres -m 700 {TABLESPACE} /srv/wal /etc/clusterd/clusterd.toml.d; \
-             chown root:root /etc/clusterd/clusterd.toml.d; chmod 755 /etc/clusterd/clusterd.toml.d; \
-             printf '[postgres]\\nwal_dir = \"{WAL}\"\\n' >/etc/clusterd/clusterd.toml.d/wal.toml"
+            "install -d -o postgres -g postgres -m 700 {TABLESPACE} /srv/wal; mkdir -p /etc/clusterd/clusterd.toml.d; \
+             printf '[postgres]\\nwal_dir = \"{WAL}\"\\n[postgres.parameters]\\n\
+             shared_preload_libraries = \"pg_stat_statements\"\\n' >/etc/clusterd/clusterd.toml.d/local.toml"
         );
         for major in [from, to] {
             let prefix = postgres_bin(Some(major))?.join("..").canonicalize()?;
@@ -90,9 +90,6 @@ impl UpgradeSite {
             application,
             machines,
         };
-        site.wait_until_healthy()?;
-        site.ctl("settings set shared_preload_libraries=pg_stat_statements")?;
-        site.ctl("restart --pending --timeout 3min")?;
         site.wait_until_healthy()?;
         site.sql(&format!(
             "CREATE EXTENSION pg_stat_statements; CREATE EXTENSION amcheck;

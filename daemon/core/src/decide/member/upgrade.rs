@@ -6,10 +6,10 @@
 use crate::change::command::UpgradeCommand;
 use crate::model::cluster::view::{MemberView, PreRestoreData};
 use crate::model::operations::upgrade::{Conversion, ConversionState, Upgrade, UpgradeStage};
-use crate::model::{Epoch, PostgresStatus, RequestId};
+use crate::model::{Epoch, Phase, PostgresStatus, RequestId};
 
 use super::action::UpgradeStep;
-use super::{Action, MemberVerdict, act, idle, quarantine, seal};
+use super::{Action, MemberVerdict, act, holder, idle, quarantine, seal};
 use crate::decide::reason::Reason;
 
 fn step(step: UpgradeStep) -> MemberVerdict {
@@ -36,7 +36,11 @@ pub(super) fn stop(view: &MemberView, epoch: Epoch) -> Option<MemberVerdict> {
 pub(super) fn member_step(view: &MemberView) -> Option<MemberVerdict> {
     let upgrade = view.state.upgrades.latest.as_ref()?;
     let conversion = view.durable.conversion.as_ref();
-    if quarantine::unreleased(view).is_some() {
+    if let Some(held) = quarantine::unreleased(view) {
+        if held.phase == Phase::Revoked {
+            return Some(holder::release_revoked(view, held))
+                .filter(|_| upgrade.stage == UpgradeStage::Reverting);
+        }
         let is_prepared = conversion.is_some_and(|it| it.state == ConversionState::Prepared);
         let is_serving = matches!(view.postgres, PostgresStatus::Primary(it) if it.is_open);
         let is_obsolete = is_prepared && is_serving && upgrade.stage != UpgradeStage::Stopping;

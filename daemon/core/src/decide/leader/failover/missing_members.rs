@@ -13,7 +13,8 @@ use crate::decide::reason::Reason;
 /// Records a blocked failover once it has lasted a full lease; a shorter wait is part of a normal
 /// failover.
 pub fn record(view: &ClusterView) -> Verdict {
-    if view.ended_age < view.times.lease {
+    if view.ended_age < view.times.lease || crate::decide::leader::upgrade::awaited(view).is_some()
+    {
         return Verdict::Pass;
     }
     let Some(blockage) = blocked(view) else {
