@@ -4,3 +4,4 @@ mod against_a_member;
 mod documents;
 mod help_and_tables;
 mod import_patroni;
+mod relocate;

@@ -991,6 +991,95 @@ async fn peers_detect_a_store_with_both_files_rolled_back() {
     assert!(group.store(victim).failure().is_some());
 }
 
+impl Group {
+    /// Waits until every member's Raft membership has the hosts' addresses, and commits an entry.
+    async fn expect_current_addresses(&self) {
+        let wanted: BTreeSet<_> = self
+            .list()
+            .into_iter()
+            .map(|it| (it.name.to_string(), it.address))
+            .collect();
+        for (_, store) in self.stores() {
+            wait_until("the membership has the new addresses", || {
+                let nodes = store.nodes().into_values();
+                let nodes: BTreeSet<_> = nodes.map(|it| (it.name, it.address)).collect();
+                if nodes == wanted { Ok(()) } else { Err(nodes) }
+            })
+            .await;
+        }
+        self.commit_among(&[0, 1, 2]).await;
+        assert_eq!(*self.failures.lock().unwrap(), Vec::<String>::new());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_find_each_other_after_moving_or_swapping_addresses() {
+    let (mut group, spare) = (Group::formed(3).await, Group::of(3).await);
+    group.expect_current_addresses().await;
+    let old = group.list();
+    for index in 0..3 {
+        group.stop(index).await;
+        group.hosts[index].address = spare.hosts[index].address;
+    }
+    // b knows only where a is, and c only where b is.
+    for (index, known) in [&[0][..], &[0, 1], &[1, 2]].into_iter().enumerate() {
+        let (mut list, new) = (old.clone(), group.list());
+        known.iter().for_each(|at| list[*at] = new[*at].clone());
+        group.launch_with(index, list).await;
+        group.started(index).await;
+    }
+    group.expect_current_addresses().await;
+
+    let before = group.list();
+    group.stop(0).await;
+    group.stop(1).await;
+    group.hosts[0].address = spare.hosts[1].address;
+    group.hosts[1].address = spare.hosts[0].address;
+    group.launch(0).await;
+    group.started(0).await;
+    let expected = format!(
+        "b is dialed at {}, which now belongs to a",
+        before[1].address
+    );
+    wait_until("c reports the outdated address", || {
+        let found = group.store(2).outdated_addresses();
+        found.contains(&expected).then_some(()).ok_or(found)
+    })
+    .await;
+    group.launch(1).await;
+    group.started(1).await;
+    group.expect_current_addresses().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_at_another_address_stops_and_leaves_the_original_running() {
+    let (mut group, mut other) = (Group::formed(3).await, Group::of(3).await);
+    group.expect_current_addresses().await;
+    group.stop(2).await;
+    copy(&group.hosts[2].folder, &other.hosts[2].folder);
+    // The copy has been opened more often, so its store mark is the later one.
+    for _ in 0..2 {
+        let failure = clusterd::raft::Failure::new(Arc::new(|_| {}));
+        let store = raft::storage::log_store::LogStore::open(&other.hosts[2].folder, "c", failure);
+        store.unwrap().close().await;
+    }
+    group.launch(2).await;
+    group.started(2).await;
+    let mut list = group.list();
+    list[2].address = other.hosts[2].address.to_string();
+    other.launch_with(2, list).await;
+    other.started(2).await;
+    let why = wait_until("the copy stops", || {
+        other.store(2).failure().ok_or("running")
+    })
+    .await;
+    assert!(
+        why.contains(&format!("running at {}", group.hosts[2].address)),
+        "{why}"
+    );
+    group.expect_current_addresses().await;
+}
+
 fn copy(from: &std::path::Path, to: &std::path::Path) {
     std::fs::create_dir_all(to).unwrap();
     for item in std::fs::read_dir(from).unwrap() {

@@ -65,6 +65,7 @@ pub const EXAMPLES: &[&str] = &[
     "cancel schedule",
     "local log-level debug",
     "local probe /primary",
+    "local move db1=10.1.0.1 db2=10.1.0.2 db3=10.1.0.3",
     "failover --to db2 --dry-run",
     "reinit db3 --from-backup",
     "scrub --status",

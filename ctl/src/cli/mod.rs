@@ -14,6 +14,7 @@ pub mod install;
 pub mod join;
 pub mod logs;
 pub mod recover;
+pub mod relocate;
 pub mod site;
 pub mod site_role;
 pub mod tls;
@@ -1141,6 +1142,8 @@ pub enum LocalCommand {
     LogLevel(LogLevel),
     /// Send an HTTP health check, for keepalived (exit code 0: passed, 8: failed, 4: no response)
     Probe(Probe),
+    /// Change the addresses of members that have moved with their data; run it on each of them
+    Move(relocate::Move),
 }
 
 /// Arguments of `local leave`.

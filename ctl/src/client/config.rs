@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::cluster::address::Address;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::cli::Global;
 use crate::exit::{CliError, ExitKind};
@@ -31,6 +31,20 @@ pub struct Published {
     pub endpoints: Vec<String>,
     /// The trusted CA certificates as PEM; empty if built-in TLS is off.
     pub ca: String,
+    /// The members, in the order of `endpoints`. Empty if an earlier release wrote the file.
+    #[serde(default)]
+    pub members: Vec<PublishedMember>,
+}
+
+/// A member, with the keys of its entry in `[[members]]`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct PublishedMember {
+    /// Its name.
+    pub name: String,
+    /// Its gRPC address.
+    pub peer: String,
+    /// `database` or `witness`.
+    pub kind: String,
 }
 
 impl Published {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::view::ConfiguredUpstream;
 use cluster_core::model::replication::standby_cluster;
 pub use cluster_core::model::replication::sync_standbys::FENCE;
@@ -268,7 +269,9 @@ impl Upstream {
     /// This upstream as the decision core sees it.
     pub(crate) fn configured(&self) -> ConfiguredUpstream {
         if self.member.as_str() != standby_cluster::REMOTE {
-            return ConfiguredUpstream::Member(self.member.clone());
+            let address = Address::new(&self.host, self.port).ok();
+            let address = address.filter(|_| !self.only_named);
+            return ConfiguredUpstream::Member(self.member.clone(), address);
         }
         ConfiguredUpstream::Remote(standby_cluster::RemotePrimary {
             hosts: self.host.split(',').map(str::to_owned).collect(),

@@ -33,7 +33,6 @@ const FIXED_KEYS: &[(&[&str], &str)] = &[
         "restart PostgreSQL",
     ),
     (&["preset", "settings"], "use `clusterctl settings set`"),
-    (&["members"], "use `clusterctl members`"),
 ];
 
 /// What a change of a value needs.

@@ -7,6 +7,7 @@
 //! leadership in the same term. No authority is therefore derived from the role that openraft
 //! reports.
 
+mod addresses;
 mod async_runtime;
 mod channels;
 pub mod failure;
@@ -23,6 +24,7 @@ pub mod types;
 
 use cluster_core::model::cluster::lease::BootTime;
 
+pub use addresses::AddressChange;
 pub use failure::{Failure, OnFailure};
 pub use membership::{DataDir, GroupError, GroupStatus, Joiner, ListedMember};
 pub use results::{LeaseRenewal, MembershipError, ProposeError, RenewRefused, Role, Written};

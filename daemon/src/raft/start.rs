@@ -10,7 +10,7 @@ use cluster_core::model::cluster::lease::{LeaseTimes, Preset};
 use cluster_core::model::{MemberName, NodeId};
 use cluster_host::clock::millis;
 use openraft::error::{InitializeError, RaftError};
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy, StorageHelper};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -31,6 +31,8 @@ use super::transport::append_stream::AppendStreams;
 use super::transport::check_quorum::QuorumMonitor;
 use super::transport::handshake::SeenMarks;
 use super::transport::inbox::{Attached, Inbox};
+use super::transport::locations::Locations;
+use super::transport::locator::Locator;
 use super::transport::network::{LinkFaults, Network, TransportContext};
 use super::types::{Identity, PeerNode, Raft};
 
@@ -207,6 +209,7 @@ async fn run(
         faults: options.faults.clone(),
         channels: Arc::clone(&join_client.channels),
         streams: AppendStreams::default(),
+        locations: Box::pin(locations(&options, &identity, log.clone(), machine.clone())).await?,
     });
     let raft = Raft::new(
         identity.node_id,
@@ -259,7 +262,18 @@ async fn run(
         join_client,
     });
     let start = format!("{}/{:016x}", super::boot_id(), rand::random::<u64>());
-    let ticker = tokio::spawn(Ticker::new(Arc::clone(&shared), start, elect_from).run());
+    let ticker = Ticker::new(Arc::clone(&shared), start, elect_from);
+    let locator = Locator {
+        raft: shared.raft.clone(),
+        links: Arc::clone(&shared.links),
+        applied: shared.machine.watch(),
+    };
+    let ticker = tokio::spawn(async move {
+        tokio::select! {
+            () = Box::pin(ticker.run()) => {}
+            () = Box::pin(locator.run()) => {}
+        }
+    });
     *shared
         .ticker
         .lock()
@@ -269,6 +283,23 @@ async fn run(
         store.initialize(&identity).await?;
     }
     Ok(store)
+}
+
+/// Reads the stored membership before openraft starts, because a former leader sends at once.
+async fn locations(
+    options: &RaftOptions,
+    identity: &Identity,
+    mut log: LogStore,
+    mut machine: StateMachine,
+) -> Result<Locations, StartError> {
+    let stored = StorageHelper::new(&mut log, &mut machine)
+        .get_membership()
+        .await;
+    let stored = stored.map_err(|error| StartError::Library(error.to_string()))?;
+    let own = options.members.iter().find(|it| it.name == options.member);
+    let own = own.map(|own| own.address.clone()).unwrap_or_default();
+    let known = stored.effective().membership().get_node(&identity.node_id);
+    Ok(Locations::new(options.members.clone(), own, known))
 }
 
 fn config(

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_core::model::{ClusterState, MemberName};
 use cluster_host::atomic_file::{self, Options};
+use serde_json::json;
 use tokio::sync::watch;
 
 use crate::raft::AppliedState;
@@ -64,5 +65,10 @@ fn content(me: &MemberName, state: &ClusterState) -> String {
         .iter()
         .map(|(_, member)| member.addresses.peer.as_str())
         .collect();
-    serde_json::json!({ "endpoints": endpoints, "ca": state.security.tls.bundle() }).to_string()
+    let members: Vec<_> = members
+        .iter()
+        .map(|(name, it)| json!({ "name": name, "peer": it.addresses.peer, "kind": it.kind }))
+        .collect();
+    json!({ "endpoints": endpoints, "members": members, "ca": state.security.tls.bundle() })
+        .to_string()
 }

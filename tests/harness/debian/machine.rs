@@ -143,6 +143,13 @@ impl Machine {
         self.power_on()
     }
 
+    /// Replaces the host's addresses, as DHCP or a new network would. Running programs stay.
+    pub fn set_address(&mut self, address: &str) -> Result<()> {
+        self.change_addresses(&["flush"])?;
+        address.clone_into(&mut self.host.address);
+        self.change_addresses(&["add", &format!("{address}/24")])
+    }
+
     fn change_addresses(&self, arguments: &[&str]) -> Result<()> {
         let mut ip = Command::new("ip");
         ip.args(["-4", "-n", self.namespace()?, "address"]);

@@ -1,5 +1,6 @@
 //! Installation: the Debian package, `init` and `join`, and the Ansible role.
 
+mod addresses;
 mod adopt;
 mod ansible;
 mod endpoint;

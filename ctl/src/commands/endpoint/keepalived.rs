@@ -147,7 +147,13 @@ vrrp_instance endpoint {{
         vip.address,
         router_id.max(1)
     );
-    Ok([config, format!("ADDRESS={address}\nDEVICE={device}\n")])
+    // keepalived stays bound to this host's old address across a reload. A change of this file restarts it.
+    let source = own.or_else(|| Some(towards(interfaces, vip.address)?.1.addr()));
+    let source = source.map(|ip| ip.to_string()).unwrap_or_default();
+    Ok([
+        config,
+        format!("ADDRESS={address}\nDEVICE={device}\nSOURCE={source}\n"),
+    ])
 }
 
 #[cfg(test)]

@@ -1,17 +1,18 @@
 //! A member whose PostgreSQL is configured for an upstream that no longer applies.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cluster_core::decide::{Action, WalFrom, decide_member};
 use cluster_core::model::cluster::member::Health;
 use cluster_core::model::cluster::postgres::Follows;
-use cluster_core::model::cluster::view::{ConfiguredUpstream, MemberView};
+use cluster_core::model::cluster::view::{ConfiguredUpstream, MemberView, ReceivedReport};
 use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::{ClusterState, Epoch, Phase, PostgresStatus};
 
 use crate::clone::with_view;
 use crate::cluster::{name, serving};
-use crate::decisions::standby;
+use crate::decisions::{report, standby};
 
 const SOURCE: &str = "db1,db2:5432 slot=pair";
 const OUTDATED: [&str; 4] = [
@@ -27,7 +28,7 @@ fn remote(address: &str) -> ConfiguredUpstream {
 }
 
 fn member(text: &str) -> ConfiguredUpstream {
-    ConfiguredUpstream::Member(name(text))
+    ConfiguredUpstream::Member(name(text), None)
 }
 
 fn passive(leader: &str) -> ClusterState {
@@ -104,5 +105,54 @@ fn rewound_member_that_lost_its_source_is_stopped_and_cloned() {
         assert_eq!(action(&state, &starting, &lost), Action::StopDiverged);
         let next = action(&state, &stopped, &lost);
         assert!(matches!(next, Action::Clone { .. }), "{lost:?}: {next:?}");
+    }
+}
+
+/// The action of b, whose primary a is recorded at `a:5432`. `reported` are members and their hosts.
+fn action_after_move(configured: Option<&str>, reported: &[(&str, &str)]) -> Action {
+    let mut state = serving();
+    for (member, record) in &mut state.members {
+        record.addresses.postgres = format!("{member}:5432");
+    }
+    let reports = reported.iter().map(|(member, host)| {
+        let mut report = report(member, 1, standby(200));
+        report.addresses.postgres = format!("{host}:5432");
+        (name(member), ReceivedReport::new(report, Duration::ZERO))
+    });
+    let PostgresStatus::Standby(mut own) = standby(100) else {
+        panic!("expected a standby")
+    };
+    let (member, epoch) = (name("a"), EPOCH);
+    own.receiver = None;
+    own.at_end_of_wal = configured.is_none();
+    own.follows = configured.map(|_| Follows { member, epoch });
+    let used = configured.map(|it| ConfiguredUpstream::Member(name("a"), it.parse().ok()));
+    let (reports, health) = (reports.collect(), Health::default());
+    let postgres = PostgresStatus::Standby(own);
+    with_view(&state, &postgres, None, false, &reports, &health, |view| {
+        let view = MemberView {
+            configured_upstream: used.as_ref(),
+            ..view.clone()
+        };
+        decide_member(&view).action
+    })
+}
+
+#[test]
+fn standby_never_streams_from_an_address_that_its_upstream_has_left() {
+    let detach = Action::Detach { epoch: EPOCH };
+    assert_eq!(action_after_move(Some("old:5432"), &[("a", "a")]), detach);
+    for current in [&[][..], &[("a", "a"), ("c", "c")]] {
+        assert_eq!(action_after_move(Some("a:5432"), current), Action::Idle);
+        let action = action_after_move(None, current);
+        assert!(matches!(action, Action::Attach { .. }), "{action:?}");
+    }
+    for outdated in [
+        &[("a", "new")][..],
+        &[("c", "a")],
+        &[("a", "a"), ("c", "a")],
+    ] {
+        assert_eq!(action_after_move(Some("a:5432"), outdated), detach);
+        assert_eq!(action_after_move(None, outdated), Action::Idle);
     }
 }

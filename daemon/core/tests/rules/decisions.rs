@@ -351,6 +351,22 @@ fn primary_cut_off_from_standbys_causes_switchover_not_degrade() {
     assert!(matches!(*command, Command::Revoke { .. }));
 }
 
+#[test]
+fn standbys_that_changed_address_cause_no_failover() {
+    use cluster_core::model::cluster::check::{ADDRESS_CHANGED, CheckResult};
+    let mut fixture = Fixture::new();
+    for standby in ["b", "c"] {
+        let checks = &mut fixture.report(standby).health.checks;
+        checks.insert(
+            ADDRESS_CHANGED.to_owned(),
+            CheckResult::failed("moved", "wait"),
+        );
+    }
+    assert!(fixture.passes());
+    fixture.late("b", 1600).late("c", 1600);
+    fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
+}
+
 /// The standby has just returned and streams, but the primary's report predates its connection.
 #[test]
 fn a_returning_standby_causes_no_failover() {

@@ -15,6 +15,7 @@ use crate::peer::handshake::{self, Content, Credential, Precheck};
 use crate::raft::membership::{IdentityOffer, JoinHandler, Joiner};
 use crate::raft::transport::append_stream::NO_REPLY;
 use crate::raft::transport::inbox::{Inbox, Incoming, Refusal};
+use crate::raft::transport::locator;
 use crate::raft::transport::network::Method;
 use crate::raft::types::Identity;
 use crate::sys::secret::Call;
@@ -196,6 +197,23 @@ impl Raft for RaftService {
         request: Request<v1::RaftRequest>,
     ) -> Result<Response<v1::RaftReply>, Status> {
         self.handle_unary(Method::InstallSnapshot, request).await
+    }
+
+    async fn locate(
+        &self,
+        request: Request<v1::LocateRequest>,
+    ) -> Result<Response<v1::LocateReply>, Status> {
+        let message = request.get_ref();
+        let call = Call {
+            cluster_id: &message.cluster_id,
+            generation: message.generation,
+            from: &message.from.to_string(),
+            to: &message.to.to_string(),
+            method: locator::METHOD,
+        };
+        handshake::verify(self.inbox.secret(), &request, &call)?;
+        let reply = self.inbox.locate(request.into_inner()).await;
+        reply.map(Response::new).map_err(refusal_status)
     }
 
     async fn probe(

@@ -28,6 +28,20 @@ impl Content for v1::RaftRequest {
     }
 }
 
+impl Content for v1::LocateRequest {
+    fn content(&self, add: &mut dyn FnMut(&[u8])) {
+        let seen = self.seen.unwrap_or_default();
+        for number in [self.nonce, seen.boot, seen.nonce, seen.sequence] {
+            add(&number.to_be_bytes());
+        }
+        add(&[u8::from(self.needs_clearance)]);
+        for entry in &self.addresses {
+            add(&entry.node.to_be_bytes());
+            add(entry.address.as_bytes());
+        }
+    }
+}
+
 impl Content for v1::ProbeRequest {
     fn content(&self, _add: &mut dyn FnMut(&[u8])) {}
 }

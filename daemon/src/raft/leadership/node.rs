@@ -92,7 +92,10 @@ impl Shared {
             .filter(|leader| *leader != self.identity.node_id);
         let membership = metrics.membership_config.membership();
         let node = leader.and_then(|leader| membership.get_node(&leader));
-        (leader.map(NodeId), node.map(|node| node.address.clone()))
+        let address = leader
+            .zip(node)
+            .map(|(id, node)| self.links.locations.address(id, node));
+        (leader.map(NodeId), address)
     }
 
     /// The role according to openraft's metrics.
@@ -105,7 +108,11 @@ impl Shared {
         let is_leader = metrics.state == ServerState::Leader
             && metrics.running_state.is_ok()
             && vote.is_some_and(|vote| vote.node == own);
-        let leader = metrics.current_leader;
+        let locations = &self.links.locations;
+        // Reports and renewals go to the leader, and a copy must send neither.
+        let leader = metrics
+            .current_leader
+            .filter(|id| *id == own || locations.may_call(*id));
         let age = is_leader
             .then(|| {
                 self.quorum_monitor.quorum_age(
@@ -126,8 +133,7 @@ impl Shared {
             is_voter: membership.voter_ids().any(|voter| voter == own),
             leader: leader.map(NodeId),
             leader_address: leader
-                .and_then(|leader| membership.get_node(&leader))
-                .map(|node| node.address.clone()),
+                .and_then(|id| Some(locations.address(id, membership.get_node(&id)?))),
             term: metrics.current_term,
             quorum_ack_age: age,
             is_silent: self.quorum_monitor.is_suspended(),

@@ -1,6 +1,6 @@
 //! The client of the `Survivors` service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,12 +52,19 @@ fn failed(error: impl std::fmt::Display) -> CallError {
 pub struct SurvivorClient {
     join: JoinClient,
     identity: Identity,
+    /// The members that have moved, by name. Without a quorum their records stay outdated.
+    moved: BTreeMap<String, String>,
 }
 
 impl SurvivorClient {
     /// Uses the longest timeouts, so that a slow host is not mistaken for a lost one.
     pub fn new(store: &ClusterStore) -> SurvivorClient {
+        let moved = store.nodes().into_iter().filter_map(|(id, node)| {
+            let address = store.shared.links.locations.address(id, &node);
+            (address != node.address).then_some((node.name, address))
+        });
         SurvivorClient {
+            moved: moved.collect(),
             join: JoinClient {
                 channels: Arc::default(),
                 times: Preset::Wan.times(),
@@ -69,7 +76,11 @@ impl SurvivorClient {
 
     /// Whether member `to` may still have its Raft store and is running. Works with every version.
     pub async fn answers(&self, to: &MemberName, address: &str) -> bool {
-        match self.join.probe(to.as_str(), address).await {
+        match self
+            .join
+            .probe(to.as_str(), self.address(to, address))
+            .await
+        {
             Ok(reply) => reply.cluster_id == self.identity.cluster_id,
             Err(JoinError::Unreachable | JoinError::TimedOut | JoinError::OtherMember(_)) => false,
             Err(_) => true,
@@ -93,6 +104,7 @@ impl SurvivorClient {
         let send = |mut client: Client, request: Request<v1::InspectSurvivorRequest>| async move {
             client.inspect_survivor(request).await
         };
+        let address = self.address(to, address);
         let recipient = (self.client(address)?, address);
         let answer = self.call("InspectSurvivor", to, recipient, message, send);
         let reply = within(INSPECT_TIMEOUT, answer).await?;
@@ -116,6 +128,7 @@ impl SurvivorClient {
         let send = |mut client: Client, request: Request<v1::InstallPlanRequest>| async move {
             client.install_plan(request).await
         };
+        let address = self.address(to, address);
         let recipient = (self.client(address)?, address);
         let answer = self.call("InstallPlan", to, recipient, message, send);
         within(INSTALL_TIMEOUT, answer).await?;
@@ -139,10 +152,15 @@ impl SurvivorClient {
         let send = |mut client: Client, request: Request<v1::CheckGenerationRequest>| async move {
             client.check_generation(request).await
         };
+        let address = self.address(to, address);
         let recipient = (self.client(address)?, address);
         let answer = self.call("CheckGeneration", to, recipient, message, send);
         let reply = within(CHECK_TIMEOUT, answer).await?;
         Ok(reply.superseded_by.map(RaftGeneration))
+    }
+
+    fn address<'a>(&'a self, to: &MemberName, recorded: &'a str) -> &'a str {
+        self.moved.get(to.as_str()).map_or(recorded, String::as_str)
     }
 
     fn header(&self, to: &MemberName) -> v1::SurvivorHeader {

@@ -71,7 +71,7 @@ impl ClusterStore {
         *known.unwrap_or_else(PoisonError::into_inner) = at;
     }
 
-    fn is_in_quorum(&self) -> bool {
+    pub(in crate::raft) fn is_in_quorum(&self) -> bool {
         let role = self.shared.role.borrow().clone();
         let contact = *self.shared.last_leader_contact.borrow();
         let limit = self.shared.times.election();
@@ -80,11 +80,11 @@ impl ClusterStore {
 
     /// From the Raft membership, which is known before any entry is applied.
     fn other_members(&self) -> Vec<(MemberName, String)> {
-        let (metrics, own) = (self.metrics(), self.identity().node_id);
-        let nodes = metrics.membership_config.nodes();
-        nodes
-            .filter(|(id, _)| **id != own)
-            .filter_map(|(_, node)| Some((node.name.parse().ok()?, node.address.clone())))
+        let own = self.identity().node_id;
+        self.nodes()
+            .into_iter()
+            .filter(|(id, _)| *id != own)
+            .filter_map(|(_, node)| Some((node.name.parse().ok()?, node.address)))
             .collect()
     }
 }

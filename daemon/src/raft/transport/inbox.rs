@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use cluster_core::model::{Member, MemberName, NodeId};
+use cluster_proto::v1;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::handshake::ClusterSecret;
+use super::locator::Locator;
 use super::network::{Method, TransportContext};
 use crate::raft::membership::{GroupStatus, JoinHandler};
 use crate::raft::storage::codec;
@@ -180,14 +182,7 @@ impl Inbox {
     ///
     /// [`Refusal`].
     pub async fn handle(&self, incoming: Incoming) -> Result<Outgoing, Refusal> {
-        let attached = self
-            .attached
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-            .ok_or_else(|| {
-                Refusal::Unavailable("this member does not belong to a cluster yet".to_owned())
-            })?;
+        let attached = self.attached()?;
         if let Err(refusal) = attached.check(&incoming) {
             self.log_once(incoming.from, &refusal);
             return Err(refusal);
@@ -207,6 +202,29 @@ impl Inbox {
 }
 
 impl Inbox {
+    /// Handles one authenticated `Locate` call.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal`].
+    pub async fn locate(&self, request: v1::LocateRequest) -> Result<v1::LocateReply, Refusal> {
+        let attached = self.attached()?;
+        attached.check_sender(&request.cluster_id, request.generation, request.from)?;
+        let locator = Locator {
+            raft: attached.raft,
+            links: attached.links,
+            applied: attached.applied,
+        };
+        locator.answer(request).await
+    }
+
+    fn attached(&self) -> Result<Attached, Refusal> {
+        let attached = self.attached.read().unwrap_or_else(PoisonError::into_inner);
+        attached.clone().ok_or_else(|| {
+            Refusal::Unavailable("this member does not belong to a cluster yet".to_owned())
+        })
+    }
+
     /// Logs each distinct refusal once, because a misdirected peer retries many times a second.
     fn log_once(&self, from: u64, refusal: &Refusal) {
         let Refusal::WrongRecipient(cause) = refusal else {
@@ -225,27 +243,32 @@ impl Inbox {
 }
 
 impl Attached {
-    fn check(&self, incoming: &Incoming) -> Result<(), Refusal> {
+    fn check_sender(&self, cluster_id: &str, generation: u64, from: u64) -> Result<(), Refusal> {
         let own = &self.links.identity;
         if let Some(cause) = self.links.failure.cause() {
             return Err(Refusal::Failed(cause));
         }
-        if incoming.cluster_id != own.cluster_id || incoming.generation != own.generation {
+        if cluster_id != own.cluster_id || generation != own.generation {
             return Err(Refusal::WrongRecipient(format!(
-                "this is generation {} of cluster {}, not generation {} of {}",
-                own.generation, own.cluster_id, incoming.generation, incoming.cluster_id
+                "this is generation {} of cluster {}, not generation {generation} of {cluster_id}",
+                own.generation, own.cluster_id
             )));
         }
-        if incoming.to != own.node_id {
+        if self.has_removed_node(from) {
             return Err(Refusal::WrongRecipient(format!(
-                "this is node {}, not node {}",
-                own.node_id, incoming.to
+                "node {from} has been removed from this cluster"
             )));
         }
-        if self.has_removed_node(incoming.from) {
+        Ok(())
+    }
+
+    fn check(&self, incoming: &Incoming) -> Result<(), Refusal> {
+        self.check_sender(&incoming.cluster_id, incoming.generation, incoming.from)?;
+        let own = self.links.identity.node_id;
+        if incoming.to != own {
             return Err(Refusal::WrongRecipient(format!(
-                "node {} has been removed from this cluster",
-                incoming.from
+                "this is node {own}, not node {}",
+                incoming.to
             )));
         }
         self.links

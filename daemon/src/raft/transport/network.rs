@@ -29,6 +29,7 @@ use tonic::transport::Channel;
 use super::append_stream::{self, AppendStream, AppendStreams, StreamTarget};
 use super::check_quorum::QuorumMonitor;
 use super::handshake::{Call, ClusterSecret, SeenMarks};
+use super::locations::Locations;
 use crate::peer::handshake;
 use crate::raft::channels::Channels;
 use crate::raft::failure::Failure;
@@ -69,6 +70,8 @@ pub struct TransportContext {
     pub channels: Arc<Channels>,
     /// One append stream per node and address.
     pub streams: AppendStreams,
+    /// Where the nodes are.
+    pub locations: Locations,
 }
 
 impl From<StoreMark> for v1::StoreMark {
@@ -103,14 +106,6 @@ pub struct StoreRolledBack {
     seen: StoreMark,
     current: StoreMark,
     own: u64,
-}
-
-/// A peer's address or the TLS configuration is invalid.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("could not create a channel to {node}: {cause}")]
-struct ChannelError {
-    node: PeerNode,
-    cause: Arc<tonic::transport::Error>,
 }
 
 impl TransportContext {
@@ -158,8 +153,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub struct PeerClient {
     links: Arc<TransportContext>,
     target: u64,
-    address: String,
-    connection: Result<(Channel, AppendStream), ChannelError>,
+    node: PeerNode,
     last_acknowledged: Arc<Mutex<Option<SentEntries>>>,
     /// Locked while a message larger than a batch is in flight, so that copies do not pile up.
     large_message: Arc<tokio::sync::Mutex<()>>,
@@ -224,29 +218,32 @@ pub type CallError<E> = RPCError<u64, PeerNode, RaftError<u64, E>>;
 impl PeerClient {
     /// Creates a client for `target` that connects on first use.
     pub fn new(links: Arc<TransportContext>, target: u64, node: &PeerNode) -> PeerClient {
-        let channel = links
-            .channels
-            .to(&node.address, links.tls.as_ref(), &links.times)
-            .map_err(|error| ChannelError {
-                node: node.clone(),
-                cause: Arc::new(error),
-            });
-        let connection = channel.map(|channel| {
-            let stream = links.streams.to(target, &node.address, || StreamTarget {
-                channel: channel.clone(),
-                address: node.address.clone(),
-                secret: links.secret.clone(),
-            });
-            (channel, stream)
-        });
         PeerClient {
             links,
             target,
-            address: node.address.clone(),
-            connection,
+            node: node.clone(),
             last_acknowledged: Arc::default(),
             large_message: Arc::default(),
         }
+    }
+
+    /// Looked up for each message, because openraft keeps a client while its node moves.
+    fn connection(&self) -> io::Result<(String, Channel, AppendStream)> {
+        let links = &self.links;
+        if !links.locations.may_call(self.target) {
+            return Err(io::Error::other("the peer has not confirmed this host yet"));
+        }
+        let address = links.locations.address(self.target, &self.node);
+        let channel = links
+            .channels
+            .to(&address, links.tls.as_ref(), &links.times);
+        let channel = channel.map_err(io::Error::other)?;
+        let stream = links.streams.to(self.target, &address, || StreamTarget {
+            channel: channel.clone(),
+            address: address.clone(),
+            secret: links.secret.clone(),
+        });
+        Ok((address, channel, stream))
     }
 
     /// Sends entries or a heartbeat, and processes the reply even if openraft has stopped waiting.
@@ -282,8 +279,8 @@ impl PeerClient {
         {
             return true;
         }
-        let (Ok((_, stream)), Ok(payload)) =
-            (&self.connection, codec::to_json(&empty_append(vote)))
+        let (Ok((_, _, stream)), Ok(payload)) =
+            (self.connection(), codec::to_json(&empty_append(vote)))
         else {
             return false;
         };
@@ -389,7 +386,7 @@ impl PeerClient {
     }
 
     async fn send(&self, method: Method, payload: Vec<u8>) -> io::Result<v1::RaftReply> {
-        let (channel, stream) = self.connection.clone().map_err(io::Error::other)?;
+        let (address, channel, stream) = self.connection()?;
         let message = self.message(payload);
         if method == Method::AppendEntries && stream.is_supported() {
             return stream.send(message).await;
@@ -413,7 +410,7 @@ impl PeerClient {
                 Method::InstallSnapshot => client.install_snapshot(request).await,
             }
         };
-        let recipient = (RaftClient::new(channel), self.address.as_str());
+        let recipient = (RaftClient::new(channel), address.as_str());
         let reply = handshake::call(&self.links.secret, recipient, call, message, send).await;
         reply
             .map(tonic::Response::into_inner)

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::{
-    CheckResult, INBOUND_CALLS, STATE_VOLUME, lease_survives,
+    ADDRESS_CHANGED, CheckResult, INBOUND_CALLS, OUTDATED_ADDRESS, STATE_VOLUME, lease_survives,
 };
 use cluster_core::model::cluster::lease::Preset;
 
-use crate::raft::{ClusterStore, Reserve};
+use crate::raft::{AddressChange, ClusterStore, Reserve};
 use crate::sys::timers::interval;
 
 use super::Findings;
@@ -19,6 +19,10 @@ use super::Findings;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A volume that takes longer to sync one small file is reported as hanging.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
+/// The leader must learn of a standby's move before it blames the primary for the silence.
+const ADDRESS_INTERVAL: Duration = Duration::from_millis(500);
+const MOVE_REMEDY: &str = "on each host that has a new address, run `clusterctl local move NAME=HOST...` with all \
+                           new addresses";
 
 /// Checks the volume of `state_dir` and maintains its reserve, until the runtime ends.
 pub async fn watch_state_volume(state_dir: PathBuf, reserve: Reserve, findings: Arc<Findings>) {
@@ -78,15 +82,19 @@ fn failure(state_dir: &Path, error: &io::Error) -> CheckResult {
     )
 }
 
-/// Maintains the checks `inbound-calls` and `raft-timers`. A member that the leader cannot call still
-/// sends reports, so it would otherwise look healthy.
+/// Maintains the checks `inbound-calls` and `raft-timers`, and those of addresses. A member that the
+/// leader cannot call still sends reports, so it would otherwise look healthy.
 pub async fn watch_raft(store: ClusterStore, findings: Arc<Findings>) {
     findings.require_check(INBOUND_CALLS, CHECK_INTERVAL);
     let (mut role, mut applied) = (store.role(), store.watch());
-    let mut tick = interval(CHECK_INTERVAL);
+    let mut tick = interval(ADDRESS_INTERVAL);
     loop {
+        findings.set_check(ADDRESS_CHANGED, store.address_change().map(address_changed));
         let is_unreachable = role.borrow_and_update().is_unreachable;
         findings.set_check(INBOUND_CALLS, Some(inbound_calls(is_unreachable)));
+        let outdated = store.outdated_addresses();
+        let result = (!outdated.is_empty()).then(|| CheckResult::of(&outdated, MOVE_REMEDY));
+        findings.set_check(OUTDATED_ADDRESS, result);
         let state = Arc::clone(&applied.borrow_and_update().state);
         let formed = state.identity.as_ref();
         let result = formed.map(|_| raft_timers(state.settings.preset, store.timers().election()));
@@ -99,6 +107,19 @@ pub async fn watch_raft(store: ClusterStore, findings: Arc<Findings>) {
         if changed.is_err() {
             return;
         }
+    }
+}
+
+fn address_changed(change: AddressChange) -> CheckResult {
+    match change {
+        AddressChange::NotConfigured(address) => CheckResult::failed(
+            format!("the others dial {address}, but this host does not have that address"),
+            MOVE_REMEDY,
+        ),
+        AddressChange::Recent(address) => CheckResult::failed(
+            format!("connections are changing to {address}"),
+            "wait a few seconds",
+        ),
     }
 }
 

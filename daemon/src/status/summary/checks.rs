@@ -1,9 +1,9 @@
 //! Problems from the readiness checks, and faults of members that no check covers.
 
 use cluster_core::model::cluster::check::{
-    CALLBACK_FAILED, DATA_INTEGRITY, DATA_VOLUME, MEMBER_LINKS, PROMOTABLE, REPLAY_BACKLOG,
-    REPLICATION_CAPACITY, SITE_LINK, SLOT_UNUSABLE, STATE_VOLUME, SUBSCRIPTION_DURABILITY,
-    TABLE_STATISTICS, UNMANAGED_SLOTS, is_advisory,
+    ADDRESS_CHANGED, CALLBACK_FAILED, DATA_INTEGRITY, DATA_VOLUME, MEMBER_LINKS, OUTDATED_ADDRESS,
+    PROMOTABLE, REPLAY_BACKLOG, REPLICATION_CAPACITY, SITE_LINK, SLOT_UNUSABLE, STATE_VOLUME,
+    SUBSCRIPTION_DURABILITY, TABLE_STATISTICS, UNMANAGED_SLOTS, is_advisory,
 };
 use cluster_core::model::cluster::host::{DATABASE_DEPENDENCIES, HOST_DIFFERENCES};
 use cluster_proto::v1;
@@ -61,6 +61,8 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         }
         name if is_unknown => format!("The {name} check has no recent result"),
         MEMBER_LINKS => format!("{member} cannot connect to every other member"),
+        OUTDATED_ADDRESS => format!("{member} dials an outdated address"),
+        ADDRESS_CHANGED => format!("The address of {member} has changed"),
         PROMOTABLE => format!("{member} is not ready to be promoted"),
         CALLBACK_FAILED => format!("A callback failed on {member}"),
         "daemon" | "postgres" if in_maintenance => format!("{member} is down for maintenance"),

@@ -288,7 +288,7 @@ impl Effective {
 }
 
 /// `clusterd --config PATH`, with the variables that its unit would read.
-fn daemon(path: &Path) -> Result<Command, CliError> {
+pub fn daemon(path: &Path) -> Result<Command, CliError> {
     let mut command = process::command(systemd::binary_dir()?.join("clusterd"));
     command.arg("--config").arg(path);
     let variables = files::read(&Path::new(CONFIG_DIR).join("clusterd.env"))?.unwrap_or_default();

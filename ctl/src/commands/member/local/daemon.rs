@@ -16,12 +16,13 @@ use toml::{Table, Value};
 
 use crate::cli::Global;
 use crate::client::Client;
-use crate::client::config::{ClientConfig, Tls, read, read_token};
+use crate::client::config::{ClientConfig, Published, Tls, read, read_token};
 use crate::exit::{CliError, ExitKind};
 
 // These defaults must match those of clusterd.
 pub(super) const CONFIG: &str = "/etc/clusterd/clusterd.toml";
 const STATE_DIR: &str = "/var/lib/clusterd";
+const SOCKET: &str = "admin.sock";
 const LISTEN: &str = "0.0.0.0:8009";
 
 /// Returns clients for the daemon, to be tried in order. `config` is the path given by the
@@ -47,7 +48,7 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
         }
         Err(_) => Path::new(STATE_DIR),
     };
-    let socket = state_dir.join("admin.sock");
+    let socket = state_dir.join(SOCKET);
     if UnixStream::connect(&socket).is_ok() {
         return Ok(vec![Client::on_socket(&socket)]);
     }
@@ -55,6 +56,14 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
         Ok(config) => config.over_tcp(ClientConfig::load(global)?),
         Err(_) => by_endpoint(),
     }
+}
+
+/// A client for the daemon on this host, if `endpoints` are the members that it last published.
+/// It needs no address, so it also works after every member has moved.
+pub(crate) fn own_client(endpoints: &[String]) -> Option<Client> {
+    let config = DaemonConfig::read(Path::new(CONFIG)).ok()?;
+    let is_own = Published::read(config.state_dir())?.endpoints == endpoints;
+    is_own.then(|| Client::on_socket(&config.socket()))
 }
 
 /// The configuration of the daemon that systemd is stopping; a drop-in may have changed `ExecStart`.
@@ -107,7 +116,11 @@ impl DaemonConfig {
         Path::new(self.text(&["state_dir"]).unwrap_or(STATE_DIR))
     }
 
-    fn get(&self, keys: &[&str]) -> Option<&Value> {
+    pub(super) fn socket(&self) -> PathBuf {
+        self.state_dir().join(SOCKET)
+    }
+
+    pub(super) fn get(&self, keys: &[&str]) -> Option<&Value> {
         keys.iter().try_fold(&self.0, |table, key| table.get(*key))
     }
 
@@ -116,7 +129,7 @@ impl DaemonConfig {
     }
 
     /// The address that the other members use, and that the certificate is therefore valid for.
-    fn peer(&self) -> Option<Address> {
+    pub(super) fn peer(&self) -> Option<Address> {
         let listed = || {
             let mut members = self.get(&["members"])?.as_array()?.iter();
             let own = members.find(|member| member.get("name") == self.get(&["name"]))?;

@@ -3,6 +3,7 @@
 mod daemon;
 pub mod logs;
 pub mod probe;
+mod relocate;
 
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
 use crate::output::{Paint, Report};
 
+pub(crate) use daemon::own_client;
+
 /// Time allowed for stopping PostgreSQL, in addition to the switchover.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
@@ -26,6 +29,9 @@ pub async fn run(global: &Global, local: &Local) -> Result<(), CliError> {
     let command = &local.command;
     if let LocalCommand::Probe(args) = command {
         return probe::run(args).await;
+    }
+    if let LocalCommand::Move(args) = command {
+        return Box::pin(relocate::run(global, local.config.as_deref(), args)).await;
     }
     // Check this first: restarting the unit must not depend on a reachable cluster.
     if let LocalCommand::Leave(Leave {
@@ -74,6 +80,7 @@ async fn send(context: &Context, command: &LocalCommand) -> Result<(), CliError>
         LocalCommand::Leave(args) => leave(context, args).await,
         LocalCommand::MayRestart => may_restart(context).await,
         LocalCommand::Probe(args) => probe::run(args).await,
+        LocalCommand::Move(_) => Err(CliError::unexpected("`local move` is not a request")),
         LocalCommand::LogLevel(args) => {
             let message = v1::SetLogLevelRequest {
                 level: args.level.clone(),

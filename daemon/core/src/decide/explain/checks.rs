@@ -281,8 +281,12 @@ fn unreachable(view: &ClusterView, name: &MemberName) -> Problem {
     if rules.iter().any(|rule| rule.set.contains_key(name)) {
         message.push_str("; this synchronous standby cannot report its end of WAL for a failover");
     }
-    let remedy =
+    let mut remedy =
         format!("start clusterd on {name}; if it is running, check its log and the network");
+    if let Some(member) = view.state.members.get(name) {
+        let peer = &member.addresses.peer;
+        remedy += &format!(". If it is no longer at {peer}, run `clusterctl local move` there");
+    }
     problem(message, remedy)
 }
 

@@ -11,7 +11,7 @@ use crate::model::wal::ledger::{Relation, primary_that_lost};
 use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, TimelineId};
 
 use super::{Action, MemberVerdict, WalFrom, act, idle};
-use super::{archive_only, cascade, cloning, overwrite, requests, restore, seal};
+use super::{archive_only, cascade, cloning, moved, overwrite, requests, restore, seal};
 use crate::decide::reason::Reason;
 
 /// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
@@ -28,6 +28,10 @@ pub const REJOIN_CHECK: &str = "rejoin";
 
 /// The next action towards following the promoted primary of `epoch_state`.
 pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
+    moved::unless_outdated(view, next_step(view, epoch_state))
+}
+
+fn next_step(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
     if view.durable.min_epoch > epoch_state.epoch {
         return idle(Reason::StaleState(epoch_state.epoch));
     }
@@ -77,7 +81,9 @@ pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
 fn has_other_upstream(view: &MemberView, epoch_state: &EpochState) -> bool {
     match view.configured_upstream {
         None => false,
-        Some(ConfiguredUpstream::Member(member)) => *member != epoch_state.holder,
+        Some(ConfiguredUpstream::Member(member, _)) => {
+            *member != epoch_state.holder || moved::has_upstream_moved(view)
+        }
         Some(ConfiguredUpstream::Remote(source)) => {
             epoch_state.holder.as_str() != REMOTE
                 || view.state.settings.standby_cluster.as_ref() != Some(source)
@@ -112,7 +118,9 @@ fn relation(
 /// change.
 fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> MemberVerdict {
     let is_attached = standby.follows.as_ref().is_some_and(|follows| {
-        follows.epoch == epoch_state.epoch && cascade::is_source(view, epoch_state, &follows.member)
+        follows.epoch == epoch_state.epoch
+            && cascade::is_source(view, epoch_state, &follows.member)
+            && !moved::has_upstream_moved(view)
     });
     if is_attached && standby.has_low_parameter {
         // A restart picks up the higher value, from the configuration or from the control file.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::cluster::check::INBOUND_CALLS;
+use crate::model::cluster::check::{ADDRESS_CHANGED, INBOUND_CALLS};
 use crate::model::cluster::member::Probe;
 use crate::model::cluster::postgres::Primary;
 use crate::model::cluster::view::{ClusterView, FLAPPING_THRESHOLD};
@@ -305,6 +305,10 @@ pub(in crate::decide) fn cannot_confirm(
     report: &MemberReport,
     late_for: Option<Duration>,
 ) -> Option<String> {
+    // The primary does not admit the new address yet, which is no fault of its network.
+    if late_for.is_some() && report.health.fails(ADDRESS_CHANGED) {
+        return Some("its address has changed".to_owned());
+    }
     if report.health.fails(REJOIN_CHECK) {
         return Some("it cannot rejoin without an operator".to_owned());
     }

@@ -21,6 +21,13 @@ pub const REPLICATION_LOGIN: &str = "replication-login";
 /// Name of the check that connects to the ports of the other members.
 pub const MEMBER_LINKS: &str = "member-links";
 
+/// Name of the check that exists while a member dials an address that is known to be outdated.
+pub const OUTDATED_ADDRESS: &str = "outdated-address";
+
+/// Name of the check that exists while a member's own address has changed, and the others may not
+/// know the new one.
+pub const ADDRESS_CHANGED: &str = "address-changed";
+
 /// Name of the check that a standby can be promoted if its tags allow that.
 pub const PROMOTABLE: &str = "promotable";
 

@@ -321,8 +321,8 @@ pub enum CopyState {
 /// and is known before the server accepts connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfiguredUpstream {
-    /// Another member.
-    Member(MemberName),
+    /// Another member, with the address that PostgreSQL connects to, if it does.
+    Member(MemberName, Option<super::address::Address>),
     /// The source of a standby cluster.
     Remote(RemotePrimary),
 }
