@@ -137,6 +137,8 @@ fn install(all: bool, names: &[&str]) -> Result<()> {
         ("install::", Need::Packaging),
         ("install::", Need::Image),
         ("install::endpoint::", Need::Debian13Image),
+        ("install::upgrade::", Need::Debian13Image),
+        ("install::upgrade::faults::", Need::Major(14)),
         ("install::package::lintian", Need::Lintian),
     ] {
         if all || names.iter().any(|name| name.starts_with(prefix)) {

@@ -90,6 +90,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         "bench-failover" => needs.extend([Need::LibpqHeaders, Need::Haproxy]),
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.extend([Need::Pgbackrest, Need::SeaweedFs]),
+        "bench-upgrade" => needs.extend([Need::Major(17), Need::Major(18)]),
         "bench-applications" => needs.push(Need::Debian13Image),
         "health" | "sites" => needs.extend([Need::Packaging, Need::Image]),
         _ => {}
