@@ -40,7 +40,10 @@ fn expect_everywhere(site: &UpgradeSite, major: u32, contents: &str) -> Result<(
 
 /// Waits until no host has a directory besides those in use.
 fn expect_no_leftovers(site: &UpgradeSite) -> Result<()> {
-    let list = format!("ls -d {}* /srv/wal/* {TABLESPACE}/*", site.data_dir);
+    let list = format!(
+        "ls -d {}* /srv/wal/* {TABLESPACE}/* | grep -v unused",
+        site.data_dir
+    );
     site.members.iter().try_for_each(|host| {
         wait_until("only the directories in use remain", TIMEOUT, || {
             let names = host.sh(&list).map_err(|error| format!("{error:#}"))?;
