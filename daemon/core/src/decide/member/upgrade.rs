@@ -41,9 +41,11 @@ pub(super) fn member_step(view: &MemberView) -> Option<MemberVerdict> {
             return Some(holder::release_revoked(view, held))
                 .filter(|_| upgrade.stage == UpgradeStage::Reverting);
         }
-        let is_prepared = conversion.is_some_and(|it| it.state == ConversionState::Prepared);
+        // The epoch may have been granted before this member learned that the upgrade had ended.
+        // Only what `pg_upgrade` has left must be discarded before the promotion.
+        let is_converting = conversion?.state == ConversionState::Converting;
         let is_serving = matches!(view.postgres, PostgresStatus::Primary(it) if it.is_open);
-        let is_obsolete = is_prepared && is_serving && upgrade.stage != UpgradeStage::Stopping;
+        let is_obsolete = is_converting || is_serving && upgrade.stage != UpgradeStage::Stopping;
         return is_obsolete.then(|| step(UpgradeStep::Discard));
     }
     if conversion.is_some_and(|it| it.is_moving) {
