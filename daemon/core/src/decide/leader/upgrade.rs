@@ -326,12 +326,20 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
     if upgrade.stage.holds_grants() {
         return Some(waits(Vec::new()));
     }
+    let is_new_generation = view.state.is_new_generation();
     let (copies, is_new) = match upgrade.stage {
-        UpgradeStage::Starting => (&upgrade.copies, true),
-        UpgradeStage::Reverting => (&upgrade.holders, false),
+        UpgradeStage::Starting if is_new_generation => (&upgrade.copies, true),
+        UpgradeStage::Reverting if is_new_generation => (&upgrade.holders, false),
+        // The source must start again first. It would lose its logical slots and unlogged tables in
+        // a failover, and need a rewind, because `pg_upgrade` has extended its WAL.
+        UpgradeStage::Failed | UpgradeStage::Cancelled
+            if view.state.epoch() == upgrade.spec.epoch =>
+        {
+            (&upgrade.holders, false)
+        }
         _ => return None,
     };
-    if !view.state.is_new_generation() || view.upgrade_age >= SEAL_LIMIT {
+    if view.upgrade_age >= SEAL_LIMIT {
         return None;
     }
     // The first synchronous quorum names only sealed members.
