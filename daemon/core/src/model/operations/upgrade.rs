@@ -220,6 +220,12 @@ impl ClusterState {
         self.upgrades.latest.as_ref().filter(|it| it.stage == stage)
     }
 
+    /// Whether the next grant is the first after an upgrade or its undo. The members of the live
+    /// quorum then have every commit, also in `async` mode.
+    pub fn is_switching_version(&self) -> bool {
+        self.is_new_generation() && self.open_upgrade().is_some()
+    }
+
     /// The database members whose check has not passed yet.
     pub fn unchecked_members(&self, upgrade: &Upgrade) -> Vec<MemberName> {
         let names = self.databases().map(|(name, _)| name);

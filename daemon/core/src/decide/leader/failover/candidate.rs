@@ -303,7 +303,7 @@ fn evaluate(
     // The lag limit applies only in `async` mode. Otherwise the most advanced member has every
     // acknowledged commit and the candidate catches up from it.
     let is_exempt = view.state.awaited_copy().is_some()
-        || view.state.is_new_generation() && view.state.open_upgrade().is_some()
+        || view.state.is_switching_version()
         || view.state.is_site_promotion()
         || view.state.open_recovery().is_some();
     if view.state.settings.mode == Mode::Async && lag > limit && !is_exempt {

@@ -105,7 +105,7 @@ pub(super) fn expected_loss(
     let epoch_state = view.state.own_epoch_state();
     let epoch_state = epoch_state.filter(|_| view.state.settings.mode == Mode::Async)?;
     let has = |end: Option<Position>| end.is_some_and(|end| chosen.position >= end);
-    if has(assessment.former_end) && has(assessment.best) {
+    if view.state.is_switching_version() || has(assessment.former_end) && has(assessment.best) {
         return None;
     }
     let seen = view.reports.get(&epoch_state.holder);
