@@ -46,4 +46,5 @@ mod survey;
 mod survival;
 mod switchover;
 mod sync_status;
+mod upgrades;
 mod wal_gap;

@@ -1,0 +1,200 @@
+//! The plan of a major upgrade, its refusals and its time limits.
+
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::change::command::UpgradeCommand;
+use cluster_core::decide::Verdict;
+use cluster_core::decide::leader::upgrade::{advance, plan};
+use cluster_core::model::cluster::postgres::Follows;
+use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::operations::upgrade::{
+    Converted, UpgradeFindings, UpgradeSpec, UpgradeStage,
+};
+use cluster_core::model::settings::Mode;
+use cluster_core::model::{Epoch, Incarnation, Lsn, PostgresStatus, RequestId};
+
+use crate::cluster::{commit, must_apply, name, revoke, set};
+use crate::decisions::Fixture;
+
+fn command(step: UpgradeCommand) -> Command {
+    step.of(&RequestId("u".to_owned()))
+}
+
+fn undo(discards_commits: bool) -> Command {
+    let cause = String::new();
+    command(UpgradeCommand::Undo {
+        cause,
+        discards_commits,
+    })
+}
+
+/// A cluster of version 17 whose standbys stream from `a`.
+fn streaming() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.report("a").server_version = Some(170_004);
+    for member in ["b", "c"] {
+        if let PostgresStatus::Standby(standby) = &mut fixture.report(member).postgres {
+            standby.follows = Some(Follows {
+                member: name("a"),
+                epoch: Epoch(1),
+            });
+        }
+    }
+    fixture
+}
+
+fn planned(fixture: &Fixture, to: u32, copies: bool) -> Result<UpgradeSpec, String> {
+    fixture.with_view(&[], |view| plan(view, to, copies, String::new()))
+}
+
+/// An upgrade in `stage`, in which `b` links its files and `c` is the keeper.
+fn upgrade_in(stage: UpgradeStage) -> Fixture {
+    use UpgradeCommand::*;
+    let mut fixture = streaming();
+    let begin = Begin(planned(&fixture, 18, false).expect("a plan"));
+    let checked = |member| Checked(name(member), UpgradeFindings::default());
+    let converted = Converted {
+        system_identifier: 2,
+        end: Lsn(4096),
+    };
+    let staged = |member| Staged(name(member), Incarnation(2), converted);
+    let stopped = Stopped(set(&["a", "b", "c"]));
+    let checks = [begin, checked("a"), checked("b"), checked("c")];
+    for step in checks
+        .into_iter()
+        .chain([Proceed, stopped, staged("a"), staged("b"), Switch])
+    {
+        if fixture.state.upgrade_stage() == Some(stage) {
+            break;
+        }
+        if matches!(step, Stopped(_)) {
+            revoke(&mut fixture.state);
+        }
+        must_apply(&mut fixture.state, command(step));
+    }
+    fixture
+}
+
+/// The stage after the leader's decision, `seconds` into the current one.
+fn stage_after(fixture: &Fixture, seconds: u64) -> Option<UpgradeStage> {
+    let (upgrade_age, mut state) = (Duration::from_secs(seconds), fixture.state.clone());
+    let verdict = fixture.with_view(&[], |view| {
+        advance(&ClusterView {
+            upgrade_age,
+            ..view.clone()
+        })
+    });
+    if let Verdict::Propose(command, _) = verdict {
+        must_apply(&mut state, *command);
+    }
+    state.upgrade_stage()
+}
+
+fn silence(fixture: &mut Fixture, member: &str, seconds: u64) {
+    fixture
+        .reports
+        .get_mut(&name(member))
+        .expect("a member")
+        .age = Duration::from_secs(seconds);
+}
+
+#[test]
+fn the_keeper_can_be_promoted_and_is_not_needed_for_commits() {
+    let parts = |fixture: &Fixture, copies| {
+        let spec = planned(fixture, 18, copies).expect("a plan");
+        (spec.keeper, Vec::from_iter(spec.relinked))
+    };
+    let (mut fixture, source_keeps) = (streaming(), (name("a"), vec![name("b"), name("c")]));
+    assert_eq!(parts(&fixture, false), (name("c"), vec![name("b")]));
+    assert_eq!(parts(&fixture, true), source_keeps);
+    fixture
+        .state
+        .members
+        .get_mut(&name("c"))
+        .expect("a member")
+        .tags
+        .nofailover = true;
+    assert_eq!(parts(&fixture, false), (name("b"), vec![name("c")]));
+    fixture.settings(Mode::Strict, 2, 2, &[]);
+    assert_eq!(parts(&fixture, false), source_keeps);
+}
+
+#[test]
+fn a_plan_needs_a_later_version_and_every_standby() {
+    let refusal = |fixture: &Fixture, to| planned(fixture, to, false).expect_err("a refusal");
+    let mut fixture = streaming();
+    assert!(refusal(&fixture, 17).contains("runs PostgreSQL 17"));
+    silence(&mut fixture, "c", 5);
+    assert_eq!(refusal(&fixture, 18), "c is unreachable");
+    if let PostgresStatus::Standby(standby) = &mut fixture.report("b").postgres {
+        standby.replay_paused = true;
+    }
+    assert!(refusal(&fixture, 18).contains("of b "));
+}
+
+#[test]
+fn an_upgrade_proceeds_only_after_every_check_and_on_the_same_primary() {
+    let (mut state, proceed) = (
+        upgrade_in(UpgradeStage::Checking).state,
+        command(UpgradeCommand::Proceed),
+    );
+    assert!(commit(&mut state, proceed.clone()).is_err());
+    for member in ["a", "b", "c"] {
+        let checked = UpgradeCommand::Checked(name(member), UpgradeFindings::default());
+        must_apply(&mut state, command(checked));
+    }
+    must_apply(&mut state.clone(), proceed.clone());
+    revoke(&mut state);
+    assert!(commit(&mut state, proceed).is_err());
+}
+
+#[test]
+fn an_undo_after_activation_needs_consent_and_ends_with_the_confirmation() {
+    let mut state = upgrade_in(UpgradeStage::Starting).state;
+    for (stage, accepted) in [
+        (UpgradeStage::Starting, [true, true]),
+        (UpgradeStage::Unconfirmed, [false, true]),
+        (UpgradeStage::Confirmed, [false, false]),
+    ] {
+        state.upgrades.latest.as_mut().expect("an upgrade").stage = stage;
+        let accepts = |consents| commit(&mut state.clone(), undo(consents)).is_ok();
+        assert_eq!([false, true].map(accepts), accepted, "{stage:?}");
+    }
+}
+
+#[test]
+fn a_stage_ends_at_its_time_limit() {
+    use UpgradeStage::*;
+    for (stage, limit, next) in [
+        (Checking, 24 * 3600, Failed),
+        (Stopping, 900, Failed),
+        (Relinking, 900, Failed),
+        (Starting, 120, Undoing),
+    ] {
+        let fixture = upgrade_in(stage);
+        assert_eq!(stage_after(&fixture, limit - 1), Some(stage));
+        assert_eq!(stage_after(&fixture, limit), Some(next), "{stage:?}");
+    }
+}
+
+#[test]
+fn a_conversion_takes_any_time_while_its_member_answers() {
+    let mut fixture = upgrade_in(UpgradeStage::Converting);
+    silence(&mut fixture, "a", 14);
+    assert_eq!(
+        stage_after(&fixture, 86_400),
+        Some(UpgradeStage::Converting)
+    );
+    silence(&mut fixture, "a", 15);
+    assert_eq!(stage_after(&fixture, 15), Some(UpgradeStage::Failed));
+}
+
+#[test]
+fn a_slow_start_is_not_undone_without_the_old_data() {
+    let mut fixture = upgrade_in(UpgradeStage::Starting);
+    for member in ["a", "b", "c"] {
+        fixture.report(member).incarnation = None;
+    }
+    assert_eq!(stage_after(&fixture, 120), Some(UpgradeStage::Starting));
+}
