@@ -47,7 +47,10 @@ impl World {
                 // `async` mode guarantees no durability, and a promoted site continues the other
                 // site's history.
                 // The first primary after an upgrade or its undo has every commit in any mode.
-                let is_first = before.is_new_generation() && before.open_upgrade().is_some();
+                let is_first = before.is_switching_version();
+                if is_first && grant.loss.is_some() && before.moving_request().is_none() {
+                    self.violated("U1: a loss is recorded for the first primary of a version");
+                }
                 if grant.loss.is_some()
                     || before.settings.mode == Mode::Async && !is_first
                     || before.standby_leader.is_some()

@@ -18,6 +18,7 @@ use crate::world::{Setup, World};
 /// The numbers of database members and witnesses.
 const SIZES: [(usize, usize); 5] = [(1, 0), (2, 0), (2, 1), (3, 0), (5, 0)];
 const KINDS: [Kind; 3] = [Kind::ASYNC, Kind::SYNC, Kind::STRICT];
+/// The stages of an open upgrade, in the order of their declaration.
 const STAGES: [UpgradeStage; 8] = [
     Checking,
     Stopping,
@@ -30,6 +31,8 @@ const STAGES: [UpgradeStage; 8] = [
 ];
 /// Longer than the leader waits for a member in any stage before the switch.
 const LONG_OUTAGE: Micros = 35 * SECOND;
+/// More rejected commands in one schedule than races can explain.
+const MAX_REJECTED: usize = 30;
 
 impl World {
     fn stage(&self) -> Option<UpgradeStage> {
@@ -98,7 +101,9 @@ impl World {
         let (end, undoes) = (self.now + 60 * SECOND, matches!(stage, Undoing | Reverting));
         let undone_in = [Starting, Unconfirmed][self.random.index(2)];
         let (mut has_begun, mut next) = (false, self.now);
-        while self.violations.is_empty() && !(has_begun && self.stage() == Some(stage)) {
+        // A stage can end in the tick in which it begins.
+        let is_reached = |now| STAGES[stage as usize..].contains(&now);
+        while self.violations.is_empty() && !(has_begun && self.stage().is_some_and(is_reached)) {
             if self.now >= next {
                 next = self.now + 300 * MS;
                 match self.stage() {
@@ -122,6 +127,11 @@ impl World {
     fn must_converge(&mut self) {
         self.end_faults();
         self.must_heal();
+        let rejected = self.log.outcomes.iter().filter_map(|it| it.as_ref().err());
+        let rejected: Vec<_> = rejected.collect();
+        if let Some(last) = rejected.get(MAX_REJECTED) {
+            self.violated(&format!("a rejected command is repeated: {last}"));
+        }
         let (major, database) = (self.major(), self.log.newest().system_identifier);
         let is_current = |host: &crate::world::Node| {
             let data = host.postgres.data.as_ref();
@@ -238,6 +248,31 @@ fn an_undo_in_any_stage_returns_every_commit() {
 }
 
 #[test]
+fn an_undo_waits_for_a_member_with_every_commit() {
+    for_each_cluster(30, |world, setup, _| {
+        if setup.databases < 5 {
+            return;
+        }
+        world.upgrade_until(Checking, false);
+        world.run_until(world.now + 2 * SECOND);
+        let upgrade = world.log.newest().upgrades.latest.clone();
+        let spec = upgrade.expect("an upgrade").spec;
+        let keeper = world.index_of(&spec.keeper).expect("a member");
+        let lagging = spec.relinked.first().and_then(|name| world.index_of(name));
+        let lagging = lagging.expect("a standby");
+        world.nodes[lagging].postgres.impairments.is_rejected = true;
+        world.run_until(world.now + SECOND / 2);
+        attend(world, 20 * SECOND);
+        world.nodes[lagging].postgres.impairments.is_rejected = false;
+        if world.stage() == Some(Unconfirmed) && world.undo_upgrade(true) {
+            world.inject(FaultKind::HostLost(keeper));
+            world.run_until(world.now + LONG_OUTAGE);
+        }
+        must_converge_alone(world);
+    });
+}
+
+#[test]
 fn a_failed_conversion_or_relinking_loses_nothing() {
     for_each_cluster(45, |world, setup, _| {
         let failing = world.random.index(setup.databases);
@@ -246,8 +281,8 @@ fn a_failed_conversion_or_relinking_loses_nothing() {
         world.upgrade_until(Converting, false);
         attend(world, 8 * SECOND);
         must_converge_alone(world);
-        if is_source && world.stage() != Some(Failed) {
-            world.violated("the upgrade did not fail");
+        if is_source && (world.stage(), world.open_primary()) != (Some(Failed), Some(failing)) {
+            world.violated("the old primary did not return");
         }
     });
 }
@@ -294,10 +329,38 @@ fn the_loss_of_any_member_in_any_stage_loses_nothing() {
 }
 
 #[test]
+fn other_operations_wait_or_are_refused_in_any_stage() {
+    for_each_cluster(240, |world, setup, seed| {
+        enter_stage(world, seed);
+        let node = world.random.index(setup.databases);
+        let (delay, name) = (
+            world.random.between(MS, 3 * SECOND),
+            world.names[node].clone(),
+        );
+        let kind = match world.random.below(7) {
+            0 | 1 => FaultKind::Paused,
+            2 => FaultKind::Maintained(node),
+            3 => FaultKind::SwitchoverAt(delay, Some(name)),
+            4 => FaultKind::RestartAt(delay, node, world.open_primary() == Some(node)),
+            5 => FaultKind::SnapshotAsked(node),
+            _ => FaultKind::RestoreAsked(node),
+        };
+        world.trace_world(|| format!("injected {kind:?}"));
+        let (stage, lasts) = (world.stage(), Some(LONG_OUTAGE));
+        world.inject_fault(&Fault { kind, lasts });
+        attend(world, 15 * SECOND);
+        if world.open_primary().is_none() {
+            world.violated(&format!("no primary after an operation in {stage:?}"));
+        }
+        world.must_converge();
+    });
+}
+
+#[test]
 fn upgrades_keep_every_property_during_random_faults() {
     for_each_cluster(600, |world, setup, seed| {
-        // The generator needs two hosts.
-        if world.nodes.len() < 2 {
+        // A wiped host must not cost the Raft majority.
+        if world.nodes.len() < 3 {
             return;
         }
         enter_stage(world, seed);
