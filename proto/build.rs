@@ -72,7 +72,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("MemberStatus", SKIP, "addresses tags follows_epoch"),
     ("MemberStatus", SKIP, "needs_no_stream"),
     ("PairedSite", SKIP, "remedy"),
-    ("PauseStatus", SKIP, "at_unix_ms"),
+    ("PauseStatus", SKIP, "at_unix_ms last_primary"),
     ("PendingRestart", OPTIONAL, "held"),
     ("Problem", NULLABLE, "member"),
     ("RecoverQuorumReply", LSN, "archived_lsn"),

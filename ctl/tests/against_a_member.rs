@@ -180,6 +180,13 @@ impl Admin for Fake {
         change("added")
     }
 
+    async fn dissolve(
+        &self,
+        _: Request<v1::DissolveRequest>,
+    ) -> Result<Response<v1::ChangeReply>, Status> {
+        Err(Status::unimplemented("dissolve"))
+    }
+
     async fn remove_member(
         &self,
         _: Request<v1::RemoveMemberRequest>,

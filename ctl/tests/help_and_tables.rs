@@ -266,6 +266,7 @@ fn degraded_cluster() -> v1::Status {
     status.voters_up = 3;
     status.failure_tolerance = "writes stop if one more voter fails".to_owned();
     status.pause = Some(v1::PauseStatus {
+        last_primary: String::new(),
         by: "root@db2: patching".to_owned(),
         at_unix_ms: NOW - 60_000,
     });

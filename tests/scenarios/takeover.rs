@@ -341,38 +341,25 @@ pub(crate) fn has_everything(cluster: &Cluster, member: usize) -> Result<()> {
     Ok(())
 }
 
+/// Runs `clusterctl unmanage` on a member's host.
+pub(crate) fn unmanage(member: &Member, flags: &[&str]) -> Result<String> {
+    let mut command = member
+        .host
+        .command(&cluster_tests::programs::binary_path("clusterctl")?);
+    command
+        .args(["unmanage", "--yes", "--config"])
+        .arg(member.config_file())
+        .args(flags);
+    Host::run(command)
+}
+
 #[test]
-fn printed_rollback_steps_restore_old_server_with_new_writes() -> Result<()> {
+fn unmanage_restores_old_server_with_new_writes() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-back").make()?;
     take_over(&mut cluster)?;
     cluster.wait_healthy(LONG)?;
     cluster.sql(0, "INSERT INTO kept VALUES (1001)")?;
-    for index in [1, 2, 0] {
-        if index == 0 {
-            let guard = cluster.members[0].guard_pid()?;
-            cluster.members[0].terminate_daemon()?;
-            signal(guard, Signal::SIGTERM)?;
-        } else {
-            cluster.members[index].kill_host()?;
-        }
-    }
-    let member = &cluster.members[0];
-    wait_until("no process is left", WAIT_TIMEOUT, || {
-        match member.host.processes()[..] {
-            [] => Ok(()),
-            ref left => Err(format!("{left:?}")),
-        }
-    })?;
-    let steps = fs::read_to_string(member.state_dir().join("taken-over/way-back.txt"))?;
-    let commands = steps
-        .lines()
-        .skip_while(|line| !line.starts_with("# 2."))
-        .filter(|line| !line.starts_with('#'));
-    for line in commands {
-        let mut shell = member.host.command(Path::new("sh"));
-        shell.args(["-c", line]);
-        Host::run(shell).with_context(|| line.to_owned())?;
-    }
+    unmanage(&cluster.members[0], &[])?;
     for (sql, wanted) in [
         ("SELECT pg_is_in_recovery()::text", "false"),
         ("SELECT count(*)::text FROM kept", "1001"),
@@ -388,6 +375,37 @@ fn printed_rollback_steps_restore_old_server_with_new_writes() -> Result<()> {
         let found = cluster.sql(0, sql)?;
         ensure!(found == [wanted], "{sql}: {found:?}");
     }
+    cluster.finish()
+}
+
+#[test]
+fn unmanage_refuses_on_the_adopted_host_after_a_failover() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("take-over-stale").make()?;
+    take_over(&mut cluster)?;
+    cluster.wait_healthy(LONG)?;
+    cluster.members[0].kill_host()?;
+    let primary = cluster.wait_other_primary(0, LONG)?;
+    cluster.sql(primary, "INSERT INTO kept VALUES (1001)")?;
+    for index in [1, 2] {
+        cluster.members[index].kill_host()?;
+    }
+    let error = unmanage(&cluster.members[0], &[]).expect_err("no daemon");
+    ensure!(
+        format!("{error:#}").contains("does not answer"),
+        "{error:#}"
+    );
+    // Its own state still names it as the primary.
+    cluster.members[0].start()?;
+    wait_until("a refusal", WAIT_TIMEOUT, || {
+        match unmanage(&cluster.members[0], &[]) {
+            Err(error) if format!("{error:#}").contains("has no primary") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+    ensure!(
+        cluster.members[0].config_file().exists(),
+        "the member was retired"
+    );
     cluster.finish()
 }
 

@@ -10,10 +10,8 @@ use anyhow::{Result, bail, ensure};
 use cluster_tests::clients::writer;
 use cluster_tests::clients::writer::{clock, require_no_overlap};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::cluster::member::signal;
 use cluster_tests::cluster::write_private;
 use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, wait_until};
-use nix::sys::signal::Signal;
 
 use crate::takeover::{
     LONG, UnmanagedServer, fill, fingerprint_of, has_everything, is_untouched, reported_outage,
@@ -209,7 +207,7 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
 }
 
 #[test]
-fn printed_rollback_steps_restore_the_old_standby() -> Result<()> {
+fn unmanage_restores_the_old_standby() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-standby-back")
         .members(2, 1)
         .make()?;
@@ -219,25 +217,8 @@ fn printed_rollback_steps_restore_the_old_standby() -> Result<()> {
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     cluster.wait_healthy(LONG)?;
-    let guard = cluster.members[1].guard_pid()?;
-    cluster.members[1].terminate_daemon()?;
-    signal(guard, Signal::SIGTERM)?;
-    let member = &cluster.members[1];
-    wait_until("no process is left", WAIT_TIMEOUT, || {
-        match member.host.processes()[..] {
-            [] => Ok(()),
-            ref left => Err(format!("{left:?}")),
-        }
-    })?;
-    let steps = fs::read_to_string(member.state_dir().join("taken-over/way-back.txt"))?;
-    for line in steps.lines().skip_while(|line| !line.starts_with("# 2.")) {
-        if !line.starts_with('#') {
-            let mut shell = member.host.command(Path::new("sh"));
-            shell.args(["-c", line]);
-            Host::run(shell)?;
-        }
-    }
-    // The primary still admits its old standby, because that rule was imported.
+    crate::takeover::unmanage(&cluster.members[0], &[])?;
+    crate::takeover::unmanage(&cluster.members[1], &["--standby"])?;
     streams(&cluster, 1)?;
     ensure!(cluster.sql(1, "SHOW primary_conninfo")? == wanted);
     ensure!(cluster.sql(1, "SHOW cluster_name")? == [""]);

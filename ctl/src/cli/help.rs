@@ -6,7 +6,7 @@ use cluster_core::model::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SETTIN
 /// Each task with its top-level commands, in the order of the help and of the manual.
 #[rustfmt::skip]
 pub const GROUPS: &[(&str, &str)] = &[
-    ("Set up", "init invite join members import-patroni demo"),
+    ("Set up", "init invite join members import-patroni unmanage demo"),
     ("Inspect", "status list doctor explain history logs bundle"),
     ("Operate", "settings switchover restart reload upgrade maintenance pause resume cancel local"),
     ("Repair", "failover reinit scrub recover"),
@@ -35,6 +35,9 @@ pub const EXAMPLES: &[&str] = &[
     "invite --expires-in 30min",
     "invite --site",
     "join JOIN_STRING --name db2",
+    "join JOIN_STRING --adopt",
+    "unmanage --dry-run",
+    "unmanage --standby",
     "members add db4 --peer 10.0.0.4:8009",
     "members remove db3 --dry-run",
     "members replace db3",

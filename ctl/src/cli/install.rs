@@ -43,7 +43,8 @@ pub struct Init {
     /// the active site's rules)
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub allow: Vec<String>,
-    /// Make the PostgreSQL cluster on this host the first primary, with one restart
+    /// Make the PostgreSQL cluster on this host, or Patroni's primary, the first primary, with one
+    /// restart
     #[arg(long)]
     pub adopt: bool,
     /// Create a passive site of the cluster on which `invite --site` printed this string; - reads
@@ -58,4 +59,28 @@ pub struct Init {
     /// The options shared with `join`.
     #[command(flatten)]
     pub host: HostArgs,
+}
+
+/// Arguments of `unmanage`.
+#[derive(Clone, Debug, Args)]
+pub struct Unmanage {
+    /// Release a standby or a witness, after the primary
+    #[arg(long)]
+    pub standby: bool,
+    /// Do not return to Patroni, although this host came from it
+    #[arg(long)]
+    pub without_patroni: bool,
+    /// Read the member's configuration from this file
+    #[arg(
+        long,
+        value_name = "FILE",
+        default_value = "/etc/clusterd/clusterd.toml"
+    )]
+    pub config: PathBuf,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Stop waiting for PostgreSQL or Patroni after this time; repeat the command to continue
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10min")]
+    pub timeout: Duration,
 }

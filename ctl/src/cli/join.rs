@@ -16,6 +16,9 @@ pub struct Join {
     /// Join as a witness, which votes but runs no PostgreSQL
     #[arg(long, conflicts_with_all = ["bin_dir", "data_dir"])]
     pub witness: bool,
+    /// Keep the data of the standby that Patroni runs on this host, with one restart
+    #[arg(long, conflicts_with = "witness")]
+    pub adopt: bool,
     /// The options shared with `init`.
     #[command(flatten)]
     pub host: HostArgs,

@@ -175,6 +175,8 @@ pub enum Command {
     Init(install::Init),
     /// Make this host a member of the cluster that a join string names
     Join(join::Join),
+    /// End the cluster, and return its primary to stock PostgreSQL or Patroni
+    Unmanage(install::Unmanage),
     /// Print a join string, with which new hosts can join for a limited time
     Invite(join::Invite),
     /// List, add, remove and replace members

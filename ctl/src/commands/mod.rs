@@ -105,6 +105,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Logs(args) => return member::local::logs::run(args, global.output).await,
         Command::Init(args) => return Box::pin(install::init(&global, args)).await,
         Command::Join(args) => return Box::pin(install::join::run(&global, args)).await,
+        Command::Unmanage(args) => return Box::pin(install::unmanage::run(&global, args)).await,
         Command::Local(args) => return member::local::run(&global, args).await,
         Command::Endpoint(args) => return Box::pin(endpoint::run(global, &args.command)).await,
         Command::Snapshot(Snapshot {
@@ -230,7 +231,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 .await
         }
         Command::Invite(args) => Box::pin(install::invite::run(&context, &args)).await,
-        Command::Init(_) | Command::Join(_) => Ok(()),
+        Command::Init(_) | Command::Join(_) | Command::Unmanage(_) => Ok(()),
         Command::Wait(args) => cluster::wait::run(&context, &args).await,
         Command::Dsn(args) => inspect::info::dsn(&context, args).await,
         Command::Query(args) => inspect::query::run(&context, &args).await,

@@ -54,6 +54,18 @@ pub(crate) async fn pause(
     cluster.change(Command::Pause { by }, dry_run).await
 }
 
+/// Ends the cluster, if this member is its primary.
+pub(crate) async fn dissolve(
+    cluster: &ClusterHandle,
+    by: String,
+    dry_run: bool,
+) -> Result<(), OpError> {
+    let member = cluster.local_status().me.clone();
+    cluster
+        .change(Command::Dissolve { member, by }, dry_run)
+        .await
+}
+
 /// Ends a pause.
 pub(crate) async fn resume(
     cluster: &ClusterHandle,

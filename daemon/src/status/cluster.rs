@@ -74,6 +74,7 @@ pub fn build(
         pause: state.pause.as_ref().map(|pause| v1::PauseStatus {
             by: shortened(&pause.by),
             at_unix_ms: pause.at_unix_ms,
+            last_primary: state.last_primary.iter().map(ToString::to_string).collect(),
         }),
         requests: requests(local_status),
         schedules: state.schedules.iter().map(wire::schedule).collect(),

@@ -19,7 +19,7 @@ use crate::reconcile::background::parameters::start_inputs;
 
 use super::Inspection;
 use super::context::TakeoverContext;
-use super::rollback::ROLLBACK_DIR;
+use super::rollback::{ROLLBACK_DIR, WAY_BACK};
 
 /// The timeout of the shutdown, which has little to write after a checkpoint but waits for
 /// streaming standbys.
@@ -53,8 +53,8 @@ pub(super) fn save_rollback_files(
     };
     copy("postgresql.auto.conf")?;
     copy("postmaster.opts")?;
-    let text = inspection.rollback_steps.join("\n") + "\n";
-    std::fs::write(backup_dir.join("way-back.txt"), text)
+    copy("standby.signal")?;
+    std::fs::write(backup_dir.join("way-back.txt"), format!("{WAY_BACK}\n"))
         .context("could not write way-back.txt")?;
     std::fs::write(backup_dir.join("report.txt"), inspection.report(config))
         .context("could not write report.txt")?;

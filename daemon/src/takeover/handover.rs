@@ -190,9 +190,7 @@ impl TakeOver {
     ) {
         match handed_over {
             HandedOver::Primary(downtime) => self.report_downtime(downtime, status_updates).await,
-            HandedOver::Standby => {
-                standby::report_streaming(&self.inspection, status_updates).await
-            }
+            HandedOver::Standby => standby::report_streaming(status_updates).await,
         }
     }
 
@@ -203,7 +201,6 @@ impl TakeOver {
         mut status_updates: watch::Receiver<PostgresStatus>,
     ) {
         let is_open = |status: &PostgresStatus| matches!(status, PostgresStatus::Primary(primary) if primary.is_open);
-        let rollback_steps = self.inspection.rollback_steps.join("\n  ");
         match timeout(OPEN_LIMIT, status_updates.wait_for(is_open)).await {
             Ok(Ok(_)) => {
                 let total = downtime.began.elapsed();
@@ -215,7 +212,6 @@ impl TakeOver {
                     "takeover completed with one restart; downtime was {:.3} s",
                     total.as_secs_f64()
                 );
-                println!("\nRollback steps\n  {rollback_steps}");
             }
             Ok(Err(_)) | Err(_) => tracing::warn!(
                 reason = "take-over",

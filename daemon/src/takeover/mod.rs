@@ -50,7 +50,6 @@ struct Inspection {
     old: UnmanagedServer,
     facts: ServerFacts,
     findings: Findings,
-    rollback_steps: Vec<String>,
 }
 
 /// Checks that no unmanaged server is running in the data directory. Changes nothing.
@@ -176,13 +175,7 @@ impl Inspection {
     }
 
     fn report(&self, config: &Config) -> String {
-        report::report(
-            config,
-            &self.old,
-            &self.facts,
-            &self.findings,
-            &self.rollback_steps,
-        )
+        report::report(config, &self.old, &self.facts, &self.findings)
     }
 
     fn ensure_no_blockers(&self) -> anyhow::Result<()> {
@@ -239,15 +232,10 @@ async fn inspect_assuming(config: &Config, is_prepared: bool) -> anyhow::Result<
             autostarts: &autostarts,
         }),
     };
-    let way_back = match facts.standby {
-        Some(_) => rollback::standby_steps(config, own, &old, &facts.config_file),
-        None => rollback::primary_steps(config, own, &old, &facts.config_file),
-    };
     Ok(Inspection {
         old,
         facts,
         findings,
-        rollback_steps: way_back,
     })
 }
 

@@ -9,6 +9,7 @@ use crate::config::Config;
 
 use super::checks::Findings;
 use super::estimate;
+use super::rollback::WAY_BACK;
 
 /// Longer parameter values are truncated.
 const MAX_VALUE_CHARS: usize = 60;
@@ -22,7 +23,6 @@ pub fn report(
     old: &UnmanagedServer,
     facts: &ServerFacts,
     findings: &Findings,
-    rollback_steps: &[String],
 ) -> String {
     let mut text = String::new();
     // Writing to a `String` cannot fail.
@@ -68,7 +68,11 @@ pub fn report(
         Some(_) => write_standby_steps(&mut text),
         None => write_primary_steps(&mut text, config, facts),
     }
-    section(&mut text, "Rollback steps", rollback_steps.iter().cloned());
+    section(
+        &mut text,
+        "Rollback steps",
+        WAY_BACK.lines().map(str::to_owned),
+    );
     section(
         &mut text,
         "REFUSED",

@@ -270,10 +270,7 @@ async fn wait_for_primary(
 }
 
 /// Waits until the standby streams from the cluster's primary, and logs the result.
-pub async fn report_streaming(
-    inspection: &Inspection,
-    mut status_updates: tokio::sync::watch::Receiver<PostgresStatus>,
-) {
+pub async fn report_streaming(mut status_updates: tokio::sync::watch::Receiver<PostgresStatus>) {
     let streams = |status: &PostgresStatus| {
         matches!(status, PostgresStatus::Standby(standby)
             if standby.follows.is_some() && standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming))
@@ -283,10 +280,6 @@ pub async fn report_streaming(
             tracing::info!(
                 reason = "taken-over",
                 "takeover completed; the standby is streaming from the cluster's primary"
-            );
-            println!(
-                "\nRollback steps\n  {}",
-                inspection.rollback_steps.join("\n  ")
             );
         }
         Ok(Err(_)) | Err(_) => tracing::warn!(

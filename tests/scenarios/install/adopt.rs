@@ -1,4 +1,4 @@
-//! `clusterctl init --adopt` on a Debian host whose cluster has data.
+//! `clusterctl init --adopt` on a Debian host whose cluster has data, and `unmanage`.
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::debian::{Machine, Machines, PACKAGE};
@@ -35,6 +35,11 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     ensure!(report.contains("Rollback steps"), "{report}");
     db1.sh("test ! -e /etc/clusterd; grep -qx auto /etc/postgresql/*/main/start.conf")?;
     assert_eq!(sql(&db1, STARTED)?, started);
+
+    // Debian's unit gets the server back, and it can be adopted again.
+    db1.sh("clusterctl init --adopt --preset wan; clusterctl unmanage --yes")?;
+    db1.sh("grep -qx auto /etc/postgresql/*/main/start.conf; pg_lsclusters | grep -q ' online '")?;
+    assert_eq!(sql(&db1, "SHOW ssl_cert_file")?, certificate);
 
     let result = json(&db1, "clusterctl init --adopt --preset wan")?;
     let string = result["join_string"].as_str().context("no join string")?;
@@ -79,6 +84,26 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     let units = db1.sh("systemctl list-units --no-legend --state=active 'postgresql@*'")?;
     assert_eq!(units.trim(), "");
     assert_eq!(sql(&db1, ORDERS)?, "1001|500500");
+
+    // A host that joined gets a unit, and keeps the cluster's settings and access rules.
+    db2.sh("clusterctl settings set parameters.work_mem=9MB --yes")?;
+    let error = refusal(&db1, "clusterctl unmanage --yes")?;
+    ensure!(error.contains("db2 is the primary"), "{error}");
+    db2.sh("mkdir /etc/systemd/system/postgresql-standalone.service; ! clusterctl unmanage --yes")?;
+    db2.sh("rmdir /etc/systemd/system/postgresql-standalone.service; clusterctl unmanage --yes")?;
+    for host in [&db1, &witness] {
+        host.sh("clusterctl unmanage --standby --yes; ! pgrep -x 'postgres|clusterd'")?;
+    }
+    db2.shut_down()?;
+    db2.power_on()?;
+    let login = "PGPASSWORD=old-password psql 'host=127.0.0.1 user=app dbname=postgres \
+                 sslmode=require' -Atc 'SHOW work_mem'";
+    wait_until("db2 serves", WAIT_TIMEOUT, || match db2.sh(login) {
+        Ok(value) if value.trim() == "9MB" => Ok(()),
+        other => Err(format!("{other:?}")),
+    })?;
+    sql(&db2, "INSERT INTO orders VALUES (0)")?;
+    assert_eq!(sql(&db2, ORDERS)?, "1002|500500");
     Ok(())
 }
 
@@ -94,7 +119,7 @@ fn json(host: &Machine, command: &str) -> Result<Value> {
 }
 
 /// The output of a command that must exit with 3.
-fn refusal(host: &Machine, command: &str) -> Result<String> {
+pub(super) fn refusal(host: &Machine, command: &str) -> Result<String> {
     host.sh(&format!(
         "code=0; {command} 2>&1 || code=$?; test $code = 3"
     ))

@@ -6,6 +6,7 @@ mod ansible;
 mod endpoint;
 mod health;
 mod package;
+mod patroni;
 mod readme;
 mod sites;
 mod updates;

@@ -16,7 +16,7 @@ use std::path::Path;
 use cluster_core::model::MemberName;
 
 pub use host::Host;
-use translate::{DEFAULT_GRPC_PORT, translate};
+use translate::{DEFAULT_GRPC_PORT, Target, translate};
 pub use translate::{FOLDER, MemberSpec, Translated, normalize_name};
 
 use cluster_core::model::cluster::address::Address;
@@ -54,10 +54,32 @@ pub fn run_on(args: &ImportPatroni, host: &Host) -> Result<Report, CliError> {
         ));
     }
     fail_on_problems(&problems)?;
-    let translated = translate(file, dynamic, &members, host);
+    let translated = translate(file, dynamic, Target::File(&members), host);
     fail_on_problems(&translated.problems)?;
     write(&args.folder, &translated)?;
     Ok(report(&args.folder, &translated))
+}
+
+/// Converts the configuration of a running Patroni for `init` or `join`. `dynamic` is the output of
+/// `patronictl show-config`. The result may have problems.
+pub(crate) fn for_adoption(file: Option<&Path>, dynamic: &str, host: &Host) -> Translated {
+    let mut problems = Vec::new();
+    let file = file.map(|path| read(path, &mut problems));
+    let dynamic = match yaml::parse(dynamic) {
+        Ok(yaml::Node::Map(entries)) => entries,
+        Ok(_) | Err(_) => {
+            problems.push("`patronictl show-config` printed no configuration".to_owned());
+            yaml::Entries::new()
+        }
+    };
+    let mut result = translate(
+        file.unwrap_or_default(),
+        Some(dynamic),
+        Target::Adoption,
+        host,
+    );
+    result.problems.splice(..0, problems);
+    result
 }
 
 fn fail_on_problems(problems: &[String]) -> Result<(), CliError> {

@@ -77,6 +77,13 @@ impl Source {
         }
     }
 
+    /// Consumes keys whose effect is kept by other means.
+    pub fn ignore(&mut self, keys: &[impl AsRef<str>]) {
+        for key in keys {
+            self.take(key.as_ref());
+        }
+    }
+
     /// Consumes and reports all remaining keys.
     pub fn skip_rest(&mut self, advice: &str) {
         for key in self.keys() {

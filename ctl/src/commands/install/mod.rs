@@ -1,5 +1,6 @@
 //! Installation: `init` creates a cluster on this host, `invite` creates a join string, and `join`
 //! adds this host to a cluster. `init --follow` creates a cluster as the passive site of another.
+//! `unmanage` returns a host to stock PostgreSQL or Patroni.
 
 mod follow;
 pub mod host;
@@ -7,6 +8,8 @@ pub mod init;
 pub mod invite;
 pub mod join;
 pub mod join_string;
+mod patroni;
+pub mod unmanage;
 
 use crate::cli::Global;
 use crate::cli::install::Init;

@@ -36,6 +36,7 @@ pub fn command(command: &Command) -> &'static str {
         Command::EndMaintenance { .. } => "EndMaintenance",
         Command::Pause { .. } => "Pause",
         Command::Resume { .. } => "Resume",
+        Command::Dissolve { .. } => "Dissolve",
         Command::AddMember { .. } => "AddMember",
         Command::RemoveMember { .. } => "RemoveMember",
         Command::ReplaceMember { .. } => "ReplaceMember",

@@ -10,9 +10,9 @@ use super::command::{Command, Rejected, StampedCommand};
 use super::conflicts::{self, Start};
 use super::context::{Applied, EntryContext, changed, member_mut, record_history};
 use super::handlers::{
-    backup, bootstrap, catalog, drill, epoch, integrity, maintenance, members, missing_members,
-    requests, restore, schedule, security, settings, site, snapshot, standby_cluster, sync_bypass,
-    sync_quorum,
+    backup, bootstrap, catalog, dissolve, drill, epoch, integrity, maintenance, members,
+    missing_members, requests, restore, schedule, security, settings, site, snapshot,
+    standby_cluster, sync_bypass, sync_quorum,
 };
 
 /// Applies one committed command at log index `index`.
@@ -32,6 +32,7 @@ pub fn apply(
     if let Some(start) = Start::of(state, &stamp.command) {
         conflicts::check_upgrade(state, start)?;
     }
+    dissolve::check_not_dissolved(state, &stamp.command)?;
     let applied = dispatch(state, at, &stamp.command)?;
     drill::attribute(state, at);
     Ok(applied)
@@ -143,6 +144,7 @@ fn dispatch(
             record_history(state, at, EventKind::Resumed, None, by.clone());
             Ok(Applied::Changed)
         }
+        Command::Dissolve { member, by } => dissolve::dissolve(state, at, member, by),
         Command::AddMember {
             member,
             kind,

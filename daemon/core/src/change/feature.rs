@@ -132,6 +132,7 @@ impl Command {
             Command::Grant(grant) if grant.last_write_unix_ms.is_some() => SITE_CONTINUITY,
             Command::Security(_) => SECURITY,
             Command::Upgrade(..) => LIFECYCLE,
+            Command::Dissolve { .. } => LIFECYCLE,
             Command::Drill(_) => DRILLS,
             Command::Site(command) if command.stores_networks() => DRILLS,
             Command::ChangeSettings { change, .. }

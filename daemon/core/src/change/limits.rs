@@ -123,6 +123,7 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         | Command::EndMaintenance { by: text, .. }
         | Command::Pause { by: text }
         | Command::Resume { by: text }
+        | Command::Dissolve { by: text, .. }
         | Command::AddMember { by: text, .. }
         | Command::RemoveMember { by: text, .. }
         | Command::ReplaceMember { by: text, .. }

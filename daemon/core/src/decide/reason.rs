@@ -166,6 +166,9 @@ reasons! {
     /// The cluster is paused: there is no automatic failover until `clusterctl resume`. The lease
     /// is still enforced.
     Paused,
+    /// `clusterctl unmanage` has ended the cluster, and no member is ever promoted again. Run
+    /// `clusterctl unmanage --standby` on the remaining hosts.
+    Dissolved,
     /// Waiting for members to stop replication and report their end of WAL (seal) before choosing a
     /// primary.
     Sealing(members: Vec<MemberName>) => join_names(members),

@@ -10,6 +10,7 @@ mod collations;
 mod commands;
 mod configured_upstream;
 mod decisions;
+mod dissolve;
 mod drills;
 mod failover;
 mod held_replay;

@@ -111,6 +111,7 @@ pub(super) fn rpc(path: &str) -> Rule {
 
         ("Access", "CreateToken" | "RevokeToken" | "BindCertificate" | "UnbindCertificate")
         | ("Admin", "ChangeSettings" | "AddMember" | "RemoveMember" | "ReplaceMember")
+        | ("Admin", "Dissolve")
         | ("Certificates", "SetTlsMode" | "IssueCertificate" | "RotateAuthority")
         | ("Repository", "PruneBackups" | "PrepareRepository" | "ConfirmArchiving")
         | ("Upgrades", "CheckUpgrade" | "StartUpgrade" | "UndoUpgrade" | "ConfirmUpgrade")

@@ -225,6 +225,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
     match command {
         Command::Release { member, .. }
         | Command::Promoted { member, .. }
+        | Command::Dissolve { member, .. }
         | Command::DescribeSnapshot { member, .. }
         | Command::CompleteSnapshot { member, .. }
         | Command::EndBackup { member, .. }

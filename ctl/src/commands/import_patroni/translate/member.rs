@@ -140,7 +140,7 @@ impl Translated {
 }
 
 /// Consumes and normalizes a name, which old files have in the `postgresql` section.
-fn required_name(
+pub(super) fn required_name(
     file: &mut Source,
     postgresql: &mut Source,
     key: &str,

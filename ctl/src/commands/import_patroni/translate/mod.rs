@@ -2,6 +2,7 @@
 //! advice.
 
 mod access;
+mod adoption;
 mod member;
 mod network;
 mod parameters;
@@ -21,12 +22,21 @@ use super::yaml::Entries;
 pub use member::normalize_name;
 pub use translated::{DEFAULT_GRPC_PORT, FOLDER, MemberSpec, Translated};
 
+/// What the result is used for.
+#[derive(Clone, Copy)]
+pub enum Target<'a> {
+    /// A complete configuration file for a cluster of these members.
+    File(&'a [MemberSpec]),
+    /// The keys that `init` and `join` add to their own.
+    Adoption,
+}
+
 /// Converts one member's file. `dynamic` is the output of `patronictl show-config` and defaults to
 /// `bootstrap.dcs`.
 pub fn translate(
     mut file: Entries,
     dynamic: Option<Entries>,
-    members: &[MemberSpec],
+    target: Target<'_>,
     host: &Host,
 ) -> Translated {
     let findings = Rc::new(RefCell::new(Findings {
@@ -35,7 +45,7 @@ pub fn translate(
     }));
     let file = Source::new(file, "", &findings);
     let dynamic = dynamic.map(|entries| Source::new(entries, " (shared)", &findings));
-    let mut result = convert(file, dynamic, members, host);
+    let mut result = convert(file, dynamic, target, host);
     let findings = findings.take();
     result.unconverted = findings.unconverted;
     result.problems = findings.problems;
@@ -46,7 +56,7 @@ pub fn translate(
 fn convert(
     mut file: Source,
     dynamic: Option<Source>,
-    members: &[MemberSpec],
+    target: Target<'_>,
     host: &Host,
 ) -> Translated {
     let mut result = Translated::default();
@@ -57,14 +67,27 @@ fn convert(
     let mut shared = dynamic.map("postgresql");
     shared::apply_overrides(&local, &mut shared);
 
-    let own = result.names(&mut file, &mut local, members);
-    result.durability(&mut dynamic);
     let mut restapi = file.map("restapi");
-    result.listeners(&mut restapi, &mut local, own);
-    result.rest_security(&mut restapi, &mut file.map("ctl"), members, host);
-    let major = result.directories(&mut local, &mut shared, host);
-    result.roles(&mut local, host);
-    result.hba(&mut local, &mut shared, &mut bootstrap);
+    let major = match target {
+        Target::File(members) => {
+            let own = result.names(&mut file, &mut local, members);
+            result.durability(&mut dynamic);
+            result.listeners(&mut restapi, &mut local, own);
+            result.rest_security(&mut restapi, &mut file.map("ctl"), members, host);
+            let major = result.directories(&mut local, &mut shared, host);
+            result.roles(&mut local, host);
+            result.hba(&mut local, &mut shared, &mut bootstrap);
+            major
+        }
+        Target::Adoption => {
+            result.identity(&mut file, &mut local, host);
+            result.durability(&mut dynamic);
+            result.listeners(&mut restapi, &mut local, None);
+            adoption::rest_security(&mut restapi, &mut file);
+            adoption::skip_imported([&mut local, &mut shared, &mut bootstrap]);
+            result.directories(&mut local, &mut shared, host)
+        }
+    };
     result.access(&mut local, &mut shared);
     result.parameters(&mut local, &mut shared, major);
     result.slots(&mut dynamic);

@@ -134,7 +134,7 @@ impl Translated {
         self.put_secret("postgres", "rewind_password", rewind_password);
     }
 
-    fn connection_options(&mut self, login: &mut Source, host: &Host) {
+    pub(super) fn connection_options(&mut self, login: &mut Source, host: &Host) {
         if let Some(mode) = login.text("sslmode") {
             self.put("postgres", "sslmode", mode);
         }

@@ -27,6 +27,8 @@ pub struct Translated {
     pub secrets: BTreeMap<String, String>,
     /// Commands to run after the cluster has formed.
     pub commands: Vec<String>,
+    /// The key and the value of the setting in each of those commands.
+    pub assignments: Vec<(String, String)>,
     /// Unconverted settings: key path and advice.
     pub unconverted: Vec<(String, String)>,
     /// Errors that prevent the import.
@@ -74,7 +76,9 @@ impl Translated {
 
     /// Adds a command that changes a cluster setting.
     pub(super) fn set(&mut self, key: &str, value: &str) {
-        let assignment = shell::quote(&format!("{key}={}", literal::write(key, value)));
+        let value = literal::write(key, value);
+        let assignment = shell::quote(&format!("{key}={value}"));
+        self.assignments.push((key.to_owned(), value));
         self.commands
             .push(format!("clusterctl settings set {assignment}"));
     }

@@ -19,7 +19,6 @@ pub fn check_host(config: &Effective, binary_dir: &Path) -> Result<(), CliError>
         )));
     }
     check_port(&config.listen.grpc)?;
-    check_port(&config.listen.http)?;
     let Some(postgres) = &config.postgres else {
         return Ok(());
     };
@@ -101,7 +100,8 @@ pub fn unused_clusters(postgres: Option<&PostgresTable>) -> Result<Vec<Server>, 
     Ok(unused)
 }
 
-fn check_port(address: &str) -> Result<(), CliError> {
+/// Checks that nothing listens on `address`.
+pub fn check_port(address: &str) -> Result<(), CliError> {
     TcpListener::bind(address).map(drop).map_err(|error| {
         refused(format!(
             "cannot listen on {address}: {error}; `ss -ltnp` shows which process uses the port"

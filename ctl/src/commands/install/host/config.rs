@@ -210,6 +210,7 @@ pub struct Effective {
     pub join_only: bool,
     pub listen: Listen,
     pub security: Security,
+    pub guard: Option<Guard>,
     pub postgres: Option<PostgresTable>,
     #[serde(default)]
     pub settings: InitialSettings,
@@ -227,6 +228,12 @@ pub struct InitialSettings {
 pub struct Listen {
     pub grpc: String,
     pub http: String,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[allow(missing_docs)]
+pub struct Guard {
+    pub socket: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -271,7 +278,8 @@ struct MemberEntry {
 }
 
 impl Effective {
-    fn load(path: &Path) -> Result<Effective, CliError> {
+    /// Has the daemon interpret the configuration in `path`.
+    pub fn load(path: &Path) -> Result<Effective, CliError> {
         let text = run_daemon(path, "--dump-config")?.stdout;
         toml::from_str(&text).map_err(|error| files::error("interpret", path, error.message()))
     }

@@ -36,6 +36,7 @@ use crate::client::follow::Deadline;
 use crate::client::quorum::best_member;
 use crate::exit::{CliError, ExitKind};
 
+pub use checks::check_port;
 use config::{Candidate, Effective, PostgresTable};
 pub use config::{Database, Existing, Member, Peer, Secrets};
 pub use network::{address, endpoint, member_name};
@@ -143,6 +144,7 @@ impl Host {
     /// Checks that `member` can start here with an empty data directory. Changes nothing.
     pub fn check(&self, member: &Member) -> Result<(), CliError> {
         let config = self.check_except_data(member)?;
+        check_port(&config.listen.http)?;
         let unused = checks::unused_clusters(config.postgres.as_ref())?;
         if self.dry_run {
             self.retire(&unused)?;
@@ -150,8 +152,8 @@ impl Host {
         Ok(())
     }
 
-    /// Like [`Host::check`], for a data directory that will be adopted. Returns the configuration
-    /// that the daemon would use.
+    /// Like [`Host::check`], for a data directory that will be adopted, and without the HTTP port,
+    /// which Patroni may still have. Returns the configuration that the daemon would use.
     pub fn check_except_data(&self, member: &Member) -> Result<Effective, CliError> {
         let candidate = Candidate::new(member, &Secrets::generate())?;
         let config = candidate.effective()?;

@@ -21,6 +21,8 @@ pub struct Server {
     pub major: u32,
     /// Set if postgresql-common knows the cluster.
     pub debian: Option<DebianCluster>,
+    /// The superuser's role. By default it has the name of the data directory's owner.
+    pub superuser: Option<String>,
 }
 
 /// A cluster in `/etc/postgresql`.
@@ -69,6 +71,7 @@ impl Server {
                     data_dir,
                     major,
                     debian: Some(debian),
+                    superuser: None,
                 });
             }
         }
@@ -91,7 +94,17 @@ impl Server {
             data_dir: data_dir.to_owned(),
             major,
             debian: None,
+            superuser: None,
         })))
+    }
+
+    /// The cluster in `data_dir`, which must exist.
+    pub fn require(data_dir: &Path, superuser: Option<&str>) -> Result<Server, CliError> {
+        let missing = || refused(format!("{} holds no database", data_dir.display()));
+        Ok(Server {
+            superuser: superuser.map(str::to_owned),
+            ..Server::at(data_dir)?.ok_or_else(missing)?
+        })
     }
 
     /// The clusters in the places where packages put them.
@@ -131,15 +144,18 @@ impl Server {
             .map_err(|cause| files::error("read", &self.data_dir.join(PID_FILE), cause))
     }
 
-    /// Runs SQL as the role that has the name of the data directory's owner.
+    /// Runs SQL as the superuser.
     pub fn query(&self, bin_dir: &Path, database: &str, sql: &str) -> Result<String, CliError> {
+        let role = &self.superuser.clone().map_or_else(|| self.owner(), Ok)?;
         let postmaster = self
             .postmaster()?
             .ok_or_else(|| refused(format!("no server runs in {}", self.data_dir.display())))?;
         let mut psql = process::command_as(&self.owner()?, bin_dir.join("psql"))?;
         psql.env("PGCONNECT_TIMEOUT", "10")
             .env("PGOPTIONS", "-c search_path=pg_catalog")
-            .args(["-X", "-q", "-A", "-t", "-w", "-d", database, "-h"])
+            .args([
+                "-X", "-q", "-A", "-t", "-w", "-U", role, "-d", database, "-h",
+            ])
             .arg(postmaster.socket_dir.unwrap_or_else(|| "localhost".into()))
             .args(["-p", &postmaster.port.to_string(), "-c", sql]);
         process::run(&mut psql)
@@ -213,7 +229,8 @@ impl Server {
         systemd::systemctl(&["daemon-reload"]).map(drop)
     }
 
-    fn pg_ctl(&self, bin_dir: &Path, action: &str) -> Result<(), CliError> {
+    /// Runs `pg_ctl`, and waits for the result.
+    pub fn pg_ctl(&self, bin_dir: &Path, action: &str) -> Result<(), CliError> {
         let mut pg_ctl = process::command_as(&self.owner()?, bin_dir.join("pg_ctl"))?;
         pg_ctl.args([action, "--wait", "--timeout=590", "--mode=fast", "-D"]);
         pg_ctl.arg(&self.data_dir);

@@ -1,17 +1,20 @@
 //! Makes a PostgreSQL cluster on this host the first primary, through the daemon's takeover.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cluster_host::pid_file::PidFile;
 
+use super::sandbox;
 use crate::cli::install::{HostArgs, Init};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::install::host::config::{Candidate, Effective};
 use crate::commands::install::host::postgres::{absolute, is_same};
 use crate::commands::install::host::server::Server;
 use crate::commands::install::host::{
-    Database, Host, Member, Postgres, Secrets, debian, files, process, refused, systemd, usage,
+    Database, Host, Member, Postgres, Secrets, check_port, debian, files, process, refused,
+    systemd, usage,
 };
+use crate::commands::install::patroni::{Migration, Patroni};
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
 
@@ -55,7 +58,8 @@ pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
     let path = server.data_dir.display();
     if has("patroni.dynamic.json") {
         return Err(refused(format!(
-            "Patroni manages {path}; see docs/guides/migration.md"
+            "Patroni has managed {path}, but no systemd service runs it now. Start that service, or \
+             if Patroni is gone for good, remove patroni.dynamic.json from the directory"
         )));
     }
     if has("standby.signal") || has("recovery.signal") {
@@ -150,15 +154,18 @@ async fn wait_until_ready(server: &Server, args: &HostArgs) -> Result<PidFile, C
     .await
 }
 
-/// Shows the daemon's takeover report, and asks for confirmation unless this is a dry run.
-pub fn review(
+/// Shows the daemon's takeover report, and fails if it has a blocking problem. Returns the
+/// directory of the binaries.
+pub fn inspect(
     host: &Host,
     server: &Server,
     member: &Member,
-    args: &Init,
-    yes: bool,
-) -> Result<(), CliError> {
+    patroni: Option<&Patroni>,
+) -> Result<PathBuf, CliError> {
     let config = host.check_except_data(member)?;
+    if patroni.is_none() {
+        check_port(&config.listen.http)?;
+    }
     let postgres = config.postgres.as_ref();
     let Some(postgres) = postgres.filter(|it| is_same(&it.data_dir, &server.data_dir)) else {
         return Err(usage(
@@ -176,17 +183,49 @@ pub fn review(
             server.data_dir.display()
         )));
     }
-    let restarts = if needs_hints(server, &postgres.bin_dir)? {
+    if let Some(patroni) = patroni {
+        eprint!("{}", patroni.notes());
+    }
+    sandbox::review(server, &postgres.bin_dir)?;
+    Ok(postgres.bin_dir.clone())
+}
+
+/// Inspects the first primary, and asks for confirmation unless this is a dry run.
+pub fn review(
+    host: &Host,
+    server: &Server,
+    member: &Member,
+    patroni: Option<&Patroni>,
+    args: &Init,
+    yes: bool,
+) -> Result<(), CliError> {
+    let bin_dir = inspect(host, server, member, patroni)?;
+    let needs_hints = needs_hints(server, &bin_dir)?;
+    if needs_hints && patroni.is_some() {
+        return Err(refused(
+            "pg_rewind needs wal_log_hints; run `patronictl edit-config --pg wal_log_hints=on` and \
+             restart the members",
+        ));
+    }
+    let restarts = if needs_hints {
         "It is restarted twice, first to enable wal_log_hints"
     } else {
         "It is restarted once"
     };
-    let plan = format!(
+    let mut plan = format!(
         "The server in {} becomes the primary of cluster {}, and its own service is disabled.\n\
-         {restarts}. It then listens on all addresses, unless postgres.listen is set.",
+         {restarts}. ",
         server.data_dir.display(),
         member.cluster
     );
+    plan += match patroni {
+        Some(_) => {
+            "Patroni is paused on all hosts, and must not be resumed. Its standbys keep \
+             streaming, but until they have joined, replication is asynchronous and there is no \
+             failover."
+        }
+        None => "It then listens on all addresses, unless postgres.listen is set.",
+    };
     if args.host.dry_run {
         eprintln!("{plan}");
         return Ok(());
@@ -209,8 +248,10 @@ pub async fn begin(host: &Host, config: &Effective, args: &HostArgs) -> Result<(
     let postgres = config.postgres.as_ref();
     let postgres = postgres.ok_or_else(|| usage("a witness cannot adopt a server"))?;
     let (bin_dir, path) = (&postgres.bin_dir, postgres.data_dir.display());
-    let server = Server::at(&postgres.data_dir)?;
-    let server = server.ok_or_else(|| refused(format!("{path} holds no database to adopt")))?;
+    let server = Server::require(&postgres.data_dir, postgres.superuser.as_deref())?;
+    if let Some(migration) = Migration::unfinished()? {
+        migration.stop_patroni(host, &server).await?;
+    }
     if is_rolled_back {
         prepare_retry(host, config, &server, bin_dir)?;
     }
@@ -227,6 +268,7 @@ pub async fn begin(host: &Host, config: &Effective, args: &HostArgs) -> Result<(
             })?;
             wait_until_ready(&server, args).await?;
         }
+        sandbox::open(host, &server, bin_dir)?;
     }
     host.install_services(config)?;
     let is_running = server.postmaster()?.is_some();

@@ -1,6 +1,7 @@
 //! `init`: creates a cluster whose only member is this host, and prints how to add others.
 
-mod adopt;
+pub(super) mod adopt;
+mod sandbox;
 
 use std::fmt::Write as _;
 
@@ -18,6 +19,7 @@ use super::host::{
 };
 use super::invite;
 use super::join_string::Purpose;
+use super::patroni::{Migration, Patroni};
 use crate::cli::Global;
 use crate::cli::install::Init;
 use crate::client::Client;
@@ -82,6 +84,9 @@ pub(super) async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
         Box::pin(require_tls(&host, &client)).await?;
         host.forbid_forming()?;
     }
+    if let Some(migration) = Migration::unfinished()? {
+        Box::pin(migration.finish(global, &host, &client, &existing)).await?;
+    }
     Box::pin(conclude(global, &host, &client, &existing, &status)).await
 }
 
@@ -134,9 +139,19 @@ async fn configure(
     mut hba: Vec<String>,
     yes: bool,
 ) -> Result<String, CliError> {
+    let patroni = Patroni::find(&args.host)?;
+    let mut args = args.clone();
+    if let Some(patroni) = &patroni {
+        args.host = patroni.arguments(&args.host)?;
+        args.cluster = args.cluster.or_else(|| patroni.cluster());
+    }
+    let args = &args;
     let name = host::member_name(&args.host)?;
     let address = host::address(&args.host, None)?;
-    let adopted = adopt::find(args)?;
+    let adopted = match &patroni {
+        Some(patroni) => Some(patroni.primary()?),
+        None => adopt::find(args)?,
+    };
     let database = match &adopted {
         // Its own pg_hba.conf is imported, and an `app` role in it must keep its password.
         Some(server) => match adopt::describe(host, server, args, yes).await? {
@@ -162,8 +177,11 @@ async fn configure(
         database: Some(database),
         keys: toml::Table::new(),
     };
+    if let Some(patroni) = &patroni {
+        patroni.configure_first(&mut member)?;
+    }
     match &adopted {
-        Some(server) => adopt::review(host, server, &member, args, yes)?,
+        Some(server) => adopt::review(host, server, &member, patroni.as_ref(), args, yes)?,
         None => {
             host.size_database(&mut member)?;
             host.check(&member)?;
@@ -173,6 +191,7 @@ async fn configure(
     if !args.host.dry_run {
         let text = if adopted.is_some() { ADOPTING } else { "" };
         files::write(&config_path(UNFINISHED), text, 0o644)?;
+        Patroni::record(patroni.as_ref())?;
     }
     host.configure(&member, &secrets)?;
     Ok(name)

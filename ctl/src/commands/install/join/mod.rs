@@ -3,6 +3,7 @@
 //! Every check comes before the first change. The member is added last, when its daemon already
 //! runs, so a host that fails to start leaves nothing behind in the cluster.
 
+mod adopt;
 pub(crate) mod authority;
 pub(super) mod enroll;
 pub(super) mod member;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 
 use super::host::{self, Existing, Host, Peer, Postgres, Secrets};
 use super::join_string::{JoinString, Purpose, fingerprints};
+use super::patroni::{Migration, Patroni};
 use crate::cli::Global;
 use crate::cli::join::Join;
 use crate::client::Client;
@@ -34,13 +36,16 @@ pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
     let join_string = JoinString::read(&args.join_string, Purpose::Member)?;
     let host = Host::open(&args.host)?;
     let name = match Existing::read()? {
-        None => Box::pin(set_up(&host, args, &join_string)).await?,
+        None => Box::pin(set_up(&host, args, &join_string, global.yes)).await?,
         Some(existing) => Box::pin(resume(&host, args, &join_string, &existing)).await?,
     };
     if args.host.dry_run {
         return report::dry_run(&name, host.changed()).write(global.output);
     }
     let client = Box::pin(host.connect()).await?;
+    if let Some(migration) = Migration::unfinished()? {
+        Box::pin(adopt::finish(global, &host, &client, migration)).await?;
+    }
     let status = Box::pin(wait_until_ready(&host, &client, &name)).await?;
     let joined = Box::pin(report::joined(&client, &status, &name, host.changed())).await?;
     joined.write(global.output)?;
@@ -51,7 +56,17 @@ pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
 }
 
 /// Configures, starts and adds a host that has no configuration. Returns its name.
-async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<String, CliError> {
+async fn set_up(
+    host: &Host,
+    args: &Join,
+    join_string: &JoinString,
+    yes: bool,
+) -> Result<String, CliError> {
+    let patroni = adopt::find(args)?;
+    let mut args = args.clone();
+    if let Some(patroni) = &patroni {
+        args.host = patroni.arguments(&args.host)?;
+    }
     let name = host::member_name(&args.host)?;
     let client = Box::pin(authority::connect(join_string)).await?;
     let towards = client.endpoints().first().map(String::as_str);
@@ -73,9 +88,18 @@ async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<St
     }
     let request = enroll::request(&own, dry_run);
     let reply = Box::pin(enroll::fetch_if_reachable(&client, &own, request)).await?;
-    let configuration = member::describe(&status, &reply, &own, postgres)?;
-    host.check(&configuration)?;
+    let mut configuration = member::describe(&status, &reply, &own, postgres)?;
+    match &patroni {
+        Some(patroni) => {
+            patroni.configure(&mut configuration)?;
+            adopt::review(host, patroni, &configuration, &status, yes || dry_run)?;
+        }
+        None => host.check(&configuration)?,
+    }
     Box::pin(host::sizing::warn_if_too_small(&client, &configuration)).await?;
+    if !dry_run {
+        Patroni::record(patroni.as_ref())?;
+    }
 
     // A dry run receives no secrets, but validates the configuration.
     let secrets = if dry_run {
@@ -85,7 +109,7 @@ async fn set_up(host: &Host, args: &Join, join_string: &JoinString) -> Result<St
     };
     host.configure(&configuration, &secrets)?;
     host.store_backup_secrets(&reply.backup_secrets)?;
-    host.start()?;
+    Box::pin(adopt::start(host, &args.host)).await?;
     if !dry_run {
         eprintln!("Adding {} to cluster {}", own.name, status.cluster);
         Box::pin(enroll::add(&client, &own)).await?;
@@ -121,7 +145,7 @@ async fn resume(
     let bundle = published.map(|published| published.ca).unwrap_or_default();
     let trusted = fingerprints(bundle.as_bytes());
     if trusted.contains(&join_string.authority) {
-        host.start()?;
+        Box::pin(adopt::start(host, &args.host)).await?;
         return Ok(own.name);
     }
     if !trusted.is_empty() {
@@ -146,7 +170,7 @@ async fn resume(
     }
     host.mark_changed();
     host.store_backup_secrets(&reply.backup_secrets)?;
-    host.start()?;
+    Box::pin(adopt::start(host, &args.host)).await?;
     if listed.is_none() && !dry_run {
         Box::pin(enroll::add(&client, &own)).await?;
     }

@@ -50,7 +50,7 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
     };
     let socket = state_dir.join(SOCKET);
     if UnixStream::connect(&socket).is_ok() {
-        return Ok(vec![Client::on_socket(&socket)]);
+        return Ok(vec![Client::on_socket(&socket, None)]);
     }
     match config {
         Ok(config) => config.over_tcp(ClientConfig::load(global)?),
@@ -63,7 +63,7 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
 pub(crate) fn own_client(endpoints: &[String]) -> Option<Client> {
     let config = DaemonConfig::read(Path::new(CONFIG)).ok()?;
     let is_own = Published::read(config.state_dir())?.endpoints == endpoints;
-    is_own.then(|| Client::on_socket(&config.socket()))
+    is_own.then(|| Client::on_socket(&config.socket(), None))
 }
 
 /// The configuration of the daemon that systemd is stopping; a drop-in may have changed `ExecStart`.
@@ -84,10 +84,10 @@ fn config_of_unit() -> Option<PathBuf> {
 }
 
 /// The daemon's merged configuration files.
-pub(super) struct DaemonConfig(Value);
+pub(crate) struct DaemonConfig(Value);
 
 impl DaemonConfig {
-    pub(super) fn read(path: &Path) -> io::Result<Self> {
+    pub(crate) fn read(path: &Path) -> io::Result<Self> {
         // The caller's message already names `path`.
         let naming = |file: &Path, error: io::Error| {
             if file == path {
@@ -120,7 +120,7 @@ impl DaemonConfig {
         self.state_dir().join(SOCKET)
     }
 
-    pub(super) fn get(&self, keys: &[&str]) -> Option<&Value> {
+    pub(crate) fn get(&self, keys: &[&str]) -> Option<&Value> {
         keys.iter().try_fold(&self.0, |table, key| table.get(*key))
     }
 
@@ -141,7 +141,7 @@ impl DaemonConfig {
             .ok()
     }
 
-    fn token(&self) -> Option<String> {
+    pub(crate) fn token(&self) -> Option<String> {
         let file = || read_token(Path::new(self.text(&["security", "admin_token_file"])?)).ok();
         let inline = || self.text(&["security", "admin_token"]).map(str::to_owned);
         std::env::var("CLUSTERD_ADMIN_TOKEN")

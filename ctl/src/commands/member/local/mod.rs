@@ -1,6 +1,6 @@
 //! `local`: commands for the member on this host. Used by packages and the systemd units.
 
-mod daemon;
+pub(crate) mod daemon;
 pub mod logs;
 pub mod probe;
 mod relocate;

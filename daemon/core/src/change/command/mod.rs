@@ -243,6 +243,13 @@ pub enum Command {
         /// The actor.
         by: String,
     },
+    /// Ends the cluster, so that its primary can continue without it.
+    Dissolve {
+        /// The primary.
+        member: MemberName,
+        /// The actor.
+        by: String,
+    },
     /// Resumes automatic actions.
     Resume {
         /// The actor.

@@ -196,6 +196,9 @@ pub struct ClusterState {
     pub maintenance: BTreeMap<MemberName, Maintenance>,
     /// Set while paused.
     pub pause: Option<Pause>,
+    /// Set once the cluster is dissolved: the member that was its last primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_primary: Option<MemberName>,
     /// Recent events, oldest first.
     pub history: Vec<HistoryEntry>,
     /// Snapshots, by id.

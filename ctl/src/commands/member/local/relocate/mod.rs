@@ -199,7 +199,10 @@ async fn apply(
     process::run(reload.arg("--reload").arg(daemon.pid().to_string()))
         .map_err(|error| CliError::new(ExitKind::Failed, error.message))?;
     let peer = config.peer().map(|it| it.to_string()).unwrap_or_default();
-    let (client, patience) = (Client::on_socket(&socket), Deadline::after(QUORUM_WAIT));
+    let (client, patience) = (
+        Client::on_socket(&socket, None),
+        Deadline::after(QUORUM_WAIT),
+    );
     let poll = async || {
         let status = best_member(&client).await?.1;
         if !status.has_quorum() {

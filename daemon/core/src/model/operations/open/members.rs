@@ -88,7 +88,12 @@ pub(super) fn joins(state: &ClusterState) -> impl Iterator<Item = Operation> {
 
 pub(super) fn planned(state: &ClusterState) -> impl Iterator<Item = Operation> {
     let pause = state.pause.iter().map(|pause| {
-        let next = "run `clusterctl resume`";
+        let next = match state.last_primary {
+            Some(_) => {
+                "the cluster is dissolved; run `clusterctl unmanage --standby` on each standby"
+            }
+            None => "run `clusterctl resume`",
+        };
         Operation::new(Kind::Pause, "pause", "pause", "paused", next)
             .started(&pause.by, pause.at_unix_ms)
             .awaiting_operator(true)

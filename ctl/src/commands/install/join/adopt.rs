@@ -1,0 +1,128 @@
+//! `join --adopt`: makes Patroni's standby a member without copying its data.
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+
+use cluster_core::model::cluster::address::Address;
+use cluster_proto::v1;
+
+use super::member;
+use crate::cli::Global;
+use crate::cli::install::HostArgs;
+use crate::cli::join::Join;
+use crate::client::Client;
+use crate::commands::install::host::{Existing, Host, Member, refused};
+use crate::commands::install::init::adopt;
+use crate::commands::install::patroni::{Migration, Patroni, remote};
+use crate::exit::{CliError, ExitKind};
+use crate::output::confirm;
+
+const UPSTREAM: &str = "SELECT sender_port || ' ' || sender_host FROM pg_stat_wal_receiver \
+                        WHERE status = 'streaming'";
+const CLONE_INSTEAD: &str = "To clone the primary instead, stop and disable Patroni, stop \
+                             PostgreSQL, empty the data directory and omit --adopt";
+
+/// The Patroni whose standby is adopted, if that is what the operator asks for.
+pub(super) fn find(args: &Join) -> Result<Option<Patroni>, CliError> {
+    if args.witness {
+        return Ok(None);
+    }
+    match (Patroni::find(&args.host)?, args.adopt) {
+        (Some(_), false) => Err(refused(
+            "Patroni runs PostgreSQL on this host; pass --adopt to keep its data (--dry-run shows \
+             the steps)",
+        )),
+        (None, true) => Err(refused(
+            "--adopt: no systemd service runs Patroni here; start it, or omit --adopt on an empty \
+             host",
+        )),
+        (found, _) => Ok(found),
+    }
+}
+
+/// Checks that the standby can be taken over, and asks on a terminal unless `is_confirmed`.
+pub(super) fn review(
+    host: &Host,
+    patroni: &Patroni,
+    member: &Member,
+    status: &v1::Status,
+    is_confirmed: bool,
+) -> Result<(), CliError> {
+    let (server, primary) = (patroni.server()?, primary_address(status)?);
+    let bin_dir = adopt::inspect(host, &server, member, Some(patroni))?;
+    let path = server.data_dir.display();
+    let upstream = server.query(&bin_dir, "template1", UPSTREAM)?;
+    let upstream = upstream.split_once(' ');
+    let upstream = upstream.and_then(|(port, host)| Address::new(host, port.parse().ok()?).ok());
+    if !upstream.is_some_and(|upstream| is_same(&upstream.to_string(), primary)) {
+        return Err(refused(format!(
+            "the server in {path} does not stream from the cluster's primary at {primary}, so its \
+             WAL cannot be verified; correct its primary_conninfo and reload it. {CLONE_INSTEAD}"
+        )));
+    }
+    let plan = format!(
+        "The standby in {path} joins cluster {} with its data, and is restarted once. Patroni is \
+         stopped and disabled on this host.",
+        member.cluster
+    );
+    if !is_confirmed && confirm::require_terminal(false, "join").is_ok() {
+        return confirm::prompt(&plan);
+    }
+    eprintln!("{plan}");
+    Ok(())
+}
+
+fn primary_address(status: &v1::Status) -> Result<&str, CliError> {
+    let mut members = status.members.iter();
+    let primary = members.find(|it| status.primary() == Some(&it.name));
+    let address = primary.map(|it| it.addresses().postgres.as_str());
+    address.ok_or_else(|| refused("the cluster has no primary; see `clusterctl status` there"))
+}
+
+fn is_same(one: &str, other: &str) -> bool {
+    let resolve =
+        |text: &str| -> Vec<SocketAddr> { text.to_socket_addrs().into_iter().flatten().collect() };
+    let others = resolve(other);
+    one == other || resolve(one).iter().any(|it| others.contains(it))
+}
+
+/// Starts the configured member, with a takeover if its migration is unfinished.
+pub(super) async fn start(host: &Host, args: &HostArgs) -> Result<(), CliError> {
+    match (Migration::unfinished()?, Existing::read()?) {
+        (Some(_), Some(_)) if args.dry_run => {
+            host.step("finish the interrupted migration", || Ok(()))
+        }
+        (Some(_), Some(existing)) => adopt::begin(host, &existing.config, args).await,
+        (None, _) | (_, None) => host.start(),
+    }
+}
+
+/// Waits for the takeover, enables the services and removes what Patroni has left.
+pub(super) async fn finish(
+    global: &Global,
+    host: &Host,
+    client: &Client,
+    migration: Migration,
+) -> Result<(), CliError> {
+    let existing = Existing::read()?.ok_or_else(|| refused("clusterd.toml has been removed"))?;
+    let (name, note) = (&existing.name, existing.config.rollback_note());
+    eprintln!("Waiting for the takeover of the standby");
+    let unmet = |status: &v1::Status| {
+        let awaited = member::unmet(status, name).filter(|_| !note.exists())?;
+        // The daemon verifies a standby by seeing it replay new WAL, which an idle primary lacks.
+        match primary_address(status).and_then(|to| remote::write_wal(&existing, to)) {
+            Ok(()) => Some(awaited),
+            Err(error) => Some(format!("{awaited} ({})", error.message)),
+        }
+    };
+    Box::pin(host.wait(client, name, unmet)).await?;
+    if note.exists() {
+        let text = format!(
+            "the takeover failed; correct the cause in {}, and repeat this command",
+            note.display()
+        );
+        return Err(CliError::new(ExitKind::Failed, text));
+    }
+    adopt::finish()?;
+    host.start()?;
+    Box::pin(migration.finish(global, host, client, &existing)).await
+}

@@ -1,0 +1,248 @@
+//! Prepares the data directory for its successor, starts the server and checks the result.
+
+use std::path::Path;
+use std::time::Duration;
+
+use clusterd_guard::privileges::Account;
+
+use super::export::{self, UNIT};
+use super::plan::{Database, Plan, SAVED, Standing, Successor};
+use crate::client::follow::{Deadline, Progress, follow};
+use crate::commands::import_patroni::normalize_name;
+use crate::commands::install::host::server::Server;
+use crate::commands::install::host::{files, process, refused, systemd};
+use crate::commands::install::patroni::Service;
+use crate::exit::{CliError, ExitKind};
+
+/// Runs in the data directory as its owner, and may be repeated. `$1` is the directory of the saved
+/// files, or empty. `$2` names a file with further parameters, and `$3` is the role.
+///
+/// The daemon removed the parameters that it manages from `postgresql.auto.conf`, and replaced
+/// `postmaster.opts` to prevent a manual start.
+const RESET: &str = r#"
+rm -f postmaster.opts postmaster.opts.clusterd
+if [ -n "$1" ]; then
+    cp "$1/postmaster.opts" .
+    for file in "$1/postgresql.auto.conf" postgresql.auto.conf "$2"; do
+        if [ -f "$file" ]; then cat "$file"; echo; fi
+    done >postgresql.auto.conf.new
+    sync postmaster.opts postgresql.auto.conf.new
+    mv postgresql.auto.conf.new postgresql.auto.conf
+fi
+rm -f clusterd-foreign-start.conf clusterd-imported.json
+if [ "$3" = primary ]; then rm -f standby.signal; else touch standby.signal; fi
+sync .
+"#;
+const DROP_SLOTS: &str = r"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+  WHERE slot_name LIKE 'clusterd\_%' AND slot_type = 'physical'";
+
+fn patroni(plan: &Plan) -> Option<&Service> {
+    match plan.successor()? {
+        Successor::Patroni(service) => Some(service),
+        Successor::FormerUnit(_) | Successor::FormerCommand | Successor::Exported(_) => None,
+    }
+}
+
+/// Checks that Patroni would neither rewind the primary nor promote a standby.
+pub fn check_patroni(plan: &Plan) -> Result<(), CliError> {
+    let Some(service) = patroni(plan) else {
+        return Ok(());
+    };
+    let members = service.members().map_err(|error| {
+        refused(format!(
+            "{error}\nStart Patroni's configuration store, or pass --without-patroni"
+        ))
+    })?;
+    let mut leaders = members.iter().filter(|it| it.is_leader());
+    match leaders.find(|it| normalize_name(&it.member) != plan.member) {
+        Some(other) if plan.is_primary => Err(refused(format!(
+            "Patroni regards {} as its leader, and would rewind this server; stop Patroni there, \
+             and wait until its ttl has passed",
+            other.member
+        ))),
+        None if !plan.is_primary => Err(refused(
+            "Patroni has no leader; first run `clusterctl unmanage` on the primary, or pass \
+             --without-patroni",
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Only a paused Patroni makes a running primary its leader, whichever member was the last one.
+pub fn pause_patroni(plan: &Plan) -> Result<(), CliError> {
+    match patroni(plan) {
+        Some(service) if plan.is_primary => service.set_paused(true),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn server(database: &Database) -> Result<Server, CliError> {
+    Server::require(&database.data_dir, Some(&database.superuser))
+}
+
+/// Removes what the daemon added to the data directory. The member must be stopped.
+pub fn prepare(plan: &Plan) -> Result<(), CliError> {
+    let Some(database) = &plan.database else {
+        return Ok(());
+    };
+    let (data_dir, saved) = (&database.data_dir, plan.state_dir.join(SAVED));
+    let is_running = server(database)?.postmaster()?.is_some();
+    if plan.standing == Standing::NotAdopted && (is_running || !saved.exists()) {
+        return Ok(());
+    }
+    if is_running {
+        return Err(refused(format!(
+            "a server still runs in {}",
+            data_dir.display()
+        )));
+    }
+    eprintln!("- prepare {}", data_dir.display());
+    let (saved, more) = match &database.successor {
+        Successor::Exported(exported) => {
+            let owner = Account::by_name(&database.user).map_err(CliError::unexpected)?;
+            for (name, text) in exported {
+                let path = data_dir.join(name);
+                if files::read(&path)?.is_some_and(|old| old != *text) {
+                    files::move_aside(&path)?;
+                }
+                files::write_state(data_dir, name, text, &owner)?;
+            }
+            (Path::new(""), "")
+        }
+        // Recovery rejects limits below those in the WAL. Patroni raises them by itself.
+        Successor::FormerUnit(_) | Successor::FormerCommand if !plan.is_primary => {
+            (saved.as_path(), "clusterd-foreign-start.conf")
+        }
+        Successor::FormerUnit(_) | Successor::FormerCommand | Successor::Patroni(_) => {
+            (saved.as_path(), "")
+        }
+    };
+    let role = if plan.is_primary {
+        "primary"
+    } else {
+        "standby"
+    };
+    let mut shell = process::command_as(&database.user, "sh")?;
+    shell
+        .current_dir(data_dir)
+        .args(["-e", "-c", &format!("umask 077{RESET}"), "sh"]);
+    process::run(shell.arg(saved).args([more, role])).map(drop)
+}
+
+/// Starts the server under its successor, and waits until it serves in its role.
+pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
+    let Some(database) = &plan.database else {
+        return Ok(());
+    };
+    let (server, deadline) = (server(database)?, Deadline::after(timeout));
+    let bin_dir = &database.bin_dir;
+    let is_running = server.postmaster()?.is_some();
+    eprintln!("- start PostgreSQL");
+    match &database.successor {
+        Successor::Patroni(service) if !plan.is_primary => service.restore()?,
+        Successor::FormerUnit(unit) => {
+            match &server.debian {
+                Some(debian) => {
+                    files::write(&debian.config_dir.join("start.conf"), "auto\n", 0o644)?
+                }
+                None => drop(systemd::systemctl(&["enable", "--quiet", "--", unit])?),
+            }
+            systemd::systemctl(&["daemon-reload"])?;
+            if !is_running || !systemd::is_active(unit)? {
+                server.restart(bin_dir)?;
+            }
+        }
+        Successor::Exported(_) if plan.has_units => {
+            let socket_dir = database.socket_dir.as_deref();
+            let text = export::unit(&database.user, bin_dir, &database.data_dir, socket_dir);
+            systemd::install_drop_in(&systemd::local_unit(UNIT), &text)?;
+            systemd::systemctl(&["enable", "--now", "--quiet", UNIT])?;
+        }
+        _ if is_running => {}
+        Successor::Exported(_) => server.pg_ctl(bin_dir, "start")?,
+        // A paused Patroni starts nothing. `restart` uses the former command line.
+        Successor::Patroni(_) | Successor::FormerCommand => server.pg_ctl(bin_dir, "restart")?,
+    }
+    let service = patroni(plan);
+    if let Some(service) = service.filter(|_| !plan.is_primary) {
+        wait_for_patroni(plan, service, deadline).await?;
+    }
+    wait_for_role(plan, database, &server, deadline).await?;
+    query(database, &server, DROP_SLOTS)?;
+    if let Some(service) = service.filter(|_| plan.is_primary) {
+        eprintln!("- start {}, and resume Patroni once it leads", service.unit);
+        service.restore()?;
+        wait_for_patroni(plan, service, deadline).await?;
+        service.set_paused(false)?;
+    }
+    if plan.is_primary && !query(database, &server, "SHOW synchronous_standby_names")?.is_empty() {
+        eprintln!(
+            "clusterctl: warning: synchronous_standby_names is set, so commits may wait until a \
+             standby is back"
+        );
+    }
+    Ok(())
+}
+
+async fn wait_for_role(
+    plan: &Plan,
+    database: &Database,
+    server: &Server,
+    deadline: Deadline,
+) -> Result<(), CliError> {
+    let expected = if plan.is_primary { "f" } else { "t" };
+    let poll = async || {
+        if let Some(unit) = plan.unit().filter(|_| patroni(plan).is_none())
+            && systemd::property(unit, "ActiveState")? == "failed"
+        {
+            let text = format!("{unit} has failed:\n{}", systemd::journal_of(&[unit], 15));
+            return Err(CliError::new(ExitKind::Failed, text));
+        }
+        Ok(
+            match query(database, server, "SELECT pg_is_in_recovery()") {
+                Ok(found) if found == expected => Progress::Done(()),
+                Ok(found) => Progress::Waiting(format!("pg_is_in_recovery() is {found}")),
+                Err(error) => Progress::Waiting(error.message),
+            },
+        )
+    };
+    let unfinished = |last: &str| {
+        format!("PostgreSQL is not ready ({last}); see its log, and repeat this command")
+    };
+    follow(deadline, poll, unfinished).await
+}
+
+async fn wait_for_patroni(
+    plan: &Plan,
+    service: &Service,
+    deadline: Deadline,
+) -> Result<(), CliError> {
+    let poll = async || {
+        let members = service.members()?;
+        let own = members
+            .iter()
+            .find(|it| normalize_name(&it.member) == plan.member);
+        Ok(match own {
+            // Before version 3.0.4, a streaming standby is `running` too.
+            Some(own)
+                if own.is_leader() == plan.is_primary
+                    && ["running", "streaming"].contains(&own.state.as_str()) =>
+            {
+                Progress::Done(())
+            }
+            Some(own) => Progress::Waiting(format!("its state is {}", own.state)),
+            None => Progress::Waiting("it is not listed".to_owned()),
+        })
+    };
+    let unit = &service.unit;
+    let unfinished = |last: &str| {
+        format!(
+            "Patroni's member is not ready ({last}); see `journalctl -u {unit}`, and repeat this command"
+        )
+    };
+    follow(deadline, poll, unfinished).await
+}
+
+fn query(database: &Database, server: &Server, sql: &str) -> Result<String, CliError> {
+    server.query(&database.bin_dir, "template1", sql)
+}
