@@ -189,6 +189,13 @@ fn feature_version_11() -> Result<()> {
 }
 
 #[test]
+fn feature_version_12() -> Result<()> {
+    check::<change::StampedCommand>("feature-12/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-12/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-12/member_report", Policy::Extensible)
+}
+
+#[test]
 fn feature_version_9() -> Result<()> {
     check::<model::MemberReport>("feature-9/member_report", Policy::Extensible)?;
     check::<backup::Manifest>("feature-9/backup_manifest", Policy::Extensible)?;

@@ -43,7 +43,7 @@ const EXPECTED: &[(&str, &str)] = &[
          Admin/GetVersion Admin/GetSettings Admin/LocalMayRestart Admin/ListBackups \
          Certificates/GetTlsStatus Discovery/Get Discovery/Watch Drills/ListDrills Events/Follow \
          Handoffs/GetHandoff Poolers/GetEndpoint Restores/Get Scrubs/ListScrubs SiteRoles/GetDemotion \
-         SiteRoles/ListDiverged Snapshots/Get Snapshots/List ServerReflection/ServerReflectionInfo \
+         SiteRoles/ListDiverged Snapshots/Get Snapshots/List Upgrades/GetUpgrade ServerReflection/ServerReflectionInfo \
          GET:/patroni GET:/cluster GET:/config GET:/history GET:/site GET:/dsn GET:/metrics \
          GET:/failsafe GET:/events GET:/ui GET:/ui/state GET:/snapshot GET:/snapshot/{uuid} \
          GET:/handoff GET:/drills",
@@ -78,7 +78,8 @@ const EXPECTED: &[(&str, &str)] = &[
     (
         "",
         "Admin/ChangeSettings Admin/AddMember Admin/RemoveMember Admin/ReplaceMember \
-         Admin/Dissolve \
+         Admin/Dissolve Upgrades/CheckUpgrade Upgrades/StartUpgrade Upgrades/UndoUpgrade \
+         Upgrades/ConfirmUpgrade \
          Access/CreateToken Access/RevokeToken Access/BindCertificate Access/UnbindCertificate \
          Access/ListCredentials Certificates/SetTlsMode Certificates/IssueCertificate \
          Certificates/RotateAuthority SiteRoles/DemoteSite Sites/DescribeSite Sites/PairSite \
