@@ -1,4 +1,4 @@
-//! Migrates a running Patroni and etcd cluster under load, following docs/guides/migration.md: no
+//! Migrates a running Patroni and etcd cluster under load, with `import-patroni` and a takeover: no
 //! acknowledged row is lost, there is one short outage, and the data directories are kept.
 
 use std::collections::BTreeMap;

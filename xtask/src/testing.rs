@@ -136,6 +136,7 @@ fn install(all: bool, names: &[&str]) -> Result<()> {
         ("majors::postgres_14_", Need::Major(14)),
         ("install::", Need::Packaging),
         ("install::", Need::Image),
+        ("install::addresses::", Need::Debian13Image),
         ("install::endpoint::", Need::Debian13Image),
         ("install::upgrade::", Need::Debian13Image),
         ("install::upgrade::faults::", Need::Major(14)),
