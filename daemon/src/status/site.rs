@@ -148,6 +148,9 @@ fn probe_failure<'a>(view: &ClusterView, probe: &'a RemoteProbe) -> &'a str {
     let own = view.state.system_identifier;
     match probe.server {
         None => probe.error.as_deref().unwrap_or("no server has answered"),
+        Some(server) if view.state.differs_by_upgrade(server.system_identifier) => {
+            "the source runs another major version"
+        }
         Some(server) if own.is_some_and(|own| own != server.system_identifier) => {
             "the source has a different database (its system identifier differs)"
         }

@@ -1,6 +1,6 @@
 //! What the exchange with the paired site has found: faults, differences and outdated addresses.
 
-use cluster_core::decide::leader::site::{pairing_problem, site_differences};
+use cluster_core::decide::leader::site::{pairing_problem, site_differences, upgrade_gap};
 use cluster_core::model::cluster::check::{SITE_CHECKS, SITE_NOT_READY, SITE_SETTINGS};
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::site::Impact;
@@ -27,11 +27,17 @@ pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1:
         });
     };
     let look_there = format!("run `clusterctl status` on {name}");
+    let gap = upgrade_gap(view);
+    if let Some(gap) = &gap {
+        let summary = format!("The passive site {}", gap.summary);
+        add(SITE_NOT_READY, true, summary, &gap.cause, &gap.remedy);
+    }
     if let Some(other) = view.site.other() {
         let causes = other.obstacle.iter().chain(&other.fault);
         let cause = causes.cloned().collect::<Vec<_>>().join("; ");
         let is_active = view.state.settings.standby_cluster.is_none();
-        if is_active && !cause.is_empty() && polls.is_some_and(|it| it.is_unready) {
+        if is_active && gap.is_none() && !cause.is_empty() && polls.is_some_and(|it| it.is_unready)
+        {
             let summary = format!("The passive site {name} is not ready to take over");
             add(SITE_NOT_READY, true, summary, &cause, &look_there);
         } else if !other.failed_checks.is_empty() {
@@ -45,7 +51,9 @@ pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1:
         let remedy = "repeat `clusterctl site pair`, with any address overrides";
         add("site-pairing-stale", true, summary, &cause, remedy);
     }
-    let differences = site_differences(view).unwrap_or_default();
+    // Different major versions cannot be compared.
+    let differences = site_differences(view).filter(|_| gap.is_none());
+    let differences = differences.unwrap_or_default();
     for found in differences.iter().take(MAX_DIFFERENCES) {
         let (code, is_problem) = match found.impact {
             Impact::Breaking => ("site-settings-incompatible", true),

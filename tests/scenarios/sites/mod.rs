@@ -16,4 +16,5 @@ mod switchover;
 mod switchover_kills;
 mod timeline_gaps;
 mod tls;
+mod upgrade;
 mod warm;

@@ -128,6 +128,7 @@ impl Command {
             {
                 SHARED_BACKUP
             }
+            Command::Site(command) if command.follows_upgrade() => LIFECYCLE,
             Command::Site(command) if command.stores_exchange() => SITE_CONTINUITY,
             Command::Grant(grant) if grant.last_write_unix_ms.is_some() => SITE_CONTINUITY,
             Command::Security(_) => SECURITY,

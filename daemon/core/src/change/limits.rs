@@ -213,6 +213,8 @@ fn site_texts(command: &mut SiteCommand) -> Vec<&mut String> {
         SiteCommand::ReserveTimelines { .. }
         | SiteCommand::UpdatePairing { .. }
         | SiteCommand::RecordSettings(_)
+        | SiteCommand::RecordDatabase(_)
+        | SiteCommand::AdoptDatabase
         | SiteCommand::RecordBackupSettings { .. }
         | SiteCommand::RecordSiteOutage { .. }
         | SiteCommand::StopPrimary { .. }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::leader::site::{advance_demotion, continuity_warnings, remote_probe};
+use super::leader::site::{advance_demotion, continuity_warnings, remote_probe, upgrade_gap};
 use super::reason::Reason;
 use super::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
@@ -237,7 +237,8 @@ pub fn target_obstacle(view: &ClusterView) -> Option<String> {
     let Some(other) = view.site.other() else {
         return Some(format!("{name} is unreachable"));
     };
-    let obstacle = match &other.obstacle {
+    let gap = upgrade_gap(view).map(|gap| gap.summary);
+    let obstacle = match gap.as_ref().or(other.obstacle.as_ref()) {
         _ if other.term != view.state.site.term => "the sites do not agree which one is active",
         Some(obstacle) => obstacle.as_str(),
         None if other.end.is_none() => "its WAL position is unknown",

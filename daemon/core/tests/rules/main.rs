@@ -36,6 +36,7 @@ mod site_location;
 mod site_members;
 mod site_promotion;
 mod site_role;
+mod site_upgrade;
 mod sites;
 mod slot_checks;
 mod slots;

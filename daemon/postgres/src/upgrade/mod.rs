@@ -74,6 +74,11 @@ impl Postgres {
         Ok(self.tools().using(binaries))
     }
 
+    /// Whether a server of this major version is installed.
+    pub fn has_binaries(&self, major: Major) -> bool {
+        cluster_host::installation::find(&self.tools().binaries.dir(), major.0).is_some()
+    }
+
     /// Runs the binaries of `major` from now on. The data directory must have that version, or be empty.
     ///
     /// # Errors

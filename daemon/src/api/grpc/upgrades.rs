@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use cluster_core::decide::leader::site::upgrade_warning;
 use cluster_core::model::MemberName;
+use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::upgrade::{Upgrade, UpgradeStage};
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
@@ -93,7 +95,15 @@ impl UpgradeService {
     fn latest(&self) -> Response<v1::UpgradeReply> {
         let status = self.cluster.local_status();
         let upgrade = status.state.upgrades.latest.as_ref();
-        let upgrade = upgrade.map(|upgrade| describe(&status, upgrade));
+        let upgrade = upgrade.map(|upgrade| {
+            let mut shown = describe(&status, upgrade);
+            let warning = |view: &ClusterView| upgrade_warning(view, upgrade.spec.to);
+            let warning = status.with_view(self.lease.now(), warning);
+            shown.notes.extend(
+                warning.filter(|_| !upgrade.stage.is_final() && status.state.site.owns_term()),
+            );
+            shown
+        });
         Response::new(v1::UpgradeReply { upgrade })
     }
 }

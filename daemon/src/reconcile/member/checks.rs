@@ -5,10 +5,10 @@ use std::time::Duration;
 use cluster_core::decide::Reason;
 use cluster_core::decide::member::rejoin::REJOIN_CHECK;
 use cluster_core::model::cluster::check::{
-    CALLBACK_FAILED, CheckResult, LAST_ACTION, REPLICATION_LOGIN, STREAMING,
+    CALLBACK_FAILED, CheckResult, LAST_ACTION, REPLICATION_LOGIN, STREAMING, UPGRADE_BINARIES,
 };
 use cluster_core::model::{ClusterState, MemberReport, PostgresStatus};
-use cluster_postgres::Postgres;
+use cluster_postgres::{Major, Postgres};
 
 use crate::fencing::lease::now;
 use crate::status::site::is_warm_leader;
@@ -26,8 +26,12 @@ const STARTUP_LIMIT_MS: u64 = 20_000;
 const LOG_READ_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A warm site keeps trying a source that it is not meant to reach. It is judged by the age of its last
-/// replayed commit instead.
+/// replayed commit instead. Sites that an upgrade separates report that as one problem.
 pub(super) fn omit_expected_failures(state: &ClusterState, report: &mut MemberReport) {
+    let source = report.health.remote.as_ref().and_then(|probe| probe.server);
+    if source.is_some_and(|it| state.differs_by_upgrade(it.system_identifier)) {
+        report.health.checks.remove(STREAMING);
+    }
     if is_warm_leader(state, report) {
         for name in [STREAMING, REPLICATION_LOGIN, LAST_ACTION] {
             report.health.checks.remove(name);
@@ -88,6 +92,24 @@ impl MemberLoop {
             );
             self.findings.set_check(STREAMING, Some(failed));
         }
+    }
+
+    /// Checks for the version that a passive site runs once the other's upgrade is confirmed.
+    pub(super) fn check_binaries(&self, state: &ClusterState) {
+        let major = state.awaited_database().and_then(|it| it.major);
+        let result = major.zip(self.executor.as_ref()).map(|(major, actor)| {
+            if actor.postgres.has_binaries(Major(major)) {
+                return CheckResult::Passed;
+            }
+            CheckResult::failed(
+                format!("PostgreSQL {major}, which the active site runs, is not installed"),
+                format!(
+                    "install it on {}, with the same extensions",
+                    self.identity.me
+                ),
+            )
+        });
+        self.findings.set_check(UPGRADE_BINARIES, result);
     }
 
     /// Adds the state of the volumes to an observation. A directory without its WAL is unusable, so

@@ -65,6 +65,7 @@ impl MemberLoop {
         let left = holder.valid_until.before(times.stop_soft).since(now());
         if !self.identity.is_witness {
             self.update_checks(memory, &observation.postgres, &verdict.reason);
+            self.check_binaries(&applied.state);
         }
         // The leader judges a restart by the first report that shows the new server.
         let is_new = role(&observation.postgres) != role(&self.outputs.postgres.borrow());

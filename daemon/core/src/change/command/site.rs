@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::site::{
-    Confirmation, HandoffStep, Offer, Pairing, RecordedSettings, SiteTerm, WalEnd,
+    Confirmation, HandoffStep, Offer, Pairing, RecordedDatabase, RecordedSettings, SiteTerm, WalEnd,
 };
 use crate::model::{RequestId, TimelineId};
 
@@ -36,6 +36,10 @@ pub enum SiteCommand {
     RecordBackupSettings { settings: BTreeMap<String, String> },
     /// Stores the active site's settings, for a comparison after a disaster.
     RecordSettings(Box<RecordedSettings>),
+    /// Stores the upgraded database of the active site, or forgets it after an undo.
+    RecordDatabase(Option<Box<RecordedDatabase>>),
+    /// Replaces this passive site's database by the stored one, whose upgrade is confirmed.
+    AdoptDatabase,
     /// Lets the next primary open although the other site cannot be asked.
     ConfirmActive { by: String },
     /// Lets the members remove their copies of diverged data.
@@ -131,6 +135,14 @@ impl SiteCommand {
                 if pairing.tracking.is_some() || !pairing.other_cas.is_empty())
     }
 
+    /// Whether this follows a major upgrade of the other site.
+    pub(in crate::change) fn follows_upgrade(&self) -> bool {
+        matches!(
+            self,
+            SiteCommand::RecordDatabase(_) | SiteCommand::AdoptDatabase
+        )
+    }
+
     /// Whether any member may submit the command, as opposed to only the leader's rules.
     pub fn is_request(&self) -> bool {
         match self {
@@ -152,6 +164,8 @@ impl SiteCommand {
             SiteCommand::ReserveTimelines { .. }
             | SiteCommand::UpdatePairing { .. }
             | SiteCommand::RecordSettings(_)
+            | SiteCommand::RecordDatabase(_)
+            | SiteCommand::AdoptDatabase
             | SiteCommand::RecordBackupSettings { .. }
             | SiteCommand::RecordFeatureVersion { .. }
             | SiteCommand::RecordSiteOutage { .. }

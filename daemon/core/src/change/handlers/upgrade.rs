@@ -62,21 +62,7 @@ fn begin(
     if spec.to <= spec.from || spec.relinked.contains(&spec.keeper) {
         return refuse("the plan of the upgrade is invalid");
     }
-    state.upgrades.latest = Some(Upgrade {
-        id: id.clone(),
-        spec: spec.clone(),
-        at_unix_ms: at.unix_ms,
-        stage: UpgradeStage::Checking,
-        stage_index: at.index,
-        findings: BTreeMap::new(),
-        holders: BTreeMap::new(),
-        converted: None,
-        copies: BTreeMap::new(),
-        declined: BTreeMap::new(),
-        before: None,
-        is_analyzed: false,
-        cause: None,
-    });
+    state.upgrades.latest = Some(Upgrade::new(id.clone(), spec.clone(), at.unix_ms, at.index));
     Ok(Applied::Changed)
 }
 
@@ -178,6 +164,8 @@ fn advance(
             switch_back(state, upgrade)?;
             Reverting
         }
+        // A site that was replaced admits no clients, which would otherwise end the undo.
+        (SwitchBack, Reverting) if state.settings.standby_cluster.is_some() => Undone,
         (Analyzed, Unconfirmed | Confirmed) => {
             upgrade.is_analyzed = true;
             stage

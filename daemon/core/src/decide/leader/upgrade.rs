@@ -120,7 +120,12 @@ pub fn advance(view: &ClusterView) -> Verdict {
     let Some(upgrade) = &view.state.upgrades.latest else {
         return Verdict::Pass;
     };
+    let is_passive = view.state.settings.standby_cluster.is_some();
     let next = match (upgrade.stage, view.state.granted()) {
+        (stage, _) if is_passive && stage.precedes_switch() => {
+            Err("the other site was promoted".to_owned())
+        }
+        (UpgradeStage::Reverting, None) if is_passive => Ok(Next::Then(UpgradeCommand::SwitchBack)),
         (UpgradeStage::Checking, _) => checking(view, upgrade),
         (UpgradeStage::Stopping, Some(_)) if view.upgrade_age < STEP_LIMIT => Ok(Next::Pass),
         (UpgradeStage::Stopping, Some(_)) => Err("the primary did not stop in time".to_owned()),

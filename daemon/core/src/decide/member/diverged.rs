@@ -82,6 +82,10 @@ pub(super) fn obstacle(view: &MemberView) -> Option<Reason> {
 /// The failed check for a conflict that needs an operator.
 pub fn check(view: &MemberView) -> Option<CheckResult> {
     let (kind, me) = (view.source_conflict?.kind, view.me);
+    // The status of the site has this problem and its remedy.
+    if is_upgrade(view, kind) {
+        return None;
+    }
     let ConflictKind::Diverged(divergence) = kind else {
         return Some(CheckResult::failed(
             format!(
@@ -163,6 +167,11 @@ fn shortage(view: &MemberView, divergence: &Divergence) -> Option<String> {
     })
 }
 
+fn is_upgrade(view: &MemberView, kind: ConflictKind) -> bool {
+    matches!(kind, ConflictKind::OtherDatabase { system_identifier }
+        if view.state.differs_by_upgrade(system_identifier))
+}
+
 fn refusal(view: &MemberView, kind: ConflictKind) -> Option<String> {
     let source = if is_leader(view) {
         let address = view.state.settings.standby_cluster.as_ref()?;
@@ -171,6 +180,9 @@ fn refusal(view: &MemberView, kind: ConflictKind) -> Option<String> {
         "the server at the address of the standby leader".to_owned()
     };
     match kind {
+        _ if is_upgrade(view, kind) => Some(format!(
+            "{source} runs another major version (see `clusterctl site status`)"
+        )),
         ConflictKind::OtherDatabase { system_identifier } => Some(format!(
             "{source} has a different database (system identifier {system_identifier} instead of {})",
             view.state.system_identifier?

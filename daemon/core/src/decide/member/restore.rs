@@ -7,6 +7,7 @@ use crate::model::backup::restore::{Restore, RestoreStage};
 use crate::model::cluster::view::MemberView;
 use crate::model::{Epoch, EpochState};
 
+use super::overwrite::ReplacedData;
 use super::{Action, MemberVerdict, act, idle};
 use super::{overwrite, quarantine};
 use crate::decide::reason::Reason;
@@ -91,6 +92,9 @@ pub fn clean_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerd
         || view.state.upgrades.latest.as_ref().is_some_and(|upgrade| {
             upgrade.id == previous_data.restore && upgrade.stage.keeps_previous_data()
         });
-    (is_healthy && verdict.action == Action::Idle && !is_needed)
+    // A member of a standby cluster counts as following before it has received anything.
+    let is_verified = view.state.settings.standby_cluster.is_none()
+        || overwrite::replaced_data(view.state, view.postgres, None) == ReplacedData::Redundant;
+    (is_healthy && is_verified && verdict.action == Action::Idle && !is_needed)
         .then(|| act(Action::RemovePreviousData, Reason::RemovePreviousData))
 }

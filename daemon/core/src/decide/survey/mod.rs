@@ -10,7 +10,7 @@ use std::fmt;
 
 use super::leader::site::end_of;
 use crate::model::cluster::view::ClusterView;
-use crate::model::site::{SiteReport, WalEnd};
+use crate::model::site::{SiteDatabase, SiteReport, WalEnd};
 use crate::model::{ClusterName, ClusterState, MemberName, PostgresStatus};
 use archive::{ArchiveContents, ArchiveState, ArchivedTimeline};
 
@@ -68,13 +68,23 @@ impl Finding {
     }
 
     fn of_site(state: &ClusterState, report: Result<&SiteReport, String>) -> Finding {
+        let is_older = |other: &SiteReport| {
+            let databases = SiteDatabase::of(state).zip(other.database.as_ref());
+            databases.is_some_and(|(own, it)| own.upgraded_from(it.system_identifier).is_some())
+        };
         match report {
+            Err(cause) if state.awaited_database().is_some() => Finding::Unknown(format!(
+                "it was upgraded, and this site lacks every commit since then; {cause}"
+            )),
             Err(cause) => Finding::Unknown(cause),
             Ok(other) if other.term > state.site.term => {
                 Finding::Unaffected("it was promoted, and this site will follow it")
             }
             Ok(other) if other.term < state.site.term => {
                 Finding::Unaffected("it has not followed this site since its promotion")
+            }
+            Ok(other) if is_older(other) => {
+                Finding::Unaffected("it has the database from before the upgrade")
             }
             Ok(other) => {
                 let unknown = || Finding::Unknown("none of its servers is running".to_owned());

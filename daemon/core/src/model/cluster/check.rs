@@ -14,6 +14,8 @@ pub const DATA_VOLUME: &str = "data-volume";
 
 /// Name of the check that fails while a standby cannot connect to its upstream.
 pub const STREAMING: &str = "streaming";
+/// Whether a member of a passive site has the PostgreSQL version to which the active one was upgraded.
+pub const UPGRADE_BINARIES: &str = "upgrade-binaries";
 
 /// Name of the check that opens a replication connection to the upstream.
 pub const REPLICATION_LOGIN: &str = "replication-login";

@@ -202,6 +202,27 @@ impl UpgradeStage {
     }
 }
 
+impl Upgrade {
+    /// An upgrade whose checks begin at this time and log index.
+    pub fn new(id: RequestId, spec: UpgradeSpec, at_unix_ms: u64, stage_index: u64) -> Upgrade {
+        Upgrade {
+            id,
+            spec,
+            at_unix_ms,
+            stage: UpgradeStage::Checking,
+            stage_index,
+            findings: BTreeMap::new(),
+            holders: BTreeMap::new(),
+            converted: None,
+            copies: BTreeMap::new(),
+            declined: BTreeMap::new(),
+            before: None,
+            is_analyzed: false,
+            cause: None,
+        }
+    }
+}
+
 impl Upgrades {
     /// Whether no upgrade was ever begun.
     pub fn is_empty(&self) -> bool {

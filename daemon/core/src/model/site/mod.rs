@@ -3,6 +3,7 @@
 //! The sites share no Raft group and send each other no commands. Each publishes a [`SiteReport`],
 //! and the other's leader decides from it (`docs/internals/sites.md`).
 
+mod database;
 mod demotion;
 mod drift;
 mod handoff;
@@ -23,6 +24,7 @@ use super::replication::standby_cluster::RemotePrimary;
 use super::wal::lsn::Lsn;
 use super::wal::timeline::TimelineId;
 
+pub use database::{RecordedDatabase, SiteDatabase};
 pub use demotion::{Demotion, DemotionStage, Offer};
 pub use drift::{Comparison, Difference, Impact};
 pub use handoff::{Confirmation, Handoff, HandoffStep, StepState};
@@ -167,6 +169,9 @@ pub struct SiteState {
     /// The other site's settings while it was active.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other_settings: Option<Box<RecordedSettings>>,
+    /// The active site's database, while this site has the one from before its upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_database: Option<Box<RecordedDatabase>>,
     /// The latest planned demotion.
     pub demotion: Option<Demotion>,
     /// The promotion in progress.

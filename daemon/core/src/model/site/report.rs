@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Location, Offer, SiteSettings, SiteTerm, WalEnd};
+use super::{Location, Offer, SiteDatabase, SiteSettings, SiteTerm, WalEnd};
 use crate::model::ClusterState;
 use crate::model::ids::MemberName;
 
@@ -63,6 +63,9 @@ pub struct SiteReport {
     /// The settings that applications depend on. Absent during a change of roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<SiteSettings>,
+    /// The site's database. Absent before version 12.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<SiteDatabase>,
 }
 
 /// Orders the reports of one site, which arrive late and out of order.

@@ -1,6 +1,7 @@
 //! Commands that pair two sites and change their roles.
 
 mod completion;
+mod database;
 mod demotion;
 mod handoff;
 mod pairing;
@@ -50,6 +51,8 @@ fn dispatch(
             let before = state.site.other_settings.replace(settings.clone());
             Ok(changed(before.as_ref() != Some(settings)))
         }
+        SiteCommand::RecordDatabase(recorded) => database::record(state, recorded.as_deref()),
+        SiteCommand::AdoptDatabase => database::adopt(state, at),
         SiteCommand::RecordFeatureVersion { version } => {
             let before = state.site.feature_version.replace(*version);
             Ok(changed(before != Some(*version)))

@@ -101,7 +101,7 @@ pub(super) fn unpair(
     set_term(state, SiteTerm::default());
     let site = &mut state.site;
     (site.pairing, site.demotion, site.other_settings) = (None, None, None);
-    (site.is_fenced, site.is_other_lost) = (false, false);
+    (site.is_fenced, site.is_other_lost, site.other_database) = (false, false, None);
     let text = format!("no longer paired with {}", pairing.other_name);
     record_action(state, at, EventKind::SiteUnpaired, Some(by), text);
     Ok(Applied::Changed)

@@ -64,7 +64,7 @@ pub(super) fn set_source(
         }
     }
     if source.is_none() {
-        state.site.is_fenced = false;
+        (state.site.is_fenced, state.site.other_database) = (false, None);
     }
     next.standby_cluster = source;
     store_revision(state, at, next, by);

@@ -1,5 +1,6 @@
 //! Records the active site's settings, and compares the sites.
 
+use super::database::upgrade_gap;
 use super::location::stale_pairing;
 use super::other;
 use super::propose_site;
@@ -75,6 +76,7 @@ pub fn continuity_warnings(view: &ClusterView) -> Vec<String> {
         return warnings;
     };
     let name = &pairing.other_name;
+    warnings.extend(upgrade_gap(view).map(|gap| gap.cause));
     match site_differences(view) {
         Some(all) => warnings.extend(
             all.iter()

@@ -2,6 +2,7 @@
 
 mod completion;
 mod continuity;
+mod database;
 mod demotion;
 pub(super) mod gate;
 mod handoff;
@@ -20,6 +21,7 @@ use crate::model::site::SiteReport;
 
 pub use completion::complete_promotion;
 pub use continuity::{continuity_warnings, pairing_problem, site_differences};
+pub use database::{UpgradeGap, upgrade_gap, upgrade_warning};
 pub use demotion::{advance_demotion, probed_obstacle};
 pub use gate::RETURNING_AFTER;
 pub use handoff::advance_handoff;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::database::upgrade_gap;
 use crate::decide::explain::{self, Outcome};
 use crate::decide::limitations::Limitations;
 use crate::decide::sync::quorum_change::cannot_confirm;
@@ -51,6 +52,8 @@ pub(super) fn takeover_obstacle(view: &ClusterView) -> Option<String> {
         "a handoff is in progress there"
     } else if state.pause.is_some() {
         "it is paused (run `clusterctl resume` there)"
+    } else if let Some(gap) = upgrade_gap(view) {
+        return Some(gap.summary);
     } else if candidates(view).is_empty() {
         let members = state.databases();
         let causes =

@@ -9,7 +9,8 @@ use super::readiness::{failed_checks, standby_fault};
 use crate::model::ClusterState;
 use crate::model::cluster::view::ClusterView;
 use crate::model::site::{
-    DemotionStage, Location, Offer, RemoteProbe, ReportVersion, SiteReport, SiteSettings, WalEnd,
+    DemotionStage, Location, Offer, RemoteProbe, ReportVersion, SiteDatabase, SiteReport,
+    SiteSettings, WalEnd,
 };
 
 /// The settings that a promoted site copies unless it has set them. The repository, its copies and
@@ -71,6 +72,7 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
             Vec::new()
         },
         settings: is_steady.then(|| SiteSettings::of(view)).flatten(),
+        database: SiteDatabase::of(state),
     })
 }
 

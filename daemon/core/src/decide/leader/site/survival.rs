@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::database::upgrade_gap;
 use super::report::remote_probe;
 use crate::model::cluster::view::ClusterView;
 use crate::model::site::{Confirmation, RemoteProbe, SurvivingWal, WalEnd};
@@ -139,10 +140,12 @@ pub fn survival(
         end: best.end,
         last_commit_unix_ms: best.last_commit_unix_ms,
     };
+    // The last contact with this database says nothing about the commits in an upgraded one.
+    let probe = remote_probe(view).filter(|_| upgrade_gap(view).is_none());
     Ok(Survival {
         members,
         confirmation,
-        loss: remote_probe(view).and_then(|probe| estimated_loss(probe, best)),
+        loss: probe.and_then(|probe| estimated_loss(probe, best)),
     })
 }
 

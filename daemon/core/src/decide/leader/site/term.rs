@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::continuity::record_settings;
+use super::database::follow_upgrade;
 use super::location::follow_location;
 pub(super) use super::other;
 use super::propose_site;
@@ -97,5 +98,7 @@ pub fn record_other_site(view: &ClusterView) -> Verdict {
     if is_active || other.is_passive {
         return Verdict::Pass;
     }
-    record_settings(view, other).unwrap_or(Verdict::Pass)
+    follow_upgrade(view, other)
+        .or_else(|| record_settings(view, other))
+        .unwrap_or(Verdict::Pass)
 }

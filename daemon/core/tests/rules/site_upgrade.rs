@@ -1,0 +1,142 @@
+//! A pair of sites across a major upgrade of the active one.
+
+use std::collections::BTreeSet;
+
+use cluster_core::change::command::SiteCommand;
+use cluster_core::change::feature::LIFECYCLE;
+use cluster_core::decide::Action;
+use cluster_core::decide::leader::site::{site_report, survival, upgrade_gap};
+use cluster_core::decide::member::UpgradeStep;
+use cluster_core::decide::site_role::target_obstacle;
+use cluster_core::model::PostgresStatus;
+use cluster_core::model::cluster::check::{CheckResult, UPGRADE_BINARIES};
+use cluster_core::model::operations::upgrade::Predecessor;
+use cluster_core::model::settings::Mode;
+use cluster_core::model::site::{RemoteProbe, SiteDatabase};
+
+use crate::clone::member_b;
+use crate::cluster::{name, serving};
+use crate::decisions::{Fixture, standby};
+use crate::sites::{Site, end, remote};
+
+const NEW: u64 = 1818;
+
+fn upgraded(site: &mut Site, is_unconfirmed: bool) -> SiteDatabase {
+    SiteDatabase {
+        system_identifier: NEW,
+        major: Some(18),
+        predecessors: vec![Predecessor {
+            system_identifier: site.state().system_identifier.expect("a database"),
+            major: 15,
+            until_unix_ms: 0,
+        }],
+        is_unconfirmed,
+    }
+}
+
+fn set_binaries(site: &mut Site, member: &str, result: CheckResult) {
+    let checks = &mut site.fixture.report(member).health.checks;
+    checks.insert(UPGRADE_BINARIES.to_owned(), result);
+}
+
+/// A passive site of this feature version that has seen an upgrade at log index 10 of the other.
+fn passive(version: u32, is_unconfirmed: bool) -> Site {
+    let mut site = Site::passive(Mode::Sync).paired();
+    for member in ["a", "b", "c"] {
+        site.fixture.report(member).health.feature_version = Some(version);
+        set_binaries(&mut site, member, CheckResult::Passed);
+    }
+    let database = upgraded(&mut site, is_unconfirmed);
+    let other = site.other();
+    (other.database, other.primary) = (Some(database), Some(name("x")));
+    other.version.index = 10;
+    site
+}
+
+fn has_adopted(site: &mut Site) -> bool {
+    site.waits();
+    site.state().system_identifier == Some(NEW)
+}
+
+#[test]
+fn an_unconfirmed_upgrade_is_remembered_until_a_later_report_undoes_it() {
+    let mut site = passive(LIFECYCLE, true);
+    assert!(!has_adopted(&mut site));
+    assert!(!site.accepts(SiteCommand::AdoptDatabase));
+    let obstacle = site.ask(site_report).and_then(|report| report.obstacle);
+    assert!(obstacle.is_some_and(|it| it.contains("keeps its PostgreSQL 15 data")));
+
+    for (index, is_remembered) in [(9, true), (11, false)] {
+        let old = SiteDatabase::of(site.state());
+        (site.other().database, site.other().version.index) = (old, index);
+        assert!(!has_adopted(&mut site));
+        assert_eq!(site.ask(upgrade_gap).is_some(), is_remembered, "{index}");
+    }
+}
+
+#[test]
+fn the_last_contact_before_an_upgrade_does_not_measure_the_loss() {
+    let mut site = passive(LIFECYCLE, true);
+    site.waits();
+    site.other = None;
+    let PostgresStatus::Standby(own) = &site.fixture.report("a").postgres else {
+        panic!("not a standby");
+    };
+    let last_end = Some(end(own.timeline.0, own.replayed.0));
+    site.fixture.report("a").health.remote = Some(Box::new(RemoteProbe {
+        target: remote().to_string(),
+        last_contact_unix_ms: Some(1),
+        last_end,
+        ..RemoteProbe::default()
+    }));
+    let chosen = BTreeSet::from([name("a")]);
+    let loss = |site: &Site| site.ask(|view| survival(view, &chosen, None).expect("a").loss);
+    assert_eq!(loss(&site), None);
+    site.must(SiteCommand::RecordDatabase(None));
+    assert_eq!(loss(&site).map(|loss| loss.bytes), Some(0));
+}
+
+#[test]
+fn a_confirmed_upgrade_is_adopted_once_every_member_can_run_it() {
+    let mut older = passive(LIFECYCLE - 1, false);
+    assert!(!has_adopted(&mut older));
+    assert!(older.ask(upgrade_gap).is_some());
+
+    let mut site = passive(LIFECYCLE, false);
+    set_binaries(&mut site, "c", CheckResult::failed("missing", "install"));
+    assert!(!has_adopted(&mut site));
+    let gap = site.ask(upgrade_gap).expect("a gap");
+    assert!(gap.remedy.contains("install PostgreSQL 18"), "{gap:?}");
+
+    set_binaries(&mut site, "c", CheckResult::Passed);
+    assert!(has_adopted(&mut site));
+    assert_eq!(site.ask(upgrade_gap), None);
+    let Fixture { state, reports, .. } = &site.fixture;
+    let verdict = member_b(state, &standby(200), None, false, reports);
+    assert_eq!(verdict.action, Action::Upgrade(UpgradeStep::MoveAside));
+}
+
+#[test]
+fn an_unrelated_database_is_never_adopted() {
+    let mut site = passive(LIFECYCLE, false);
+    let database = site.other().database.as_mut().expect("reported");
+    database.predecessors[0].system_identifier += 1;
+    assert!(!has_adopted(&mut site));
+    assert_eq!(site.ask(upgrade_gap), None);
+}
+
+#[test]
+fn a_passive_site_of_an_older_release_cannot_take_over_after_an_upgrade() {
+    let mut site = Site::unpaired(serving()).paired();
+    (site.other().is_passive, site.other().end) = (true, Some(end(2, 200)));
+    assert_eq!(site.ask(target_obstacle), None);
+    let new = upgraded(&mut site, false);
+    let state = site.state();
+    (state.upgrades.major, state.upgrades.predecessors) = (new.major, new.predecessors);
+    state.system_identifier = Some(NEW);
+    let obstacle = site.ask(target_obstacle).expect("an obstacle");
+    assert!(
+        obstacle.contains("keeps its PostgreSQL 15 data"),
+        "{obstacle}"
+    );
+}
