@@ -333,7 +333,8 @@ pub(crate) fn discard(view: &ClusterView, by: &str) -> Result<RolePlan, OpError>
             without_space.push(name);
         }
     }
-    if directories.is_empty() && without_space.is_empty() {
+    let awaits_upgrade = view.state.upgrade_awaits_discard();
+    if directories.is_empty() && without_space.is_empty() && !awaits_upgrade {
         return Err(OpError::NotFound(if unreachable.is_empty() {
             "no member keeps a copy of diverged data".to_owned()
         } else {
@@ -345,6 +346,10 @@ pub(crate) fn discard(view: &ClusterView, by: &str) -> Result<RolePlan, OpError>
     for directory in directories {
         let (path, member) = (directory.path, directory.member);
         plan.changes.push(format!("remove {path} on {member}"));
+    }
+    if awaits_upgrade {
+        let text = "replace the data of every member by a clone of the upgraded database";
+        plan.changes.push(text.to_owned());
     }
     for name in without_space {
         let text = format!("overwrite the diverged data directory of {name} without a copy");

@@ -284,6 +284,9 @@ pub fn check(
     if required <= ENDPOINT && state.settings.endpoint.is_some() {
         return Ok(());
     }
+    if required == LIFECYCLE && state.site.other_database.is_some() {
+        return Ok(());
+    }
     if state.site.feature_version >= Some(required) {
         return Ok(());
     }

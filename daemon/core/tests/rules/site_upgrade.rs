@@ -8,11 +8,11 @@ use cluster_core::decide::Action;
 use cluster_core::decide::leader::site::{site_report, survival, upgrade_gap};
 use cluster_core::decide::member::UpgradeStep;
 use cluster_core::decide::site_role::target_obstacle;
-use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::{CheckResult, UPGRADE_BINARIES};
 use cluster_core::model::operations::upgrade::Predecessor;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::site::{RemoteProbe, SiteDatabase};
+use cluster_core::model::{Cause, Phase, PostgresStatus};
 
 use crate::clone::member_b;
 use crate::cluster::{name, serving};
@@ -114,6 +114,22 @@ fn a_confirmed_upgrade_is_adopted_once_every_member_can_run_it() {
     let Fixture { state, reports, .. } = &site.fixture;
     let verdict = member_b(state, &standby(200), None, false, reports);
     assert_eq!(verdict.action, Action::Upgrade(UpgradeStep::MoveAside));
+}
+
+#[test]
+fn a_site_that_has_not_followed_since_it_was_active_needs_a_discard() {
+    let mut site = passive(LIFECYCLE, false);
+    let former = serving();
+    let state = site.state();
+    (state.ledger, state.live_quorums) = (former.ledger, former.live_quorums);
+    (state.latest_epoch, state.last_quorum) = (former.latest_epoch, former.last_quorum);
+    let epoch = state.latest_epoch.as_mut().expect("an epoch");
+    (epoch.phase, epoch.ended_because) = (Phase::Released, Some(Cause::DemoteCluster));
+    assert!(!has_adopted(&mut site));
+    let gap = site.ask(upgrade_gap).expect("a gap");
+    assert!(gap.remedy.contains("site discard"), "{gap:?}");
+    site.must(SiteCommand::DiscardDiverged { by: String::new() });
+    assert!(has_adopted(&mut site));
 }
 
 #[test]

@@ -28,6 +28,8 @@ pub struct RecordedDatabase {
     pub version: ReportVersion,
     /// The database.
     pub database: SiteDatabase,
+    /// Whether an operator has since given up this site's diverged data.
+    pub may_discard: bool,
 }
 
 impl SiteDatabase {
@@ -54,6 +56,14 @@ impl ClusterState {
     /// The database that this passive site adopts once the upgrade of the active one is confirmed.
     pub fn awaited_database(&self) -> Option<&SiteDatabase> {
         Some(&self.site.other_database.as_deref()?.database)
+    }
+
+    /// Whether adopting the confirmed upgrade needs `clusterctl site discard`. A site that has not
+    /// followed the other since it was active may have commits that were never upgraded.
+    pub fn upgrade_awaits_discard(&self) -> bool {
+        let stored = self.site.other_database.as_deref();
+        !self.ledger.entries.is_empty()
+            && stored.is_some_and(|it| !it.database.is_unconfirmed && !it.may_discard)
     }
 
     /// Whether an upgrade at either site of a pair explains why the source has the database `source`.

@@ -63,6 +63,9 @@ fn dispatch(
         SiteCommand::ConfirmActive { by } => pairing::confirm_active(state, at, by),
         SiteCommand::DiscardDiverged { by } => {
             state.site.discarded_before = at.index;
+            if let Some(recorded) = &mut state.site.other_database {
+                recorded.may_discard = true;
+            }
             let text = "the copies of diverged data are discarded".to_owned();
             record_action(state, at, EventKind::DivergedDataDiscarded, Some(by), text);
             Ok(Applied::Changed)

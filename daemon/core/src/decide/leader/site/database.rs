@@ -34,7 +34,13 @@ pub(super) fn follow_upgrade(view: &ClusterView, other: &SiteReport) -> Option<V
     let upgraded = other.database.as_ref();
     let upgraded = upgraded.filter(|it| it.upgraded_from(own).is_some());
     let (command, text) = if upgraded != state.awaited_database() {
-        let record = |database| Box::new(RecordedDatabase { version, database });
+        let record = |database| {
+            Box::new(RecordedDatabase {
+                version,
+                database,
+                may_discard: false,
+            })
+        };
         let command = SiteCommand::RecordDatabase(upgraded.cloned().map(record));
         (command, "the upgrade of the active site")
     } else if !upgraded?.is_unconfirmed && other.primary.is_some() && can_clone(view) {
@@ -55,6 +61,7 @@ fn can_clone(view: &ClusterView) -> bool {
         .collect();
     !results.is_empty()
         && results.iter().all(|it| *it == Some(&CheckResult::Passed))
+        && !state.upgrade_awaits_discard()
         && state.pause.is_none()
         && state.site.confirmation().is_none()
 }
@@ -96,10 +103,16 @@ pub fn upgrade_gap(view: &ClusterView) -> Option<UpgradeGap> {
         let (progress, action) = if source.is_unconfirmed {
             let action = format!("run `clusterctl upgrade confirm` or `upgrade undo` on {active}");
             ("is not confirmed", action)
+        } else if state.upgrade_awaits_discard() {
+            let action = format!(
+                "copy any commits that {active} lacks from {passive}, which was active before it, \
+                 and run `clusterctl site discard` there"
+            );
+            ("is confirmed", action)
         } else {
             let action = format!(
                 "install PostgreSQL {to} and this release of clusterd on every host of {passive}, \
-                 and resume it if it is paused"
+                 and see `clusterctl status` there"
             );
             ("is confirmed", action)
         };
