@@ -1,185 +1,168 @@
-//! A major version upgrade and its rollback, following docs/runbooks/major-upgrade.md.
+//! Backups, restores, retention and a logical slot across `clusterctl upgrade` and its undo.
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::cluster::member::Member;
-use cluster_tests::programs::postgres_bin;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use serde_json::Value;
 
-/// A member's binary and data directories.
-struct Paths {
-    bin: PathBuf,
-    data: PathBuf,
+const ROWS: &str = "SELECT current_setting('server_version_num')::int / 10000 || ':' || \
+                    string_agg(i::text, ',' ORDER BY i) FROM t";
+
+/// Commits a row, and returns a time after it.
+fn insert(cluster: &Cluster, row: u32) -> Result<String> {
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
+    cluster.sql(primary, &format!("INSERT INTO t VALUES ({row})"))?;
+    Ok(cluster.sql(primary, "SELECT clock_timestamp()")?.concat())
 }
 
-fn text(path: &Path) -> String {
-    path.display().to_string()
+fn eventually(what: &str, mut check: impl FnMut() -> Result<()>) -> Result<()> {
+    wait_until(what, 3 * WAIT_TIMEOUT, || {
+        check().map_err(|error| format!("{error:#}"))
+    })
 }
 
-/// Runs one runbook command on a member's host as user postgres.
-fn run(cluster: &Cluster, member: usize, program: &Path, words: &[&str]) -> Result<String> {
-    let mut command = cluster.members[member].host.command_as_postgres(program);
-    command
-        .args(words)
-        .current_dir(cluster.members[member].volume());
-    Host::run(command)
-}
-
-/// Does what `systemctl stop clusterd clusterd-guard` does, on each member in turn.
-fn leave(cluster: &mut Cluster, members: &[usize]) -> Result<()> {
-    for member in members {
-        let own = cluster.members[*member].grpc();
-        cluster.ctl(&["--endpoints", &own, "local", "leave", "--yes"])?;
-        cluster.members[*member].kill_host()?;
-    }
+fn refusal(result: Result<String>, text: &str) -> Result<()> {
+    let error = format!("{:#}", result.err().context("it was not refused")?);
+    ensure!(error.contains(text), "{error}");
     Ok(())
 }
 
-/// Renames every member's data directory and discards its cluster state.
-fn save_previous_data(cluster: &Cluster, major: &str) -> Result<()> {
-    for member in &cluster.members {
-        let data = member.data_dir();
-        std::fs::rename(&data, data.with_extension(major)).context("set the data aside")?;
-        let (done, output) = member.run_daemon(&["--forget-cluster", "--yes"])?;
-        ensure!(done, "{output}");
+fn restored(cluster: &Cluster, target: &[&str]) -> Result<String> {
+    let copy = cluster.restore("copy", target)?;
+    let rows = copy.sql(ROWS)?.concat();
+    copy.remove()?;
+    Ok(rows)
+}
+
+/// The number of databases that have backups, and that have WAL.
+fn stored_databases(cluster: &Cluster) -> Result<[usize; 2]> {
+    let count = |pattern| {
+        let mut find = std::process::Command::new("find");
+        find.arg(cluster.repository());
+        find.args(["-type", "f", "-path", pattern, "-printf", "%P\\n"]);
+        let files = Host::run(find)?;
+        let folders = files.lines().filter_map(|file| file.split('/').next());
+        anyhow::Ok(folders.collect::<BTreeSet<_>>().len())
+    };
+    Ok([count("*/backup/*")?, count("*.zst")?])
+}
+
+fn prune(cluster: &Cluster) -> Result<[usize; 2]> {
+    let flags = ["--keep-window=1s", "--keep-at-least=1", "--yes"];
+    cluster.ctl(&[&["backup", "prune"], &flags[..]].concat())?;
+    stored_databases(cluster)
+}
+
+fn upgrade(cluster: &Cluster) -> Result<()> {
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.ctl(&["upgrade", "--to", "18", "--yes"])?;
+    // The backup and its verification start without a schedule.
+    eventually("a verified backup", || {
+        cluster.ctl(&["upgrade", "confirm", "--dry-run"]).map(drop)
+    })
+}
+
+/// A `pg_recvlogical` that reconnects to the primary.
+struct Consumer(Child);
+
+impl Consumer {
+    fn start(cluster: &Cluster) -> Result<Consumer> {
+        let hosts = cluster.members.iter().map(|it| it.host.address.to_string());
+        let hosts = hosts.collect::<Vec<_>>().join(",");
+        let program = cluster.members[0].bin.join("pg_recvlogical");
+        let mut command = cluster.clients.command(&program);
+        command.arg(format!(
+            "--dbname=host={hosts} user=postgres dbname=postgres target_session_attrs=primary"
+        ));
+        command.args(["--slot=cdc", "--start", "--fsync-interval=1", "--file"]);
+        command.arg(cluster.folder.join("changes"));
+        Ok(Consumer(command.stdin(Stdio::null()).spawn()?))
     }
-    Ok(())
 }
 
-/// The state directory that the first `--forget-cluster` moved away.
-fn forgotten(member: &Member) -> Result<PathBuf> {
-    let mut found: Vec<PathBuf> = std::fs::read_dir(&member.folder)?
-        .filter_map(|entry| Some(entry.ok()?.path()))
-        .filter(|path| text(path).contains("state.forgotten-"))
-        .collect();
-    found.sort();
-    found.into_iter().next().context("nothing was forgotten")
-}
-
-fn start_with(cluster: &mut Cluster, old: &Path, new: &Path) -> Result<()> {
-    for member in 0..3 {
-        cluster.edit_config(member, &text(old), &text(new))?;
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
     }
-    cluster.start_all()
-}
-
-fn count(cluster: &Cluster, member: usize) -> Result<Vec<String>> {
-    cluster.sql(member, "SELECT count(*), sum(i) FROM t")
 }
 
 #[test]
-fn major_upgrade_and_rollback_succeed() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("major-upgrade").repository().start()?;
+fn backups_and_a_logical_slot_continue_across_an_upgrade() -> Result<()> {
+    let builder = ClusterBuilder::new("major-upgrade").major(17).repository();
+    let logical = "parameters = { wal_level = \"logical\" }";
+    let mut cluster = builder.setting(logical).start()?;
     let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
-    cluster.sql(
-        primary,
-        "CREATE TABLE t AS SELECT i, repeat('x', 100) AS filler FROM generate_series(1, 50000) i",
-    )?;
-    cluster.ctl(&["settings", "set", "parameters.work_mem=7MB"])?;
-    let before = count(&cluster, primary)?;
-    let settings = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
-    let old = Paths {
-        bin: postgres_bin(None)?,
-        data: cluster.members[primary].data_dir(),
-    };
-    let new = Paths {
-        bin: postgres_bin(Some(17))?,
-        data: old.data.with_file_name("upgraded"),
-    };
+    cluster.sql(primary, "CREATE TABLE t (i int)")?;
+    cluster.ctl(&["backup", "create"])?;
+    insert(&cluster, 1)?;
 
-    let (done, output) = cluster.members[primary].run_daemon(&["--forget-cluster", "--yes"])?;
+    // An undo returns to the old database, and the discarded commits stay restorable.
+    upgrade(&cluster)?;
+    let discarded = insert(&cluster, 2)?;
+    insert(&cluster, 3)?;
+    cluster.wait_archived()?;
+    cluster.ctl(&["upgrade", "undo", "--yes"])?;
+    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    insert(&cluster, 4)?;
+    cluster.wait_archived()?;
+    assert_eq!(restored(&cluster, &["--latest"])?, "17:1,4");
+    assert_eq!(restored(&cluster, &["--to", &discarded])?, "18:1,2");
+
+    let slot = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')";
+    cluster.sql(primary, slot)?;
+    let consumer = Consumer::start(&cluster)?;
+    let before = insert(&cluster, 5)?;
+    upgrade(&cluster)?;
+    insert(&cluster, 6)?;
+    eventually("the consumer's rows", || {
+        let changes = std::fs::read_to_string(cluster.folder.join("changes"))?;
+        let rows: BTreeSet<&str> = changes
+            .lines()
+            .filter_map(|it| Some(it.split_once("[integer]:")?.1))
+            .collect();
+        ensure!(rows == BTreeSet::from(["5", "6"]), "{changes}");
+        Ok(())
+    })?;
+    drop(consumer);
+
+    cluster.wait_archived()?;
+    assert_eq!(restored(&cluster, &["--latest"])?, "18:1,4,5,6");
+    let in_place = cluster.ctl(&["restore", "--to", &before, "--dry-run"]);
+    refusal(in_place, "cannot be restored in place")?;
+    let output = cluster.ctl(&["restore", "--sandbox", "--to", &before, "-o", "json"])?;
+    let sandbox: Value = serde_json::from_str(&output[output.find('{').context("no JSON")?..])?;
+    let member = &cluster.members[0];
+    let mut psql = member.host.command_as_postgres(&member.bin.join("psql"));
+    psql.args(["-XAtc", ROWS, sandbox["dsn"].as_str().context("no DSN")?]);
+    assert_eq!(Host::run(psql)?.trim(), "17:1,4,5");
+
+    // The undone database expires at once, and the old one when no undo can return to it.
+    assert_eq!(stored_databases(&cluster)?, [3, 3]);
+    assert_eq!(prune(&cluster)?, [2, 2]);
+    cluster.ctl(&["upgrade", "confirm", "--yes"])?;
+    eventually("the old database to be pruned", || {
+        let left = prune(&cluster)?;
+        ensure!(left == [1, 1], "{left:?}");
+        Ok(())
+    })?;
+    cluster.ctl(&["backup", "verify"])?;
+
+    let member = &mut cluster.members[0];
+    let (done, output) = member.run_daemon(&["--forget-cluster", "--yes"])?;
     ensure!(!done && output.contains("clusterd is running"), "{output}");
-
-    // Prevent a failover, so that the primary shuts down with all its data.
-    let standbys: Vec<usize> = (0..3).filter(|member| *member != primary).collect();
-    for standby in &standbys {
-        let name = cluster.members[*standby].name.clone();
-        let never = ["--member", &name, "nofailover=true", "--yes"];
-        cluster.ctl(&[&["settings", "set"], &never[..]].concat())?;
-    }
-    leave(&mut cluster, &[&[primary], &standbys[..]].concat())?;
-    let output = cluster.members[primary].run_daemon(&["--forget-cluster", "--dry-run"])?;
-    ensure!(output.0 && cluster.members[primary].state_dir().exists());
-    let control = old.bin.join("pg_controldata");
-    let control = run(&cluster, primary, &control, &[&text(&old.data)])?;
-    ensure!(control.contains("shut down\n"), "{control}");
-    ensure!(
-        !old.data.join("postmaster.pid").exists(),
-        "the postmaster was killed"
-    );
-    let segment = control.lines().find(|line| line.contains("WAL segment"));
-    let segment = segment.and_then(|line| line.split_whitespace().last());
-    let segment: u32 = segment.context("the size of a segment")?.parse()?;
-
-    let signal = old.data.join("standby.signal");
-    let kept = old.data.join("standby.signal.kept");
-    std::fs::rename(&signal, &kept).context("it is no standby while it is upgraded")?;
-    let initdb = [
-        "-D",
-        &text(&new.data),
-        "-U",
-        "postgres",
-        "--data-checksums",
-        "--encoding=UTF8",
-        "--locale=C",
-        &format!("--wal-segsize={}", segment >> 20),
-    ];
-    run(&cluster, primary, &new.bin.join("initdb"), &initdb)?;
-    let upgrade = [
-        "-b",
-        &text(&old.bin),
-        "-B",
-        &text(&new.bin),
-        "-d",
-        &text(&old.data),
-        "-D",
-        &text(&new.data),
-        "-U",
-        "postgres",
-    ];
-    run(&cluster, primary, &new.bin.join("pg_upgrade"), &upgrade)?;
-    std::fs::rename(&kept, &signal)?;
-
-    save_previous_data(&cluster, "15")?;
-    std::fs::rename(&new.data, &old.data)?;
-    start_with(&mut cluster, &old.bin, &new.bin)?;
-    ensure!(cluster.wait_healthy(2 * WAIT_TIMEOUT)? == primary);
-    let version = cluster.sql(primary, "SHOW server_version_num")?;
-    ensure!(version[0].starts_with("17"), "{version:?}");
-    for standby in &standbys {
-        wait_until("the rows", WAIT_TIMEOUT, || {
-            match count(&cluster, *standby) {
-                Ok(found) if found == before => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })?;
-    }
-    let file = cluster.folder.join("settings.tsv");
-    std::fs::write(&file, settings)?;
-    cluster.ctl(&["settings", "apply", &text(&file)])?;
-    ensure!(cluster.sql(primary, "SHOW work_mem")? == ["7MB"]);
-    let backup = cluster.ctl(&["backup", "create", "--yes"])?;
-    println!("{backup}");
-
-    // Roll back, which is possible until something is written that must be kept.
-    leave(&mut cluster, &[&standbys[..], &[primary]].concat())?;
-    save_previous_data(&cluster, "17")?;
-    for member in &cluster.members {
-        let data = member.data_dir();
-        std::fs::rename(data.with_extension("15"), &data)?;
-        std::fs::rename(forgotten(member)?, member.state_dir())?;
-    }
-    start_with(&mut cluster, &new.bin, &old.bin)?;
-    ensure!(cluster.wait_primary(2 * WAIT_TIMEOUT)? == primary);
-    let version = cluster.sql(primary, "SHOW server_version_num")?;
-    ensure!(version[0].starts_with("15"), "{version:?}");
-    ensure!(count(&cluster, primary)? == before);
-    // Remove the `nofailover` tags.
-    cluster.ctl(&["settings", "apply", &text(&file), "--yes"])?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
-    cluster.ctl(&["switchover", "--yes"])?;
-    ensure!(standbys.contains(&cluster.wait_other_primary(primary, WAIT_TIMEOUT)?));
+    let own = member.grpc();
+    cluster.ctl(&["--endpoints", &own, "local", "leave", "--yes"])?;
+    let member = &mut cluster.members[0];
+    member.kill_host()?;
+    let state_files = |member: &cluster_tests::cluster::member::Member| {
+        std::fs::read_dir(member.state_dir()).map_or(0, Iterator::count)
+    };
+    ensure!(member.run_daemon(&["--forget-cluster", "--dry-run"])?.0 && state_files(member) > 0);
+    let (done, output) = member.run_daemon(&["--forget-cluster", "--yes"])?;
+    ensure!(done && state_files(member) == 0, "{output}");
+    ensure!(member.data_dir().join("PG_VERSION").exists());
     cluster.finish()
 }

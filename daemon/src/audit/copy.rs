@@ -22,12 +22,15 @@ const PASS_TIMEOUT: Duration = Duration::from_secs(600);
 /// Runs until the backup runtime ends. Only the primary or the standby leader uploads.
 pub async fn copy_to_repository(log: AuditLog, backups: Backups) {
     let (mut done, mut was_uploader, mut is_failing) = ([0_u64; 2], false, false);
+    let mut database = None;
     loop {
         sleep(INTERVAL).await;
         let state = Arc::clone(&backups.status.borrow().state);
         let primary = state.granted().map(|epoch| &epoch.holder);
         let is_uploader = primary.or(state.standby_leader.as_ref()) == Some(&backups.me);
-        if is_uploader && !was_uploader {
+        // After an upgrade, the folder of the new database gets the whole log.
+        let is_moved = std::mem::replace(&mut database, state.system_identifier) != database;
+        if is_uploader && !was_uploader || is_moved {
             done = [0; 2];
         }
         was_uploader = is_uploader;

@@ -18,6 +18,8 @@ pub enum BackupError {
     /// Copying the data directory failed.
     #[error(transparent)]
     Capture(#[from] Failure),
+    #[error("this member is changing to another database, for a major upgrade or its undo")]
+    OtherDatabase,
     #[error("the standby was promoted during the backup")]
     Promoted,
     #[error("the backup was cancelled by {0}")]

@@ -131,6 +131,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         postgres: context.postgres.clone(),
         status: context.status.clone(),
         verified: tokio::sync::Mutex::default(),
+        stanza_database: tokio::sync::Mutex::default(),
     });
     let report = watch::Sender::new(None);
     let archive = report.subscribe();
@@ -145,6 +146,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         Arc::clone(&verifier),
         context.durable.clone(),
     ));
+    runtime.spawn(jobs::succession::record_upgrades(Arc::clone(&verifier)));
     let archiver = Archiver {
         progress: Arc::clone(&progress),
         verifier: Arc::clone(&verifier),

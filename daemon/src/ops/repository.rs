@@ -85,6 +85,9 @@ impl RepositoryOperations {
             .iter()
             .max_by_key(|it| it.ended_unix_ms);
         let is_latest = !is_named || latest.is_some_and(|latest| latest.id == backup);
+        // An upgrade may have replaced the database meanwhile.
+        let is_latest =
+            is_latest && self.cluster.local_status().state.system_identifier == Some(database);
         if verdict != Verdict::Successful {
             job.keep_result(Some(&result));
         } else if is_latest && settings.verify_level >= status.state.settings.recovery.verify_level

@@ -74,7 +74,7 @@ pub async fn copy(
     };
     // Each kind is listed before the kinds that it depends on, and copied after them.
     let mut records = Objects::new();
-    for folder in ["pin", "verification", "audit"] {
+    for folder in ["pin", "verification", "audit", "final"] {
         records.extend(run.announce(compare.folder(folder).await?));
     }
     let backups = run.missing_backups(&mut position.backups).await?;

@@ -8,10 +8,12 @@ use cluster_host::disk_space::{self, Demand};
 
 use crate::format::manifest::{Manifest, tablespace};
 use crate::format::tablespaces::TablespaceDirs;
+use crate::local::binaries;
 use crate::local::dirs::allocated_bytes;
 use crate::restore::selection::Selection;
 use crate::restore::target;
 use crate::restore::target::{Route, Target};
+use crate::storage::succession;
 use crate::storage::usability::{Condition, Survey, survey};
 use crate::storage::{chain, damage};
 use crate::unpack::tablespaces;
@@ -81,7 +83,8 @@ pub struct Scope {
 pub struct RestoreRequest<'a> {
     /// The recovery target.
     pub target: Target,
-    /// The system identifier. If `None`, the repository must contain only one database.
+    /// The system identifier. If `None`, the repository must belong to one cluster. The backup or
+    /// the target time may select a database that an upgrade has replaced with it.
     pub database: Option<u64>,
     /// The backup ID. Defaults to the newest backup that ended before the target.
     pub backup: Option<&'a str>,
@@ -162,7 +165,21 @@ async fn choose(
     request: &RestoreRequest<'_>,
     excluded: &[String],
 ) -> Result<(Survey, Route), Error> {
-    let mut listed = survey(repository, request.database).await?;
+    let selecting = succession::select(
+        repository,
+        request.database,
+        request.backup,
+        &request.target,
+    );
+    let selected = Box::pin(selecting).await?;
+    let mut listed = survey(repository, selected.database).await?;
+    if selected.has_predecessors && listed.backups.is_empty() && request.backup.is_none() {
+        return Err(Error::Refused(
+            "the current database has no backup (for the one from before the major upgrade, \
+             give an earlier time or name its backup)"
+                .to_owned(),
+        ));
+    }
     listed.backups.retain(|backup| {
         !backup
             .builds_on()
@@ -191,6 +208,7 @@ async fn choose(
             Err(error) => return Err(error),
         }
     }
+    route.final_wal = selected.final_wal;
     Ok((listed, route))
 }
 
@@ -218,7 +236,7 @@ fn chain_requirements(
 }
 
 fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf, Error> {
-    let binary = bin_dir.map(|dir| dir.join("pg_combinebackup"));
+    let binary = bin_dir.map(|dir| binaries::of_major(dir, backup.major).join("pg_combinebackup"));
     binary.filter(|path| path.exists()).ok_or_else(|| {
         Error::Refused(format!(
             "backup {} is incremental ({}): --bin-dir must name the directory with \

@@ -49,6 +49,9 @@ pub struct Inventory {
     pub leases: Vec<Lease>,
     /// The data keys that an interrupted prune left behind.
     pub orphaned_keys: Vec<String>,
+    /// Whether an upgrade or its undo replaced the database before the window, and its successor has
+    /// enough backups.
+    pub is_obsolete: bool,
 }
 
 /// The IDs of incomplete backups that nobody writes or will resume, and of expired ones whose

@@ -90,6 +90,21 @@ pub fn plan(inventory: &Inventory, policy: Policy, now_unix_ms: i64) -> Result<P
         wal_kept: inventory.archive.objects.len(),
         ..Plan::default()
     };
+    let mut leases = inventory.leases.iter();
+    let is_held = !inventory.pins.is_empty() || leases.any(|it| it.expires_unix_ms > now_unix_ms);
+    if inventory.is_obsolete && !is_held {
+        plan.backups = inventory.backups.iter().map(|it| it.id.clone()).collect();
+        plan.aborted = inventory
+            .incomplete
+            .iter()
+            .map(|it| it.id.clone())
+            .collect();
+        plan.wal = inventory.archive.objects.keys().cloned().collect();
+        plan.wal_kept = 0;
+        plan.partial_wal.clone_from(&inventory.partial_wal);
+        plan.keys = keys(inventory, &plan);
+        return Ok(plan);
+    }
     // Without a backup, it is unknown which WAL is needed.
     if inventory.backups.is_empty() {
         return Ok(plan);

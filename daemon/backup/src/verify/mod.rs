@@ -15,6 +15,7 @@ pub use report::{Findings, Level, Measurements, Outcome, Report, Verdict};
 use crate::format::manifest::Manifest;
 
 use crate::restore::Target;
+use crate::storage::succession;
 use crate::storage::usability::survey;
 use crate::{Error, Repository};
 
@@ -29,7 +30,14 @@ pub async fn choose(
     backup_id: Option<&str>,
     target: &Target,
 ) -> Result<(Option<Manifest>, Vec<String>), Error> {
-    let listed = survey(repository, only_database).await?;
+    let selected = Box::pin(succession::select(
+        repository,
+        only_database,
+        backup_id,
+        target,
+    ))
+    .await?;
+    let listed = survey(repository, selected.database).await?;
     let is_wanted = |id: &String| backup_id.is_none_or(|wanted| wanted == id);
     let mut problems = Vec::new();
     for id in listed.incomplete.iter().filter(|id| is_wanted(id)) {

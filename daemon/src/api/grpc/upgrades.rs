@@ -150,7 +150,14 @@ impl v1::upgrades_server::Upgrades for UpgradeService {
         request: Request<v1::ConfirmUpgradeRequest>,
     ) -> Result<Response<v1::UpgradeReply>, Status> {
         let params = attributed(request, |message| &mut message.by);
-        upgrade::confirm(&self.cluster, &params.id, params.by, params.dry_run).await?;
+        upgrade::confirm(
+            &self.cluster,
+            self.lease.now(),
+            &params.id,
+            params.by,
+            params.dry_run,
+        )
+        .await?;
         Ok(self.latest())
     }
 }

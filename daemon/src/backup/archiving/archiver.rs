@@ -81,6 +81,7 @@ impl Archiver {
     async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), BackupError> {
         let name = request.name()?;
         let sender = self.uploader().await?;
+        backlog.switch_to(sender.database);
         let mut sending = Box::pin(async {
             if backlog.has_sent(&name).await {
                 backlog.upload_ahead_of(&name, &sender);
@@ -120,11 +121,11 @@ impl Archiver {
             return Err(BackupError::NoEpoch);
         }
         let state = Arc::clone(&self.status.borrow().state);
-        let database = state.system_identifier;
+        let database = state.database_of(epoch);
         let database = database.ok_or(BackupError::UnknownSystemIdentifier)?;
         require_own_repository(&state, self.verifier.location())?;
         Ok(Uploader {
-            repository: self.verifier.repository().await?,
+            repository: Box::pin(self.verifier.repository_for(database)).await?,
             database,
             epoch,
             directory: self.directory.as_path().into(),

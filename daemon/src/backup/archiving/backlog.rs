@@ -48,6 +48,7 @@ impl Uploader {
 
 /// The files already uploaded or in progress.
 pub(crate) struct Backlog {
+    database: Option<u64>,
     in_progress: BTreeMap<WalName, JoinHandle<()>>,
     sent: Arc<Mutex<BTreeSet<WalName>>>,
 }
@@ -55,8 +56,17 @@ pub(crate) struct Backlog {
 impl Backlog {
     pub fn new() -> Backlog {
         Backlog {
+            database: None,
             in_progress: BTreeMap::new(),
             sent: Arc::default(),
+        }
+    }
+
+    /// Forgets the files of another database.
+    pub fn switch_to(&mut self, database: u64) {
+        if self.database.replace(database) != Some(database) {
+            self.in_progress.values().for_each(JoinHandle::abort);
+            (self.in_progress, self.sent) = Default::default();
         }
     }
 

@@ -1,27 +1,31 @@
-//! Archives the last WAL of a primary that an in-place restore has stopped.
+//! Archives the last WAL of a primary that an in-place restore or a major upgrade has stopped.
 //!
-//! After a failover the next primary archives it. A restored primary does not have it.
+//! After a failover the next primary archives it. A restored or upgraded primary does not have it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::format::names::WalName;
+use cluster_backup::storage::succession::{self, FinalWal};
 use cluster_backup::wal;
 use cluster_backup::wal::archive::SegmentHeader;
 use cluster_backup::wal::partial;
 use cluster_backup::wal::wal_reader::{Segments, end_of_wal};
 use cluster_core::model::backup::restore::RestoreStage;
-use cluster_core::model::{ClusterState, Epoch, Lsn, PostgresStatus, TimelineId};
+use cluster_core::model::cluster::view::DurableState;
+use cluster_core::model::operations::upgrade::UpgradeStage;
+use cluster_core::model::{ClusterState, Epoch, Lsn, PostgresStatus, RequestId, TimelineId};
 
 use crate::backup::identity::RepositoryVerifier;
 use crate::backup::require_own_repository;
 use crate::reconcile::durable::DurableRecord;
+use crate::status::model::LocalStatus;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,26 +35,10 @@ pub(crate) async fn run(verifier: Arc<RepositoryVerifier>, durable: DurableRecor
     let (mut done, mut failure) = (None, String::new());
     while statuses.changed().await.is_ok() {
         let status = Arc::clone(&statuses.borrow_and_update());
-        let restore = status.state.restore.as_ref();
-        let Some(restore) =
-            restore.filter(|restore| matches!(restore.stage, RestoreStage::Turned { .. }))
-        else {
+        let Some((id, epoch, directory)) = replaced_wal(&verifier, &status, durable.get()) else {
             continue;
         };
-        // Start before the directory is moved, because `confirm` may follow the move immediately.
-        let record = durable.get();
-        let (epoch, directory) = match record
-            .previous_data
-            .filter(|previous_data| previous_data.restore == restore.id)
-        {
-            Some(previous_data) => (
-                previous_data.promoted,
-                verifier.postgres.data().pre_restore_path().join("pg_wal"),
-            ),
-            None if matches!(status.own.postgres, PostgresStatus::Primary(_)) => continue,
-            None => (record.promoted, verifier.postgres.wal().path()),
-        };
-        let job = Some((restore.id.clone(), directory.clone()));
+        let job = Some((id, directory.clone()));
         if done == job {
             continue;
         }
@@ -61,7 +49,7 @@ pub(crate) async fn run(verifier: Arc<RepositoryVerifier>, durable: DurableRecor
                 if failure != why {
                     tracing::warn!(
                         why,
-                        "could not archive the last WAL from before the restore; retrying until it is confirmed"
+                        "could not archive the last WAL of the replaced data; retrying until the restore or upgrade is confirmed"
                     );
                 }
                 failure = why;
@@ -72,13 +60,44 @@ pub(crate) async fn run(verifier: Arc<RepositoryVerifier>, durable: DurableRecor
     }
 }
 
+/// The operation that has replaced this member's data, and the epoch and directory of the old WAL.
+fn replaced_wal(
+    verifier: &RepositoryVerifier,
+    status: &LocalStatus,
+    record: DurableState,
+) -> Option<(RequestId, Epoch, PathBuf)> {
+    let (state, postgres) = (&status.state, &verifier.postgres);
+    let restore = state.restore.as_ref();
+    let restore = restore.filter(|it| matches!(it.stage, RestoreStage::Turned { .. }));
+    let upgrade = state.upgrade_in(UpgradeStage::Starting);
+    let upgrade = upgrade.or(state.upgrade_in(UpgradeStage::Unconfirmed));
+    let id = restore
+        .map(|it| &it.id)
+        .or(upgrade.map(|it| &it.id))?
+        .clone();
+    match record
+        .previous_data
+        .filter(|previous| previous.restore == id)
+    {
+        Some(previous) => {
+            let directory = postgres.data().pre_restore_path().join("pg_wal");
+            Some((id, previous.promoted, directory))
+        }
+        None if restore.is_none() || matches!(status.own.postgres, PostgresStatus::Primary(_)) => {
+            None
+        }
+        // Start before the directory is moved, because `confirm` may follow the move immediately.
+        None => Some((id, record.promoted, postgres.wal().path())),
+    }
+}
+
 async fn upload(
     verifier: &RepositoryVerifier,
     state: &ClusterState,
     epoch: Epoch,
     directory: &Path,
 ) -> Result<()> {
-    let (Some(entry), Some(database)) = (state.ledger.of_epoch(epoch), state.system_identifier)
+    let (Some(entry), Some(database)) = (state.ledger.of_epoch(epoch), state.database_of(epoch))
     else {
         return Ok(());
     };
@@ -101,11 +120,19 @@ async fn upload(
         .await?;
     }
     if let Some((name, content)) = pending.open {
+        let begin = SegmentHeader::parse(&content)
+            .context("invalid WAL segment header")?
+            .begin;
+        let end = Lsn(begin + content.len() as u64);
         partial::push(&repository, database, epoch, (&name, 0), content).await?;
         tracing::info!(
             segment = name.as_str(),
-            "archived the last WAL from before the restore"
+            "archived the last WAL of the replaced data"
         );
+        let mut switches = state.database_switches();
+        if let Some(change) = switches.rfind(|it| it.epoch == epoch && it.from == database) {
+            succession::record_final_wal(&repository, change, FinalWal { timeline, end }).await?;
+        }
     }
     Ok(())
 }

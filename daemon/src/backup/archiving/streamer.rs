@@ -134,7 +134,7 @@ impl Streamer {
             return Err(BackupError::NoEpoch);
         }
         let state = Arc::clone(&self.status.borrow().state);
-        let database = state.system_identifier;
+        let database = state.database_of(epoch);
         let database = database.ok_or(BackupError::UnknownSystemIdentifier)?;
         require_own_repository(&state, self.verifier.location())?;
         let path = self.directory.join(segment.as_str());

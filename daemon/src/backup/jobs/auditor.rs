@@ -79,11 +79,17 @@ impl Auditor {
         let (mut retry, mut surveyed) = (RETRY_INTERVAL, Instant::now());
         let (mut outline, mut next_listing) = (None, Instant::now());
         let (config, interval) = (&self.config, self.config.audit_interval);
+        let mut audited = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL.min(interval)).await;
             let status = Arc::clone(&self.status.borrow());
             let checker = status.with_view((self.clock)(), backups::archive_checker);
             let database = self.cli.database(&status.state).ok();
+            if std::mem::replace(&mut audited, database) != database {
+                // An upgrade or its undo has replaced the database.
+                (archived, outline) = (None, None);
+                self.result.send_replace(None);
+            }
             let Some(database) = database.filter(|_| checker.as_ref() == Some(&self.me)) else {
                 continue;
             };

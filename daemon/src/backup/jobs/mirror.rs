@@ -83,7 +83,7 @@ impl MirrorTask {
             ..Options::default()
         };
         let destination = LazyRepository::new(to.repository.clone(), options);
-        let mut had_content = false;
+        let (mut had_content, mut probed) = (false, None);
         loop {
             sleep(PROBE_INTERVAL).await;
             let state = Arc::clone(&self.status.borrow().state);
@@ -92,6 +92,7 @@ impl MirrorTask {
                 job.set_obstacle(None);
                 continue;
             };
+            had_content &= probed.replace(database) == Some(database);
             // A run that succeeded after a backup has left content, whichever member ran it.
             let copied = job.record().success.unwrap_or(0);
             let mut backups = state.catalogue.iter();

@@ -5,3 +5,4 @@ pub(super) mod base_backup;
 pub(super) mod catalog;
 pub(super) mod mirror;
 pub(super) mod schedule_runner;
+pub(crate) mod succession;

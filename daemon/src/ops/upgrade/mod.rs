@@ -3,6 +3,7 @@
 pub(crate) mod runner;
 
 use cluster_core::change::command::UpgradeCommand;
+use cluster_core::decide::explain::jobs::missing_protection;
 use cluster_core::decide::leader::upgrade::{cannot_undo, plan};
 use cluster_core::model::RequestId;
 use cluster_core::model::cluster::lease::BootTime;
@@ -78,11 +79,18 @@ pub(crate) async fn undo(
 /// Keeps the new version and discards the old data directories.
 pub(crate) async fn confirm(
     cluster: &ClusterHandle,
+    now: BootTime,
     id: &str,
     by: String,
     dry_run: bool,
 ) -> Result<(), OpError> {
-    let id = latest(cluster, id)?.id;
+    let Upgrade { id, stage, .. } = latest(cluster, id)?;
+    let missing = cluster.local_status().with_view(now, missing_protection);
+    if let Some(why) = missing.filter(|_| stage == UpgradeStage::Unconfirmed) {
+        return Err(OpError::Refused(format!(
+            "cannot confirm the upgrade without a verified backup of the new database: {why}"
+        )));
+    }
     cluster
         .change(UpgradeCommand::Confirm { by }.of(&id), dry_run)
         .await

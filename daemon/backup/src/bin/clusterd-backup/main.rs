@@ -29,8 +29,8 @@ use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::progress::{Meter, Progress};
 use cluster_backup::restore::Target;
-use cluster_backup::storage::identity;
 use cluster_backup::storage::repository::MAX_JOBS;
+use cluster_backup::storage::{identity, succession};
 use cluster_backup::{Options, Repository};
 use cluster_core::model::{Lsn, TimelineId, units};
 use cluster_host::manual;
@@ -241,10 +241,13 @@ impl RepositoryArgs {
     }
 }
 
-/// The database that was named, or else the only one in the repository.
+/// The database that was named, or else the current one of the only cluster in the repository.
 async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Result<u64> {
     if let Some(database) = named {
         return Ok(database);
+    }
+    if let Some(current) = succession::only_current(repository).await? {
+        return Ok(current);
     }
     let all = identity::databases(repository).await?;
     match all.as_slice() {

@@ -30,6 +30,8 @@ pub struct Route {
     pub(crate) alternatives: Vec<String>,
     /// The timeline's start could not be read, so this route only serves to report why.
     pub(super) is_tentative: bool,
+    /// Where the WAL ends, if an upgrade replaced the database after the target time.
+    pub(crate) final_wal: Option<crate::storage::succession::FinalWal>,
     /// The listing from which the route was chosen.
     pub(super) archive: Arc<Archive>,
     /// The archive as [`Route::limit`] last saw it, which the later searches share.
@@ -99,6 +101,7 @@ pub(crate) async fn choose(
         found,
         alternatives,
         is_tentative,
+        final_wal: None,
         archive,
         source: Arc::default(),
     })

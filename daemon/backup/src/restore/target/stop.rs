@@ -257,13 +257,17 @@ impl Route {
             }
         }
         let (mut limit, mut is_reached) = (self.backup.end, false);
+        let final_wal = self.final_wal.filter(|it| it.timeline == self.timeline);
+        // Records are aligned to 8 bytes.
+        let is_last =
+            |event: &Event| final_wal.is_some_and(|it| event.end.0.next_multiple_of(8) >= it.end.0);
         for number in low..=last {
             let events = match wal.events(number) {
                 Err(_) if is_reached => break,
                 events => events?,
             };
             for event in events {
-                is_reached |= event.time >= Some(at);
+                is_reached |= event.time >= Some(at) || is_last(&event);
                 if !event.is_transaction() {
                     continue;
                 }

@@ -83,7 +83,7 @@ impl Repository {
     }
 
     /// Fails unless this handle may delete objects of `database`.
-    pub(crate) async fn require_latest_generation(&self, database: u64) -> Result<(), Error> {
+    pub async fn require_latest_generation(&self, database: u64) -> Result<(), Error> {
         if self.claim.is_checked(database) {
             return Ok(());
         }

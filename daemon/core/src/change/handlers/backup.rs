@@ -30,7 +30,7 @@ pub(in crate::change) fn begin(
             "{backup_member} is a witness: it has no PostgreSQL"
         )));
     }
-    if kind.schedule(&state.settings).is_off() {
+    if kind.schedule(&state.settings).is_off() && state.due_after_upgrade(kind).is_none() {
         return Err(Rejected::InvalidState(format!(
             "{} is no longer set",
             kind.key()

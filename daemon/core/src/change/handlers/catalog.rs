@@ -14,6 +14,11 @@ pub(in crate::change) fn update(
         |backup: &CataloguedBackup| stored.iter().any(|reported| reported.id == backup.id);
     let existing = state.catalogue.iter();
     let kept = existing.filter(|backup| !is_reported(backup) && !gone.contains(&backup.id));
+    // A report may have waited while an upgrade or its undo replaced the database.
+    let major = state.upgrades.major;
+    let stored = stored
+        .iter()
+        .filter(|it| major.is_none_or(|major| major == it.major));
     let mut next: Vec<CataloguedBackup> = kept.chain(stored).cloned().collect();
     next.sort_by(|one, other| (one.ended_unix_ms, &one.id).cmp(&(other.ended_unix_ms, &other.id)));
     next.drain(..next.len().saturating_sub(BACKUPS_KEPT));

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::change::command::{Rejected, UpgradeCommand};
 use crate::change::context::{Applied, EntryContext, record_action, require_database};
 use crate::model::backup::restore::{GenerationLineage, LineageRoot};
+use crate::model::backup::succession::ChangeKind;
 use crate::model::operations::upgrade::{
     PreUpgradeState, Predecessor, Upgrade, UpgradeSpec, UpgradeStage,
 };
@@ -161,7 +162,7 @@ fn advance(
         }
         (Undo { .. }, _) | (Fail(_), Failed | Cancelled) | (Confirm { .. }, Confirmed) => stage,
         (SwitchBack, Undoing) if !has_primary => {
-            switch_back(state, upgrade)?;
+            switch_back(state, at, upgrade)?;
             Reverting
         }
         // A site that was replaced admits no clients, which would otherwise end the undo.
@@ -170,7 +171,13 @@ fn advance(
             upgrade.is_analyzed = true;
             stage
         }
-        (Confirm { .. }, Unconfirmed) if state.activated_quorum().is_some() => Confirmed,
+        (Confirm { .. }, Unconfirmed) if state.activated_quorum().is_some() => {
+            if let Some(old) = state.upgrades.predecessors.last() {
+                let old = old.system_identifier;
+                state.record_database_change(ChangeKind::Confirmation, old, at.unix_ms);
+            }
+            Confirmed
+        }
         (Confirm { .. }, Unconfirmed) => {
             return refuse("cannot confirm the upgrade: the cluster has no primary");
         }
@@ -206,10 +213,15 @@ fn switch(
     };
     let database = (converted.system_identifier, upgrade.spec.to);
     replace_database(state, database, root, &upgrade.copies);
+    state.record_database_change(ChangeKind::Upgrade, old, at.unix_ms);
     Ok(())
 }
 
-fn switch_back(state: &mut ClusterState, upgrade: &Upgrade) -> Result<(), Rejected> {
+fn switch_back(
+    state: &mut ClusterState,
+    at: EntryContext,
+    upgrade: &Upgrade,
+) -> Result<(), Rejected> {
     let Some((before, old)) = upgrade
         .before
         .clone()
@@ -223,7 +235,9 @@ fn switch_back(state: &mut ClusterState, upgrade: &Upgrade) -> Result<(), Reject
         lineage: before.lineage,
     };
     let database = (old.system_identifier, old.major);
+    let undone = state.system_identifier.unwrap_or_default();
     replace_database(state, database, root, &upgrade.holders);
+    state.record_database_change(ChangeKind::Undo, undone, at.unix_ms);
     Ok(())
 }
 

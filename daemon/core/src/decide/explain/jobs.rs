@@ -234,6 +234,28 @@ fn runs(view: &ClusterView, kind: RunKind, now: u64) -> Option<Job> {
     Some(job)
 }
 
+/// Why the repository does not protect the current database yet, with the remedy. `None` if it
+/// does, or if there is no repository. A cluster that cannot read its backups cannot verify them.
+pub fn missing_protection(view: &ClusterView) -> Option<&'static str> {
+    let (state, is_running) = (view.state, |kind| view.state.open_run(kind).is_some());
+    let scheduled = state.newest_success(RunKind::Verify);
+    let scheduled = scheduled.and_then(|run| Some(run.ended()?.0));
+    let verified = scheduled.max(reported(view, RunKind::Verify.into(), "").success);
+    let mut backups = state.catalogue.iter();
+    let is_verified = backups.any(|it| Some(it.began_unix_ms.unsigned_abs()) <= verified);
+    Some(if !has_repository(view) || is_verified {
+        return None;
+    } else if is_running(RunKind::Backup) || is_running(RunKind::Verify) {
+        "its backup is being taken or verified; wait for that (see `clusterctl dr status`)"
+    } else if state.catalogue.is_empty() {
+        "it has no backup yet; run `clusterctl backup create`, then `clusterctl backup verify`"
+    } else if missing_runner(view, RunKind::Verify).is_none() {
+        "its backup is not verified yet; run `clusterctl backup verify`"
+    } else {
+        return None;
+    })
+}
+
 fn missing_runner(view: &ClusterView, kind: RunKind) -> Option<&'static str> {
     if !has_repository(view) {
         return Some("no member has a backup repository");

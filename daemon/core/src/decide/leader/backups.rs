@@ -106,9 +106,12 @@ fn fail_if_unreachable(view: &ClusterView, run: &BackupRun) -> Verdict {
 fn due_time(view: &ClusterView, kind: RunKind) -> Option<u64> {
     let now = view.wall_unix_ms?;
     let settings = &view.state.settings;
-    let latest = kind.schedule(settings).latest(now)?;
+    // An upgrade needs a verified backup even without a schedule.
+    let is_able = || runner::able(view, CopyJob::Run(kind)).next().is_some();
+    let upgraded = view.state.due_after_upgrade(kind).filter(|_| is_able());
+    let latest = kind.schedule(settings).latest(now).max(upgraded)?;
     let is_first_missing = kind != RunKind::Backup
-        && !settings.backup_schedule.is_off()
+        && (upgraded.is_some() || !settings.backup_schedule.is_off())
         && view.state.stored_backup().is_none();
     if is_first_missing {
         return None;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::model::backup::restore::GenerationLineage;
+use crate::model::backup::succession::DatabaseChange;
 use crate::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, RequestId, TimelineId};
 
 /// What the cluster records about upgrades.
@@ -23,6 +24,9 @@ pub struct Upgrades {
     pub major: Option<u32>,
     /// The databases from which the current one descends, oldest first.
     pub predecessors: Vec<Predecessor>,
+    /// Every switch, undo and confirmation, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<DatabaseChange>,
 }
 
 /// A database that an upgrade has replaced.

@@ -115,7 +115,8 @@ impl Backups {
         self.postgres.volumes().require_all().await?;
         let findings =
             source::findings(&self.postgres, &self.status, CopyJob::Run(RunKind::Backup)).await?;
-        let repository = self.verifier.repository().await?;
+        self.require_database(database)?;
+        let repository = Box::pin(self.verifier.repository_for(database)).await?;
         tracing::info!(by, "base backup started");
         if let Some(stanza) = repository.stanza() {
             let taken = self
@@ -156,6 +157,18 @@ impl Backups {
             full_because: None,
         };
         self.take_native(request).await
+    }
+
+    /// Fails unless both the cluster and this member have `database`.
+    fn require_database(&self, database: u64) -> Result<(), BackupError> {
+        let status = self.status.borrow();
+        let mut known = [status.state.system_identifier, status.own.system_identifier]
+            .into_iter()
+            .flatten();
+        if known.any(|known| known != database) {
+            return Err(BackupError::OtherDatabase);
+        }
+        Ok(())
     }
 
     /// Takes the backup with pgBackRest, which reads the server's files itself and works only on a
@@ -218,6 +231,7 @@ impl Backups {
         self.progress.send_replace(Some(Progress::default()));
         let mut retries = 0;
         loop {
+            self.require_database(request.database)?;
             request.id = manifest::id_of(now_signed_ms(), &self.me, rand::random());
             request.epoch = self.status.borrow().state.epoch();
             let mut worker = Worker::spawn(&self.binary)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use cluster_backup::progress::Meter;
+use cluster_backup::storage::succession::Succession;
 use cluster_backup::{Options, Repository, mirror};
 use cluster_host::atomic_file;
 
@@ -58,27 +59,14 @@ pub async fn run(flags: &Flags) -> Result<()> {
     cluster_backup::storage::identity::require_present(&from).await?;
     let database = crate::database_of(&from, flags.database).await?;
     flags.owner.prepare(&flags.to)?;
-    let key = from.cache_key(&format!("{database} {}", flags.to));
-    let file = flags
-        .state_dir
-        .as_ref()
-        .map(|dir| dir.join(format!("copy-{key}.json")));
-    let stored = file.as_ref().and_then(|file| std::fs::read(file).ok());
-    let before: mirror::Position =
-        serde_json::from_slice(&stored.unwrap_or_default()).unwrap_or_default();
-    let meter = Meter::default();
-    let copying = mirror::copy(&from, &to, database, before.clone(), &meter);
-    let (copied, position) = if flags.json {
-        let show = |progress| eprintln!("{}", serde_json::json!(progress));
-        meter.report(Duration::from_secs(30), show, copying).await?
-    } else {
-        crate::with_progress("Copying", &meter, copying).await?
-    };
-    if let Some(file) = file.filter(|_| position != before) {
-        let text = serde_json::to_vec(&position)?;
-        if let Err(error) = atomic_file::replace(&file, &text, atomic_file::Options::unsynced()) {
-            eprintln!("warning: could not write {}: {error}", file.display());
-        }
+    let succession = Succession::of(&from, database).await?;
+    // First, so that a restore from the mirror never takes a replaced database for the current one.
+    succession.copy_to(&to).await?;
+    let mut copied = Box::pin(copy(flags, &from, &to, database)).await?;
+    for replaced in succession.replaced_by(database) {
+        let more = Box::pin(copy(flags, &from, &to, replaced)).await?;
+        copied.objects += more.objects;
+        copied.bytes += more.bytes;
     }
     if flags.json {
         println!("{}", serde_json::to_string(&copied)?)
@@ -91,4 +79,35 @@ pub async fn run(flags: &Flags) -> Result<()> {
         )
     }
     Ok(())
+}
+
+async fn copy(
+    flags: &Flags,
+    from: &Repository,
+    to: &Repository,
+    database: u64,
+) -> Result<mirror::Copied> {
+    let key = from.cache_key(&format!("{database} {}", flags.to));
+    let file = flags
+        .state_dir
+        .as_ref()
+        .map(|dir| dir.join(format!("copy-{key}.json")));
+    let stored = file.as_ref().and_then(|file| std::fs::read(file).ok());
+    let before: mirror::Position =
+        serde_json::from_slice(&stored.unwrap_or_default()).unwrap_or_default();
+    let meter = Meter::default();
+    let copying = mirror::copy(from, to, database, before.clone(), &meter);
+    let (copied, position) = if flags.json {
+        let show = |progress| eprintln!("{}", serde_json::json!(progress));
+        meter.report(Duration::from_secs(30), show, copying).await?
+    } else {
+        crate::with_progress("Copying", &meter, copying).await?
+    };
+    if let Some(file) = file.filter(|_| position != before) {
+        let text = serde_json::to_vec(&position)?;
+        if let Err(error) = atomic_file::replace(&file, &text, atomic_file::Options::unsynced()) {
+            eprintln!("warning: could not write {}: {error}", file.display());
+        }
+    }
+    Ok(copied)
 }

@@ -9,10 +9,12 @@ use cluster_backup::Repository;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::retention::prune;
 use cluster_backup::retention::reply::{Deletion, PrunePlan, PruneReply};
-use cluster_backup::retention::{self, Inventory, Plan, Policy};
+use cluster_backup::retention::{self, Inventory, Plan, Policy, Refused};
 use cluster_backup::storage::holds::Pin;
 use cluster_backup::storage::identity;
 use cluster_backup::storage::pgbackrest::Stanza;
+use cluster_backup::storage::succession::Succession;
+use cluster_backup::storage::usability::survey;
 use cluster_host::clock::now_signed_ms;
 use cluster_host::{system, user};
 
@@ -27,7 +29,7 @@ pub struct Flags {
     /// Keep point-in-time recovery possible this far back ("7d", "36h").
     #[arg(long, value_parser = crate::duration::parse)]
     keep_window: Duration,
-    /// Prune only the database with this system identifier.
+    /// Prune only the database with this system identifier, and those that upgrades replaced with it.
     #[arg(long)]
     database: Option<u64>,
     /// Keep at least this many backups, regardless of age.
@@ -92,19 +94,56 @@ async fn apply_policy(
     let mut plans = Vec::new();
     let mut summary = PrunePlan::default();
     let mut databases = identity::databases(repository).await?;
-    databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
+    if let Some(selected) = flags.database {
+        let replaced = Succession::of(repository, selected)
+            .await?
+            .replaced_by(selected);
+        databases.retain(|database| *database == selected || replaced.contains(database));
+    }
     for database in databases {
+        let succession = Succession::of(repository, database).await?;
+        let successor = succession.current().filter(|current| *current != database);
         let mut inventory = prune::read_inventory(repository, database).await?;
         let now = now_signed_ms();
+        if let Some(successor) = successor
+            && succession.is_unused_since(database, now.saturating_sub(policy.window_ms))
+        {
+            if flags.yes {
+                repository.require_latest_generation(successor).await?;
+            }
+            let listed = survey(repository, Some(successor)).await?;
+            let clean = listed
+                .usable()
+                .filter(|it| listed.condition(&it.id).is_clean());
+            inventory.is_obsolete = clean.count() >= policy.at_least;
+        }
         inventory.pins.extend(flags.pin.iter().map(|id| Pin {
             backup: id.clone(),
             why: "--pin".to_owned(),
             by: by.clone(),
             at_unix_ms: now,
         }));
-        let plan = retention::plan(&inventory, policy, now)?;
+        let plan = if succession.may_return_to(database) {
+            Err(Refused("the major upgrade is not confirmed".to_owned()))
+        } else {
+            retention::plan(&inventory, policy, now)
+        };
+        let plan = match plan {
+            // A replaced database gets no further backup, and must not block the current one.
+            Err(Refused(why)) if successor.is_some() => {
+                writeln!(
+                    summary.text,
+                    "Database {database}:\n  keep    everything  ({why})"
+                )?;
+                Plan::default()
+            }
+            plan => {
+                let plan = plan?;
+                describe_plan(&mut summary.text, database, &inventory, &plan)?;
+                plan
+            }
+        };
         summary.expired.extend(plan.backups.iter().cloned());
-        describe_plan(&mut summary.text, database, &inventory, &plan)?;
         plans.push((database, inventory, plan, now));
     }
     let known = |id: &String| {

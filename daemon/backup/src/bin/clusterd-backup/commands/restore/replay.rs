@@ -107,7 +107,8 @@ fn pg_ctl(flags: &Flags, major: u32) -> PathBuf {
     let packaged = packaged.find(|bin_dir| installation::major_in(bin_dir) == Some(major));
     flags
         .bin_dir
-        .clone()
+        .as_deref()
+        .map(|bin_dir| cluster_backup::local::binaries::of_major(bin_dir, major))
         .or(packaged)
         .unwrap_or_default()
         .join("pg_ctl")
