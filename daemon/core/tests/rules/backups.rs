@@ -779,3 +779,75 @@ fn a_job_fails_if_the_member_that_must_run_it_lacks_it() {
     cluster.fixture.report("a").health.has_repository = false;
     assert!(cluster.job(JobKind::Archive).is_failing());
 }
+
+#[test]
+fn an_upgrade_gets_a_verified_backup_without_a_schedule() {
+    use cluster_core::change::command::UpgradeCommand;
+    use cluster_core::decide::explain::jobs::missing_protection;
+    use cluster_core::model::RequestId;
+    use cluster_core::model::operations::upgrade::{Converted, UpgradeSpec, UpgradeStage};
+
+    let report = |major, at: u64| Command::ReportBackups {
+        stored: vec![CataloguedBackup {
+            id: format!("of-{major}"),
+            member: name("a"),
+            epoch: Epoch(1),
+            timeline: TimelineId(1),
+            end: Lsn(1),
+            began_unix_ms: at.cast_signed(),
+            ended_unix_ms: at.cast_signed(),
+            bytes: 1,
+            major,
+            kind: "full".to_owned(),
+            builds_on: Vec::new(),
+        }],
+        gone: Vec::new(),
+    };
+    let missing = |cluster: &BackupFixture| {
+        let (ages, reports) = (BTreeMap::new(), &cluster.fixture.reports);
+        let view = ClusterView::settled(cluster.leader, cluster.state(), reports, &[], &ages);
+        missing_protection(&view).unwrap_or_default()
+    };
+    let mut cluster = BackupFixture::new("off");
+    cluster.commit(report(17, NOW)).expect("reported");
+    let (id, old) = (RequestId("u".to_owned()), cluster.state().system_identifier);
+    let begin = UpgradeCommand::Begin(UpgradeSpec {
+        from: 17,
+        to: 18,
+        epoch: Epoch(1),
+        source: name("a"),
+        keeper: name("c"),
+        relinked: [name("b")].into(),
+        by: "a test".to_owned(),
+    });
+    cluster.commit(begin.of(&id)).expect("begun");
+
+    // Only the switch is real. The old primary stands in for the new one.
+    let state = &mut cluster.fixture.state;
+    let upgrade = state.upgrades.latest.as_mut().expect("an upgrade");
+    upgrade.stage = UpgradeStage::Relinking;
+    upgrade.converted = Some(Converted {
+        system_identifier: 18,
+        end: Lsn(1),
+    });
+    let serving = state.clone();
+    revoke(state);
+    let switched = cluster.commit(UpgradeCommand::Switch.of(&id));
+    assert_eq!(switched, Ok(Applied::Changed));
+    assert_eq!(cluster.state().database_of(Epoch(1)), old);
+    assert_eq!(cluster.state().database_of(Epoch(2)), None);
+    let state = &mut cluster.fixture.state;
+    state.latest_epoch = serving.latest_epoch;
+    state.upgrades.latest.as_mut().expect("an upgrade").stage = UpgradeStage::Unconfirmed;
+
+    cluster.commit(report(17, NOW)).expect("a late report");
+    assert!(missing(&cluster).contains("clusterctl backup create"));
+    cluster.begins();
+    cluster.commit(report(18, NOW)).expect("reported");
+    cluster.is_stored();
+    assert!(missing(&cluster).contains("not verified"));
+    cluster.begins();
+    let ended = cluster.end(verified(run::Verdict::Successful));
+    assert_eq!((ended, missing(&cluster)), (Ok(Applied::Changed), ""));
+    assert!(cluster.is_idle());
+}
