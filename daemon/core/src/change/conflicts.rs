@@ -75,8 +75,15 @@ pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
     const NEW_DATA: &[Start] = &[Restore, Demotion, ForcedDemotion];
     // These depend on which site is active.
     const SITE: &[Start] = &[Demotion, FailoverDrill, SiteDrill, Pairing, Upgrade];
-    // These need a running server.
-    const SERVER: &[Start] = &[Restart, RollingRestart, Reinit, Snapshot, Backup];
+    // These need a running server. Maintenance could exclude the only member that can be promoted.
+    const SERVER: &[Start] = &[
+        Restart,
+        RollingRestart,
+        Reinit,
+        Snapshot,
+        Backup,
+        Maintenance,
+    ];
 
     let refused: &[&[Start]] = match running {
         Open::Switchover | Open::Failover => &[DEFERRABLE, MOVES, &[Demotion]],
