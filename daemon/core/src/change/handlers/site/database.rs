@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::role::{require_pairing, require_passive, stale};
 use crate::change::command::Rejected;
 use crate::change::context::{Applied, EntryContext, changed, record_action};
+use crate::model::backup::succession::ChangeKind;
 use crate::model::operations::upgrade::{Upgrade, UpgradeSpec, UpgradeStage};
 use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::site::RecordedDatabase;
@@ -51,6 +52,9 @@ pub(super) fn adopt(state: &mut ClusterState, at: EntryContext) -> Result<Applie
     });
     (state.upgrades.major, state.upgrades.predecessors) = (new.major, new.predecessors);
     (state.system_identifier, state.site.other_database) = (Some(new.system_identifier), None);
+    for kind in [ChangeKind::Upgrade, ChangeKind::Confirmation] {
+        state.record_database_change(kind, old, at.unix_ms);
+    }
     let text = format!("PostgreSQL {from} to {to}: cloning the upgraded database of {name}");
     record_action(state, at, EventKind::Upgrade, None, text);
     Ok(Applied::Changed)
