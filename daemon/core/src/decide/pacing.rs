@@ -99,7 +99,13 @@ fn same_standby_status((before, now): (&ObservedStandby, &ObservedStandby)) -> b
 
 /// Whether the leader may poll slowly, because no failover or request is in progress.
 pub fn leader_may_idle(state: &ClusterState) -> bool {
-    is_settled(state) && !state.requests.values().any(|request| request.is_open())
+    (is_settled(state) || is_converting(state))
+        && !state.requests.values().any(|request| request.is_open())
+}
+
+/// Polling would take CPU from `pg_upgrade`, whose end changes the state.
+fn is_converting(state: &ClusterState) -> bool {
+    state.upgrade_in(UpgradeStage::Converting).is_some()
 }
 
 /// Whether the cluster has an open primary or a standby leader, and keeps its role.
@@ -108,8 +114,7 @@ fn is_settled(state: &ClusterState) -> bool {
         Some(epoch_state) => epoch_state.is_activated,
         None => state.current_standby_leader().is_some(),
     };
-    let is_upgrading = state.upgrade_stage().is_some_and(|it| it.holds_grants());
-    has_source && !state.site.is_changing_role() && !is_upgrading
+    has_source && !state.site.is_changing_role()
 }
 
 /// Whether a member may poll slowly, given the reason code of its latest verdict, if any.
@@ -126,11 +131,9 @@ pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
                 | "diverged-waits"
         )
     );
-    // Polling would take CPU from `pg_upgrade`, whose end changes the state.
-    let is_converting = state.upgrade_in(UpgradeStage::Converting).is_some();
     (state.system_identifier.is_none()
         || is_parked
-        || is_converting
+        || is_converting(state)
         || is_settled(state) && is_steady)
         && state.moving_request().is_none()
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::decide::member::UpgradeStep;
 use cluster_core::decide::member::pause::PauseGuard;
 use cluster_core::decide::member::retry::Retries;
 use cluster_core::decide::member::seal::seal_of_standby;
@@ -403,6 +404,7 @@ impl MemberMemory {
 pub(crate) fn delay_during(action: &Action, state: &ClusterState) -> Duration {
     match action {
         Action::Promote { .. } if state.live_quorums.iter().any(|rule| rule.k > 0) => FAST_INTERVAL,
+        Action::Upgrade(UpgradeStep::Convert | UpgradeStep::Relink) => NORMAL_INTERVAL,
         _ => ACTION_INTERVAL,
     }
 }

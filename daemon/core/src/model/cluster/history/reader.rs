@@ -104,6 +104,18 @@ impl Reader {
                     change.loss = Estimate::Unknown;
                 }
             }
+            EventKind::UpgradeFailed => {
+                if let Some(change) = self
+                    .open
+                    .as_mut()
+                    .filter(|it| it.kind == ChangeKind::Upgrade)
+                {
+                    change
+                        .notes
+                        .push("the upgrade did not take place".to_owned());
+                    change.kind = ChangeKind::Restart;
+                }
+            }
             EventKind::UpgradeUndo => self.discards_commits = true,
             EventKind::QuorumRecovered => {
                 self.replace(self.site_change(Cause::QuorumRecovery, entry))
