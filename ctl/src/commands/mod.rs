@@ -13,6 +13,7 @@ pub mod handoff;
 pub mod import_patroni;
 pub mod inspect;
 pub mod install;
+mod local_daemon;
 pub mod member;
 pub mod recover;
 pub mod request;

@@ -16,6 +16,11 @@ pub fn runs_in(pid: i32, directory: &Path) -> io::Result<bool> {
     Ok((found.dev(), found.ino()) == (expected.dev(), expected.ino()))
 }
 
+/// Whether a process exists and is not a zombie. It must be one that this user may inspect.
+pub fn is_alive(pid: i32) -> bool {
+    Path::new(&format!("/proc/{pid}/cwd")).exists()
+}
+
 /// The directory of a process's binary, if it may be inspected.
 pub fn bin_dir(pid: i32) -> Option<PathBuf> {
     let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;

@@ -20,7 +20,8 @@ use crate::sys::secret::ClusterSecret;
 use crate::takeover::RuntimeHold;
 
 use super::from_config::{backs_up_primary_only, reads_repository};
-use super::subsystems::{Subsystems, run_when_released};
+use super::hold::run_when_released;
+use super::subsystems::Subsystems;
 
 /// Handles to the running components.
 pub(super) struct Running {

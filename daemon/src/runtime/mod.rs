@@ -9,6 +9,7 @@ mod config_check;
 pub mod deferred;
 pub mod forget;
 mod from_config;
+mod hold;
 mod host;
 mod listeners;
 mod loops;

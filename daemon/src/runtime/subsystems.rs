@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::from_config::{backup_programs, followed_programs};
+use super::hold::run_when_released;
 use super::publisher::StatusPublisher;
 use crate::backup::{self, snapshot};
 use crate::config::Config;
@@ -487,15 +488,5 @@ impl Subsystems<'_> {
 
     fn proposer(&self) -> Arc<dyn Propose> {
         Arc::clone(&self.backend) as Arc<dyn Propose>
-    }
-}
-
-/// Runs `task` once the hold is released, or never if the hold is dropped first.
-pub(super) async fn run_when_released(
-    mut release: watch::Receiver<bool>,
-    task: impl Future<Output = ()>,
-) {
-    if release.wait_for(|go| *go).await.is_ok() {
-        task.await;
     }
 }

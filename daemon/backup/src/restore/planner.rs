@@ -169,7 +169,7 @@ async fn choose(
         repository,
         request.database,
         request.backup,
-        &request.target,
+        request.target.unix_ms(),
     );
     let selected = Box::pin(selecting).await?;
     let mut listed = survey(repository, selected.database).await?;

@@ -10,7 +10,6 @@ use cluster_core::model::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::format::names;
-use crate::restore::Target;
 use crate::storage::identity;
 use crate::storage::usability::survey;
 use crate::{Error, Repository};
@@ -200,7 +199,7 @@ pub async fn select(
     repository: &Repository,
     named: Option<u64>,
     backup: Option<&str>,
-    target: &Target,
+    target_unix_ms: Option<i64>,
 ) -> Result<Selected, Error> {
     let current = match named {
         Some(database) => Some(database),
@@ -211,10 +210,8 @@ pub async fn select(
     };
     let succession = Succession::of(repository, current).await?;
     let replaced = succession.replaced_by(current);
-    let switch = match target {
-        Target::Time(at) if !replaced.is_empty() => succession.switch_after(at.as_millisecond()),
-        _ => None,
-    };
+    let time = target_unix_ms.filter(|_| !replaced.is_empty());
+    let switch = time.and_then(|at| succession.switch_after(at));
     let mut database = current;
     if let Some(id) = backup {
         for old in &replaced {

@@ -34,7 +34,7 @@ pub async fn choose(
         repository,
         only_database,
         backup_id,
-        target,
+        target.unix_ms(),
     ))
     .await?;
     let listed = survey(repository, selected.database).await?;

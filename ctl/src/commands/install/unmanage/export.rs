@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::commands::install::host::config::PostgresTable;
 use crate::commands::install::host::{files, process};
-use crate::commands::member::local::daemon::DaemonConfig;
+use crate::commands::local_daemon::DaemonConfig;
 use crate::exit::CliError;
 
 /// The unit for a server that had none before.

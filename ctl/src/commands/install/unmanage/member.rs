@@ -18,7 +18,7 @@ use crate::commands::install::host::config::Effective;
 use crate::commands::install::host::{config_path, files, refused, systemd};
 use crate::commands::install::init::{UNFINISHED, adopt};
 use crate::commands::install::patroni::Migration;
-use crate::commands::member::local::daemon::DaemonConfig;
+use crate::commands::local_daemon::DaemonConfig;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 
@@ -175,10 +175,8 @@ async fn terminate(socket: &Path, timeout: Duration) -> Result<(), CliError> {
         return Err(CliError::new(ExitKind::Failed, text));
     }
     kill(Pid::from_raw(pid), Signal::SIGTERM).map_err(CliError::unexpected)?;
-    // Unlike the process's directory, this link is gone as soon as it is a zombie.
-    let link = format!("/proc/{pid}/cwd");
     let poll = async || {
-        Ok(if Path::new(&link).exists() {
+        Ok(if cluster_host::process::is_alive(pid) {
             Progress::Stale
         } else {
             Progress::Done(())

@@ -1,6 +1,5 @@
 //! `local`: commands for the member on this host. Used by packages and the systemd units.
 
-pub(crate) mod daemon;
 pub mod logs;
 pub mod probe;
 mod relocate;
@@ -15,8 +14,6 @@ use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
 use crate::output::{Paint, Report};
-
-pub(crate) use daemon::own_client;
 
 /// Time allowed for stopping PostgreSQL, in addition to the switchover.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
@@ -42,7 +39,7 @@ pub async fn run(global: &Global, local: &Local) -> Result<(), CliError> {
         eprintln!("{reason}");
         return Ok(());
     }
-    let clients = daemon::clients(global, local.config.as_deref())?;
+    let clients = crate::commands::local_daemon::clients(global, local.config.as_deref())?;
     if let LocalCommand::Leave(Leave { unit: None, .. }) = command {
         confirm::require_terminal(global.yes, "local leave")?;
         if !global.yes {

@@ -54,6 +54,14 @@ impl fmt::Display for Target {
 }
 
 impl Target {
+    /// The time in Unix milliseconds, if the target is one.
+    pub fn unix_ms(&self) -> Option<i64> {
+        match self {
+            Target::Time(at) => Some(at.as_millisecond()),
+            _ => None,
+        }
+    }
+
     /// False if the manifest alone shows that the backup ended after this target.
     pub(crate) fn may_follow(&self, backup: &Manifest) -> bool {
         match self {

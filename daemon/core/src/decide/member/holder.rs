@@ -6,11 +6,12 @@ use crate::change::Command;
 use crate::model::cluster::postgres::{Primary, Standby};
 use crate::model::cluster::view::MemberView;
 use crate::model::operations::request::Step;
+use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::{Cause, Epoch, EpochState, PostgresStatus, RequestId, RequestKind};
 
 use super::storage::{cannot_write, excuses_silence};
-use super::{Action, MemberVerdict, UNRESPONSIVE_LIMIT, act, idle, kill_leftovers};
+use super::{Action, MemberVerdict, UNRESPONSIVE_LIMIT, UpgradeStep, act, idle, kill_leftovers};
 use super::{lower_parameters, seal};
 use crate::decide::reason::Reason;
 
@@ -224,8 +225,13 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
     if !primary.is_open {
         return act(Action::Open { epoch }, Reason::AdmitClients(epoch));
     }
-    if let Some(verdict) = super::upgrade::stop(view, epoch) {
-        return verdict;
+    if view
+        .state
+        .upgrade_in(UpgradeStage::Stopping)
+        .is_some_and(|it| it.spec.epoch == epoch)
+    {
+        let step = UpgradeStep::Stop { epoch };
+        return act(Action::Upgrade(step), Reason::UpgradeStep(step.name()));
     }
     if let Some(verdict) = lower_parameters::stop(view, epoch_state, primary) {
         return verdict;

@@ -6,7 +6,7 @@
 use crate::change::command::UpgradeCommand;
 use crate::model::cluster::view::{MemberView, PreRestoreData};
 use crate::model::operations::upgrade::{Conversion, ConversionState, Upgrade, UpgradeStage};
-use crate::model::{Epoch, Phase, PostgresStatus, RequestId};
+use crate::model::{Phase, PostgresStatus, RequestId};
 
 use super::action::UpgradeStep;
 use super::{Action, MemberVerdict, act, holder, idle, quarantine, seal};
@@ -24,12 +24,6 @@ fn submit(command: UpgradeCommand, id: &RequestId) -> MemberVerdict {
 
 fn wait(upgrade: &Upgrade) -> MemberVerdict {
     idle(Reason::UpgradeWaits(upgrade.stage.into(), Vec::new()))
-}
-
-/// The shutdown of the primary of `epoch`, if the upgrade waits for it.
-pub(super) fn stop(view: &MemberView, epoch: Epoch) -> Option<MemberVerdict> {
-    let upgrade = view.state.upgrade_in(UpgradeStage::Stopping)?;
-    (upgrade.spec.epoch == epoch).then(|| step(UpgradeStep::Stop { epoch }))
 }
 
 /// The member's next step. It precedes any other use of the data directory.

@@ -15,9 +15,9 @@ use clusterd_guard::privileges::{self, Account};
 use nix::unistd::{Uid, User};
 use serde_json::json;
 
-use super::daemon::{CONFIG, DaemonConfig};
 use crate::cli::Format;
 use crate::cli::logs::Logs;
+use crate::commands::local_daemon::{CONFIG, DaemonConfig};
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Report, write_chunk};
 use file::LogFile;

@@ -15,7 +15,6 @@ use cluster_proto::v1;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use toml::Value;
 
-use super::daemon::{CONFIG, DaemonConfig};
 use crate::cli::Global;
 use crate::cli::relocate::Move;
 use crate::client::Client;
@@ -23,6 +22,7 @@ use crate::client::config::Published;
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::quorum::best_member;
 use crate::commands::install::host::{config, process, refused, usage};
+use crate::commands::local_daemon::{CONFIG, DaemonConfig};
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 use edit::Document;

@@ -20,14 +20,14 @@ use crate::client::config::{ClientConfig, Published, Tls, read, read_token};
 use crate::exit::{CliError, ExitKind};
 
 // These defaults must match those of clusterd.
-pub(super) const CONFIG: &str = "/etc/clusterd/clusterd.toml";
+pub(crate) const CONFIG: &str = "/etc/clusterd/clusterd.toml";
 const STATE_DIR: &str = "/var/lib/clusterd";
 const SOCKET: &str = "admin.sock";
 const LISTEN: &str = "0.0.0.0:8009";
 
 /// Returns clients for the daemon, to be tried in order. `config` is the path given by the
 /// operator.
-pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Client>, CliError> {
+pub(crate) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Client>, CliError> {
     let by_endpoint = || {
         Ok(vec![Client::direct(
             ClientConfig::load(global)?.local(global),
@@ -112,11 +112,11 @@ impl DaemonConfig {
     }
 
     /// The directory of the daemon's own state.
-    pub(super) fn state_dir(&self) -> &Path {
+    pub(crate) fn state_dir(&self) -> &Path {
         Path::new(self.text(&["state_dir"]).unwrap_or(STATE_DIR))
     }
 
-    pub(super) fn socket(&self) -> PathBuf {
+    pub(crate) fn socket(&self) -> PathBuf {
         self.state_dir().join(SOCKET)
     }
 
@@ -124,12 +124,12 @@ impl DaemonConfig {
         keys.iter().try_fold(&self.0, |table, key| table.get(*key))
     }
 
-    pub(super) fn text(&self, keys: &[&str]) -> Option<&str> {
+    pub(crate) fn text(&self, keys: &[&str]) -> Option<&str> {
         self.get(keys)?.as_str()
     }
 
     /// The address that the other members use, and that the certificate is therefore valid for.
-    pub(super) fn peer(&self) -> Option<Address> {
+    pub(crate) fn peer(&self) -> Option<Address> {
         let listed = || {
             let mut members = self.get(&["members"])?.as_array()?.iter();
             let own = members.find(|member| member.get("name") == self.get(&["name"]))?;
