@@ -22,6 +22,9 @@ pub const SOCKET_UNIT: &str = "clusterd-endpoint.socket";
 const SOCKET: &str = "/run/clusterd-endpoint.sock";
 /// Below the timeout for validating settings.
 const TIMEOUT: Duration = Duration::from_secs(9);
+/// The first start also disables the distribution's service, which is slow on a busy host. Shorter
+/// than the unit's `RuntimeMaxSec`.
+const START_TIMEOUT: Duration = Duration::from_secs(28);
 
 /// The configuration of keepalived.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,13 +73,17 @@ impl Request {
             socket.read_to_end(&mut reply).await?;
             io::Result::Ok(serde_json::from_slice(&reply)?)
         };
-        match tokio::time::timeout(TIMEOUT, exchange).await {
+        let limit = match self {
+            Request::Run { .. } => START_TIMEOUT,
+            Request::Check { .. } | Request::Stop => TIMEOUT,
+        };
+        match tokio::time::timeout(limit, exchange).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => Err(format!(
                 "could not call {SOCKET_UNIT} ({error}); the endpoint needs Matriarch's systemd units, \
                  so run `systemctl start {SOCKET_UNIT}`"
             )),
-            Err(_elapsed) => Err(format!("{SOCKET_UNIT} did not answer within {TIMEOUT:?}")),
+            Err(_elapsed) => Err(format!("{SOCKET_UNIT} did not answer within {limit:?}")),
         }
     }
 }

@@ -33,8 +33,13 @@ rm -f clusterd-foreign-start.conf clusterd-imported.json
 if [ "$3" = primary ]; then rm -f standby.signal; else touch standby.signal; fi
 sync .
 "#;
-const DROP_SLOTS: &str = r"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
-  WHERE slot_name LIKE 'clusterd\_%' AND slot_type = 'physical'";
+/// A standby that is still a member may be streaming, and reconnects after it is terminated.
+const DROP_SLOTS: &str = r"DO $$ DECLARE slot record; BEGIN FOR attempt IN 1..200 LOOP
+  SELECT * INTO slot FROM pg_replication_slots WHERE slot_name LIKE 'clusterd\_%' AND slot_type = 'physical';
+  IF NOT FOUND THEN RETURN; END IF;
+  BEGIN PERFORM pg_drop_replication_slot(slot.slot_name);
+  EXCEPTION WHEN object_in_use THEN PERFORM pg_terminate_backend(slot.active_pid), pg_sleep(0.02); END;
+END LOOP; RAISE 'replication slot % stays in use', slot.slot_name; END $$";
 
 fn patroni(plan: &Plan) -> Option<&Service> {
     match plan.successor()? {
