@@ -198,8 +198,15 @@ fn ask(
 
 async fn undo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
     let upgrade = latest(context, change).await?;
-    if REVERTED.contains(&&*upgrade.stage) {
+    if upgrade.stage == "undone" {
         return context.write(&report(Some(&upgrade)));
+    }
+    if REVERTED.contains(&&*upgrade.stage) {
+        let text = format!(
+            "there is nothing to undo: the cluster runs PostgreSQL {}",
+            upgrade.from
+        );
+        return Err(CliError::new(ExitKind::Refused, text));
     }
     send_undo(context, &upgrade, change, true).await?;
     let effect = match upgrade.switched_unix_ms.map(format_timestamp) {

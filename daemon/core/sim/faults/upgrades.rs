@@ -2,9 +2,11 @@
 //!
 //! `SIM_SEED` runs and traces one schedule. `SIM_SEEDS` sets how many run.
 
+use cluster_core::change::Command;
 use cluster_core::change::command::UpgradeCommand;
 use cluster_core::decide::leader::upgrade::{cannot_undo, plan};
 use cluster_core::model::operations::upgrade::UpgradeStage::{self, *};
+use cluster_core::model::{BackupOutcome, RunKind};
 
 use crate::faults::generator::FaultGenerator;
 use crate::faults::mutant::Mutant;
@@ -50,6 +52,15 @@ impl World {
     }
 
     fn begin_upgrade(&mut self, copies: bool) {
+        // An upgrade schedules a backup, which no simulated member takes.
+        if let Some(run) = self.log.newest().open_run(RunKind::Backup).cloned() {
+            let why = "it is not simulated".to_owned();
+            self.operator(Command::EndBackup {
+                run: run.index,
+                member: run.backup_member,
+                outcome: BackupOutcome::Failed { why },
+            });
+        }
         let (id, to) = (self.new_request(), self.major() + 1);
         if let Some(Ok(spec)) = self.query_leader(|view| plan(view, to, copies, String::new())) {
             self.operator(UpgradeCommand::Begin(spec).of(&id));

@@ -143,7 +143,8 @@ impl Postgres {
                 .await
                 .map_err(|error| {
                     refusal(format!(
-                        "the schema of database \"{database}\" cannot be restored: {error}"
+                        "the schema of database \"{database}\" cannot be restored: {error}; change \
+                         the object, or install the latest minor release of the new version"
                     ))
                 })?;
         }

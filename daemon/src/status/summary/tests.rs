@@ -49,6 +49,20 @@ fn assert_verdict(status: &v1::Status, verdict: &str, codes: &[&str]) -> v1::Sum
 }
 
 #[test]
+fn a_dissolved_cluster_has_no_remedy_but_to_leave() {
+    let mut status = cluster(&[check("n1", "daemon", Failed)]);
+    status.pause = Some(v1::PauseStatus {
+        last_primary: "n1".to_owned(),
+        ..Default::default()
+    });
+    let problems = summarize(&status).problems;
+    assert!(
+        matches!(&problems[..], [only] if only.remedy.contains("unmanage --standby")),
+        "{problems:?}"
+    );
+}
+
+#[test]
 fn a_configured_limit_is_only_a_warning() {
     let status = cluster(&[check("", "quorum", Passed), check("", "failover", Warning)]);
     let summary = assert_verdict(&status, "healthy", &[]);

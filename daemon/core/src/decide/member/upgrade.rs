@@ -30,6 +30,16 @@ fn wait(upgrade: &Upgrade) -> MemberVerdict {
 pub(super) fn member_step(view: &MemberView) -> Option<MemberVerdict> {
     let upgrade = view.state.upgrades.latest.as_ref()?;
     let conversion = view.durable.conversion.as_ref();
+    // After a restart of every member, the applied state can be older than the durable record.
+    let has_begun =
+        |it: &Conversion| it.upgrade == upgrade.id && it.state != ConversionState::Prepared;
+    let is_early = matches!(
+        upgrade.stage,
+        UpgradeStage::Checking | UpgradeStage::Stopping
+    );
+    if is_early && conversion.is_some_and(has_begun) {
+        return Some(idle(Reason::NotCurrent));
+    }
     if let Some(held) = quarantine::unreleased(view) {
         if held.phase == Phase::Revoked {
             return Some(holder::release_revoked(view, held))
@@ -129,9 +139,11 @@ fn convert(view: &MemberView, upgrade: &Upgrade) -> Option<MemberVerdict> {
             let starts = verdict.action == Action::StartSealed;
             Some(if starts { wait(upgrade) } else { verdict })
         }
-        UpgradeStage::Converting if is_source && is_holder => Some(step(UpgradeStep::Convert)),
+        UpgradeStage::Converting if is_source && is_holder && view.durable.conversion.is_some() => {
+            Some(step(UpgradeStep::Convert))
+        }
         UpgradeStage::Converting if is_source => {
-            let why = format!("the data directory of {} was replaced", view.me);
+            let why = format!("{} no longer has the directories to convert", view.me);
             Some(submit(UpgradeCommand::Fail(why), &upgrade.id))
         }
         UpgradeStage::Converting | UpgradeStage::Relinking if is_relinked && is_holder => {
