@@ -101,7 +101,7 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     ensure!(is_possible, "refused: {output}");
     let (_, output) = cluster.members[0].run_daemon(&["--take-over", "--dry-run"])?;
     for word in [
-        "if it is on a member's host, run clusterd --take-over there first",
+        "if it is on a member's host, take it over too",
         "slot `old_slot` is kept",
     ] {
         ensure!(output.contains(word), "nothing about {word:?}: {output}");
