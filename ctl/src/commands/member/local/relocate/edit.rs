@@ -39,7 +39,7 @@ impl Document {
         self.values != self.original
     }
 
-    /// Replaces the file, with the same owner and mode. If it has to be laid out anew and loses a
+    /// Replaces the file, with the same owner and mode. If it has to be reformatted and loses a
     /// comment, the old text is kept as `FILE.old`.
     pub fn write(&self) -> Result<(), CliError> {
         let text = self.in_place().unwrap_or_else(|| {
