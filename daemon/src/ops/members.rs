@@ -1,6 +1,7 @@
 //! Adds, removes and replaces members. Each operation returns a description for the operator.
 
 use cluster_core::change::Command;
+use cluster_core::change::conflicts::{Start, obstacle};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{MemberKind, MemberName};
 
@@ -72,10 +73,14 @@ pub(crate) async fn remove(
         .iter()
         .any(|facts| *facts.name == member && facts.is_fresh)
     {
-        return Err(OpError::Refused(format!(
-            "{member} is still running; stop it on its host first (`clusterctl local leave`, \
-             then `systemctl disable --now clusterd clusterd-guard`)"
-        )));
+        // The operator should not stop a member whose removal would then be refused.
+        let open = obstacle(&local_status.state, Start::MemberRemoval, Some(&member));
+        return Err(OpError::Refused(open.unwrap_or_else(|| {
+            format!(
+                "{member} is still running; stop it on its host first (`clusterctl local leave`, \
+                 then `systemctl disable --now clusterd clusterd-guard`)"
+            )
+        })));
     }
     let voters = all.len().saturating_sub(1);
     let text = format!(

@@ -145,19 +145,25 @@ pub fn obstacle_among(
         None => false,
     };
     let open = open.into_iter().find(prevents)?;
+    let is_repeated = open.kind.as_str() == <&str>::from(starting);
+    Some(describe_obstacle(&open, is_repeated))
+}
+
+/// Describes an operation that prevents another, with the remedy.
+pub fn describe_obstacle(open: &Operation, is_same_kind: bool) -> String {
     let mut text = match open.kind {
         OperationKind::Pause => "the cluster is paused".to_owned(),
         OperationKind::Schedule => format!("the {} is scheduled", open.description),
         _ => format!("the {} is in progress", open.description),
     };
-    if open.kind.as_str() == <&str>::from(starting) {
+    if is_same_kind {
         text += ", and only one can run at a time";
     }
     text += &format!("; {}", open.next_step);
     if open.can_cancel {
         text += &format!(", or run `clusterctl cancel {}`", open.id);
     }
-    Some(text)
+    text
 }
 
 /// Checks that `command` starts nothing that conflicts with an open operation.

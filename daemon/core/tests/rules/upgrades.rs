@@ -198,3 +198,17 @@ fn a_slow_start_is_not_undone_without_the_old_data() {
     }
     assert_eq!(stage_after(&fixture, 120), Some(UpgradeStage::Starting));
 }
+
+#[test]
+fn a_refusal_names_the_open_upgrade_or_its_undo() {
+    let mut state = upgrade_in(UpgradeStage::Stopping).state;
+    for (stage, text) in [
+        (UpgradeStage::Unconfirmed, "`clusterctl upgrade confirm`"),
+        (UpgradeStage::Undoing, "the undo of the upgrade"),
+    ] {
+        state.upgrades.latest.as_mut().expect("an upgrade").stage = stage;
+        let (member, by) = (name("a"), String::new());
+        let refusal = commit(&mut state, Command::Dissolve { member, by }).expect_err("a refusal");
+        assert!(refusal.to_string().contains(text), "{refusal}");
+    }
+}

@@ -3,6 +3,7 @@
 pub(crate) mod runner;
 
 use cluster_core::change::command::UpgradeCommand;
+use cluster_core::change::conflicts::describe_obstacle;
 use cluster_core::decide::explain::jobs::missing_protection;
 use cluster_core::decide::leader::upgrade::{cannot_undo, plan};
 use cluster_core::model::RequestId;
@@ -22,11 +23,7 @@ pub(crate) async fn begin(
 ) -> Result<RequestId, OpError> {
     let (id, status) = (request_id(id)?, cluster.local_status());
     if let Some(open) = status.state.open_upgrade() {
-        let text = format!(
-            "the {} is in progress; {}",
-            open.description, open.next_step
-        );
-        return Err(OpError::Refused(text));
+        return Err(OpError::Refused(describe_obstacle(&open, true)));
     }
     let spec = status.with_view(now, |view| plan(view, to, copies, by));
     let command = UpgradeCommand::Begin(spec.map_err(OpError::Refused)?);

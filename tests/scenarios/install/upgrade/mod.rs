@@ -81,6 +81,8 @@ fn clients_of_the_endpoint_see_no_error_and_the_upgrade_can_be_undone() -> Resul
     // An undo discards what the new version has committed, and nothing else.
     site.ctl("upgrade --to 18")?;
     site.sql("DELETE FROM lines WHERE id % 2 = 0; CHECKPOINT")?;
+    let removal = refusal(&site, "members remove db3")?;
+    ensure!(removal.contains("upgrade confirm"), "{removal}");
     let effect = site.ctl("upgrade undo --dry-run")?;
     ensure!(
         effect.contains("Every transaction committed since"),

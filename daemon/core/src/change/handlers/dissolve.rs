@@ -4,6 +4,7 @@
 //! the last primary is: it applies only to the holder of the latest epoch, and no grant follows it.
 
 use crate::change::command::{Command, Rejected};
+use crate::change::conflicts::describe_obstacle;
 use crate::change::context::{Applied, EntryContext, record_history};
 use crate::model::cluster::state::Pause;
 use crate::model::{ClusterState, EventKind, MemberName};
@@ -20,8 +21,10 @@ pub(in crate::change) fn dissolve(
         Some(epoch) => return refuse(format!("{} is the primary, not {member}", epoch.holder)),
         None => return refuse("the cluster has no primary".to_owned()),
     }
-    let is_restoring = state.restore.as_ref().is_some_and(|it| it.is_open());
-    if is_restoring || state.open_upgrade().is_some() || !state.open_requests().is_empty() {
+    if let Some(open) = state.open_restore().or_else(|| state.open_upgrade()) {
+        return refuse(describe_obstacle(&open, false));
+    }
+    if !state.open_requests().is_empty() {
         return refuse("an operation is in progress; see `clusterctl status`".to_owned());
     }
     if state.site.pairing.is_some() {

@@ -34,7 +34,11 @@ impl ClusterState {
             Checking | Undone | Confirmed | Cancelled | Failed => return None,
         };
         let (spec, kind) = (&upgrade.spec, OperationKind::Upgrade(phase));
-        let text = format!("upgrade from PostgreSQL {} to {}", spec.from, spec.to);
+        let what = match upgrade.stage {
+            Undoing | Reverting => "undo of the upgrade",
+            _ => "upgrade",
+        };
+        let text = format!("{what} from PostgreSQL {} to {}", spec.from, spec.to);
         let operation = Operation::new(kind, &upgrade.id, text, upgrade.stage.into(), next)
             .started(&spec.by, upgrade.at_unix_ms)
             .on([&spec.source])
