@@ -339,6 +339,26 @@ fn the_loss_of_any_member_in_any_stage_loses_nothing() {
     });
 }
 
+/// The next leader has no report of the lost one.
+#[test]
+fn an_upgrade_continues_or_ends_while_the_raft_leader_stays_lost() {
+    for_each_cluster(120, |world, setup, seed| {
+        if setup.databases < 3 {
+            return;
+        }
+        enter_stage(world, seed);
+        let Some(leader) = world.ready_leader() else {
+            return;
+        };
+        world.inject(FaultKind::HostLost(leader));
+        attend(world, LONG_OUTAGE);
+        if world.stage().is_some_and(UpgradeStage::holds_grants) {
+            world.violated("the upgrade keeps the database stopped");
+        }
+        must_converge_alone(world);
+    });
+}
+
 #[test]
 fn other_operations_wait_or_are_refused_in_any_stage() {
     for_each_cluster(240, |world, setup, seed| {

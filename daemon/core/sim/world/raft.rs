@@ -8,6 +8,7 @@
 use std::rc::Rc;
 
 use cluster_core::change::command::COMMAND_VERSION;
+use cluster_core::change::feature;
 use cluster_core::change::{Applied, Command, Rejected, StampedCommand, invariants};
 use cluster_core::model::cluster::callers::{Callers, call_timeout};
 use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes};
@@ -288,6 +289,8 @@ impl World {
     pub fn propose(&mut self, node: usize, command: Command) -> Option<u32> {
         let vote = self.nodes[node].raft.leading?;
         let command = self.mutated_command(node, command)?;
+        let reports = &self.nodes[node].leader_state.reports;
+        feature::check(command.feature_version(), &self.state_of(node), reports).ok()?;
         let entry_id = self.log.new_entry(vote, command);
         self.append_to_leader(node, entry_id);
         self.nodes[node].raft.next_beat = self.now;

@@ -252,6 +252,28 @@ fn schedules_backup_types(settings: &[RecoverySetting]) -> bool {
     })
 }
 
+/// The highest version that every member had to support for the state to be what it is.
+///
+/// A new leader has no report of an unreachable member. Without this proof, the loss of one member
+/// would stop every operation that has begun.
+fn proven_version(state: &ClusterState) -> u32 {
+    let (site, recovery) = (&state.site, state.settings.recovery.changed());
+    let has_networks = site.pairing.iter().any(|it| !it.other_networks.is_empty());
+    let evidence = [
+        (SITES, !site.is_empty()),
+        (DRILLS, !state.drills.is_empty()),
+        (DRILLS, has_networks || configures_drills(&recovery)),
+        (SECURITY, !state.security.is_empty()),
+        (SHARED_BACKUP, configures_repository(&recovery)),
+        (ENDPOINT, state.settings.endpoint.is_some()),
+        (LIFECYCLE, site.other_database.is_some()),
+        (LIFECYCLE, !state.upgrades.is_empty()),
+    ];
+    let proven = evidence.into_iter().filter(|(_, holds)| *holds);
+    let versions = proven.map(|(version, _)| version);
+    versions.chain(site.feature_version).fold(FIRST, u32::max)
+}
+
 /// Checks that every member supports feature version `required`.
 ///
 /// # Errors
@@ -261,37 +283,7 @@ pub fn check(
     state: &ClusterState,
     reports: &BTreeMap<MemberName, ReceivedReport>,
 ) -> Result<(), Rejected> {
-    // Every member supported the first security command, also one that is unreachable now.
-    if required <= SECURITY && !state.security.is_empty() {
-        return Ok(());
-    }
-    // Every member supported the first site command. A disaster must not undo that knowledge by
-    // making a member unreachable.
-    if required <= SITES && !state.site.is_empty() {
-        return Ok(());
-    }
-    // Likewise, a drill must end or be skipped while a member is unreachable.
-    let knows_drills =
-        || !state.drills.is_empty() || configures_drills(&state.settings.recovery.changed());
-    if required == DRILLS && knows_drills() {
-        return Ok(());
-    }
-    // A lost repository must be replaceable while a member is unreachable.
-    if required <= SHARED_BACKUP && configures_repository(&state.settings.recovery.changed()) {
-        return Ok(());
-    }
-    // So must a lost address of the endpoint.
-    if required <= ENDPOINT && state.settings.endpoint.is_some() {
-        return Ok(());
-    }
-    if required == LIFECYCLE && state.site.other_database.is_some() {
-        return Ok(());
-    }
-    if state.site.feature_version >= Some(required) {
-        return Ok(());
-    }
-    let pairing = state.site.pairing.as_ref();
-    if required == DRILLS && pairing.is_some_and(|pairing| !pairing.other_networks.is_empty()) {
+    if required <= proven_version(state) {
         return Ok(());
     }
     let version = |name: &MemberName| reports.get(name)?.report.health.feature_version;
