@@ -46,6 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 "| {size} MB | {ours:.1} s | {bare:.1} s | {:.2} |",
                 ours / bare
             );
+            cluster.finish()?;
         }
     }
     println!("\n{}", benchmarks::machine("three members", Some(TO)));
