@@ -43,11 +43,6 @@ FROM (SELECT) one LEFT JOIN pg_roles g ON g.rolname = 'clusterd_endpoint' \
   LEFT JOIN pg_proc p ON p.pronamespace = n.oid AND p.proname = 'login' \
     AND (SELECT bool_and(rolsuper) FROM pg_roles WHERE oid IN (n.nspowner, p.proowner))";
 
-/// The connections that ordinary roles may use.
-const CONNECTIONS: &str = "\
-SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
-  - coalesce(current_setting('reserved_connections', true)::int, 0)";
-
 const OPEN_TRANSACTIONS: &str = "\
 SELECT pid, usename::text, datname::text, extract(epoch FROM clock_timestamp() - xact_start)::float8 \
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND usename IS NOT NULL \
@@ -158,7 +153,10 @@ impl Roles {
                 .await?;
             tracing::info!(roles = logins.len(), "updated the roles of the endpoint");
         }
-        let connections: i32 = session.query_one(limit, CONNECTIONS, &[]).await?.get(0);
+        let connections: i32 = session
+            .query_one(limit, crate::sql::CONNECTIONS, &[])
+            .await?
+            .get(0);
         Ok(Some((
             session.database().to_owned(),
             connections.max(0).unsigned_abs(),

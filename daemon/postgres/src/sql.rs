@@ -292,3 +292,9 @@ pub(crate) const SWITCHOVER_STATEMENTS: &[&str] = &[
     SLOTS,
     STARTUP_WAIT,
 ];
+
+/// The connection slots that ordinary roles may use, and the number in use.
+pub(crate) const CONNECTIONS: &str = "\
+SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
+  - coalesce(current_setting('reserved_connections', true)::int, 0), \
+  (SELECT count(*)::int FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend')";

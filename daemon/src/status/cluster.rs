@@ -6,6 +6,7 @@ use cluster_core::decide::limitations::Limitations;
 use cluster_core::decide::{self, Reason, StandbySyncStatus, SyncStatus};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::operations::open::Operation;
+use cluster_core::model::operations::open::OperationKind;
 use cluster_core::model::text::shortened;
 use cluster_core::model::{
     ChangeKind, MemberKind, MemberName, PostgresStatus, RequestKind, RunKind,
@@ -36,7 +37,14 @@ pub fn build(
     let confirming = local_status.with_view(now, decide::sync_status);
     let lease_left = lease_left(local_status, lease, &all);
     let evaluated = objectives::evaluate(local_status, now, wall_clock());
-    let open = local_status.with_view(now, |view| view.operations());
+    let mut open = local_status.with_view(now, |view| view.operations());
+    if let Some(why) = local_status.with_view(now, decide::leader::rolling_restart::delay)
+        && let Some(restart) = open
+            .iter_mut()
+            .find(|it| it.kind == OperationKind::RollingRestart)
+    {
+        restart.next_step = format!("wait, because {why}");
+    }
     let last_change = state.last_change();
     let mut status = v1::Status {
         cluster: identity

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cluster_tests::cluster::member::signal;
 use cluster_tests::wait::holds_for;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
+use nix::sys::signal::Signal;
 
 use super::{Session, exhaust_connections, wait_status};
 
@@ -64,5 +66,25 @@ fn a_catalog_lock_causes_no_failover_and_prevents_none() -> Result<()> {
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.sql(new, "CREATE TABLE t ()")?;
+    cluster.finish()
+}
+
+/// The daemon's sessions are already open, and keep working in both cases.
+#[test]
+fn a_primary_that_admits_no_new_connection_is_reported_and_replaced_if_it_hangs() -> Result<()> {
+    let builder = ClusterBuilder::new("no-connections").mode("sync");
+    let cluster = builder.setting("parameters.max_connections = 15").start()?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
+    let opened = std::iter::from_fn(|| Session::open(&cluster, old, "postgres").ok());
+    let sessions: Vec<Session> = opened.collect();
+    wait_status(&cluster, "refuses new connections", true)?;
+    drop(sessions);
+    wait_status(&cluster, "refuses new connections", false)?;
+    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == old);
+
+    signal(cluster.members[old].postmaster_pid()?, Signal::SIGSTOP)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    cluster.sql(new, "CREATE TABLE t ()")?;
+    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -2,6 +2,7 @@
 
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
+use cluster_core::decide::leader::rolling_restart;
 use cluster_core::decide::leader::rolling_restart::restart_pending;
 use cluster_core::model::cluster::parameters::{
     ParameterRefusal, PendingRestart, PendingRestartReport, RefusedParameter,
@@ -182,6 +183,9 @@ fn waits_for_all_reports_and_another_synchronous_standby() {
     set_pending(&mut fixture, "c", &[]);
     fixture.silent("c");
     assert!(fixture.passes(), "c is unreachable");
+    let delay = |fixture: &Fixture| fixture.with_view(&[], rolling_restart::delay);
+    assert_eq!(delay(&fixture).as_deref(), Some("c is unreachable"));
+    assert_eq!(delay(&waiting()), None);
     let mut fixture = waiting();
     fixture.settings(cluster_core::model::settings::Mode::Sync, 2, 1, &[]);
     // With `k` = 2 and two standbys, waiting for a replacement would not help.

@@ -14,7 +14,7 @@ use cluster_host::installation::VERSION_FILE;
 use tokio::time::{Instant, timeout};
 
 use crate::session::Session;
-use crate::{Error, Sessions, Volumes, durable_file, lock, sql};
+use crate::{Error, Sessions, Volumes, durable_file, limits, lock, sql};
 
 /// The volumes that one probe writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,6 +147,15 @@ impl Sessions {
             *lock(&self.commits) = None;
         }
         committed.map(|_| begin.elapsed())
+    }
+
+    /// The number of client connections, if they leave no slot for an ordinary role.
+    pub async fn exhausting_connections(&self) -> Result<Option<i32>, Error> {
+        let session = self.shared().await?;
+        let row = session.query_one(limits::OBSERVE, sql::CONNECTIONS, &[]);
+        let row = row.await?;
+        let (available, used): (i32, i32) = (row.get(0), row.get(1));
+        Ok((used >= available).then_some(used))
     }
 
     /// The session of the commit probe, if it is open and in a suitable database.

@@ -102,6 +102,21 @@ pub(crate) fn is_frozen(pid: i32) -> bool {
     matches!(state(pid), Some('T' | 't'))
 }
 
+/// If the process is frozen or waits to write to a full pipe or socket: its number of context
+/// switches, which grows whenever it runs. A wait for the disk does not count.
+pub(crate) fn blocked_at(pid: i32) -> Option<u64> {
+    const WRITES: [&str; 3] = ["pipe_write", "pipe_wait", "sock_alloc_send"];
+    let is_blocked = match state(pid)? {
+        'T' | 't' => true,
+        'S' => {
+            let function = Process::new(pid).ok()?.wchan().ok()?;
+            WRITES.iter().any(|name| function.contains(name))
+        }
+        _ => false,
+    };
+    is_blocked.then(|| status(pid)?.voluntary_ctxt_switches)?
+}
+
 /// Sends a signal. A process that has exited meanwhile needs none.
 pub(crate) fn signal(pid: i32, signal: Signal) {
     let _ = kill(Pid::from_raw(pid), signal);
@@ -235,6 +250,24 @@ mod tests {
         ] {
             assert!(!is_auxiliary(title, "startup"), "{title}");
         }
+    }
+
+    #[test]
+    fn a_writer_to_a_full_pipe_is_blocked_and_a_sleeper_is_not() {
+        let blocks = |program: &str| {
+            let mut command = std::process::Command::new(program);
+            let command = command.arg("60").stdout(std::process::Stdio::piped());
+            let mut child = command.spawn().unwrap();
+            let pid = child.id().cast_signed();
+            while state(pid) != Some('S') {
+                std::thread::yield_now();
+            }
+            let is_blocked = (0..1000).any(|_| blocked_at(pid).is_some());
+            child.kill().unwrap();
+            child.wait().unwrap();
+            is_blocked
+        };
+        assert_eq!(["yes", "sleep"].map(blocks), [true, false]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use self::without_sql::Evidence;
 use crate::datadir::state::DataDirKind;
+use crate::server::processes;
 use crate::supervisor::ServerProcess;
 use crate::{Error, Postgres, limits, lock, sql};
 
@@ -28,6 +29,8 @@ const FILES_LIMIT: Duration = Duration::from_secs(1);
 
 /// A standby that keeps up with its primary replays the rest of its WAL within this time.
 const SLOW_REPLAY: Duration = Duration::from_millis(500);
+/// How long the postmaster may be blocked without running at all. A tracer stops it for less.
+const BLOCKED_LIMIT: Duration = Duration::from_secs(1);
 
 /// State carried from one observation to the next.
 #[derive(Default)]
@@ -62,6 +65,8 @@ pub(crate) struct Observer {
     replaying: Option<(i32, Instant)>,
     /// The postmaster PID and replay position after which the files contain no record.
     last_record: Option<(i32, Lsn)>,
+    /// The PID and context switches of a blocked postmaster, and since when they are unchanged.
+    blocked: Option<((i32, u64), Instant)>,
     /// For observations without SQL.
     evidence: Evidence,
 }
@@ -178,6 +183,11 @@ impl Postgres {
         pid: i32,
     ) -> Result<PostgresStatus, Error> {
         let limit = limits::OBSERVE;
+        // Open sessions keep working while a blocked postmaster accepts no connection.
+        let blocked = processes::blocked_at(pid).map(|switches| (pid, switches));
+        if unchanged_for(&mut observer.blocked, blocked) >= Some(BLOCKED_LIMIT) {
+            return Err(Error::SqlTimedOut { limit });
+        }
         let mut answer = timeout(limit, self.query_server(observer, pid)).await;
         if matches!(&answer, Ok(Err(error)) if error.is_disconnect()) {
             self.sessions().close_shared().await;

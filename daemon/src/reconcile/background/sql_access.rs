@@ -1,9 +1,10 @@
-//! Probes that use SQL: a local commit on the primary, and the check `sql-access`.
+//! Probes that use SQL: a local commit on the primary, and the checks `sql-access` and
+//! `connection-slots`.
 
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::check::{CONNECTION_SLOTS, CheckResult};
 use cluster_host::clock::millis;
 use cluster_postgres::Error;
 
@@ -14,6 +15,8 @@ use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER};
 
 /// How long a commit is waited for after the previous one timed out.
 const SLOW_COMMIT_LIMIT: Duration = Duration::from_secs(60);
+
+const CONNECTIONS_INTERVAL: Duration = Duration::from_secs(5);
 
 const SQL_ACCESS: &str = "sql-access";
 const ON_PRIMARY: &str =
@@ -106,16 +109,42 @@ impl BackgroundTasks {
         self.findings.lock().probes.commit = ProbeHistory::default();
     }
 
+    /// The daemon's own sessions stay open, so they do not notice that new ones are refused.
+    pub(super) async fn check_connection_slots(self) {
+        let mut tick = interval(CONNECTIONS_INTERVAL);
+        loop {
+            tick.tick().await;
+            if !self.can_run_sql() {
+                self.findings.forget_check(CONNECTION_SLOTS);
+                continue;
+            }
+            // `sql-access` reports an error.
+            if let Ok(used) = self.postgres.sessions().exhausting_connections().await {
+                let result = used.map(|used| {
+                    CheckResult::failed(
+                        format!("{used} connections leave no slot for an ordinary role"),
+                        "end idle sessions, use the endpoint, or raise `parameters.max_connections`",
+                    )
+                });
+                self.findings.set_check(CONNECTION_SLOTS, result);
+            }
+        }
+    }
+
+    fn can_run_sql(&self) -> bool {
+        let is_up = matches!(
+            *self.postgres_status.borrow(),
+            PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
+        );
+        is_up && self.postgres.sql_refusal().is_none()
+    }
+
     /// Keeps the daemon's session in a suitable database, and finishes work that had to wait for SQL.
     pub(super) async fn maintain_session(self) {
         let mut tick = interval(PROBE_INTERVAL);
         loop {
             tick.tick().await;
-            let is_up = matches!(
-                *self.postgres_status.borrow(),
-                PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
-            );
-            if !is_up || self.postgres.sql_refusal().is_some() {
+            if !self.can_run_sql() {
                 continue;
             }
             if let Err(error) = self.postgres.review_databases().await {

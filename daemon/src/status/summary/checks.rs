@@ -1,9 +1,9 @@
 //! Problems from the readiness checks, and faults of members that no check covers.
 
 use cluster_core::model::cluster::check::{
-    ADDRESS_CHANGED, CALLBACK_FAILED, DATA_INTEGRITY, DATA_VOLUME, MEMBER_LINKS, OUTDATED_ADDRESS,
-    PROMOTABLE, REPLAY_BACKLOG, REPLICATION_CAPACITY, SITE_LINK, SLOT_UNUSABLE, STATE_VOLUME,
-    SUBSCRIPTION_DURABILITY, TABLE_STATISTICS, UNMANAGED_SLOTS, is_advisory,
+    ADDRESS_CHANGED, CALLBACK_FAILED, CONNECTION_SLOTS, DATA_INTEGRITY, DATA_VOLUME, MEMBER_LINKS,
+    OUTDATED_ADDRESS, PROMOTABLE, REPLAY_BACKLOG, REPLICATION_CAPACITY, SITE_LINK, SLOT_UNUSABLE,
+    STATE_VOLUME, SUBSCRIPTION_DURABILITY, TABLE_STATISTICS, UNMANAGED_SLOTS, is_advisory,
 };
 use cluster_core::model::cluster::host::{DATABASE_DEPENDENCIES, HOST_DIFFERENCES};
 use cluster_proto::v1;
@@ -65,6 +65,7 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
         ADDRESS_CHANGED => format!("The address of {member} has changed"),
         PROMOTABLE => format!("{member} is not ready to be promoted"),
         CALLBACK_FAILED => format!("A callback failed on {member}"),
+        CONNECTION_SLOTS => format!("{member} refuses new connections"),
         "daemon" | "postgres" if in_maintenance => format!("{member} is down for maintenance"),
         "daemon" => format!("{member} is unreachable"),
         "postgres" => format!("PostgreSQL on {member} is not ready"),

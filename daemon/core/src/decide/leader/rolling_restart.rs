@@ -28,13 +28,20 @@ use crate::decide::sync::selection::{Selection, StandbyFacts, select_quorum};
 /// Parameters that recovery cannot lower reverse the order: the primary is restarted in place to
 /// record them, and the standbys follow.
 pub fn restart_pending(view: &ClusterView) -> Verdict {
-    let open = view.state.open_requests();
-    match open
-        .iter()
-        .find(|request| request.kind == RequestKind::RestartPending)
-    {
-        Some(request) => advance(view, request),
-        None => Verdict::Pass,
+    open_request(view).map_or(Verdict::Pass, |request| advance(view, request))
+}
+
+fn open_request<'a>(view: &ClusterView<'a>) -> Option<&'a Request> {
+    let mut open = view.state.open_requests().into_iter();
+    open.find(|request| request.kind == RequestKind::RestartPending)
+}
+
+/// Why the open rolling restart cannot begin its next step yet.
+pub fn delay(view: &ClusterView) -> Option<String> {
+    let asked = issued_requests(view.state, open_request(view)?);
+    match next(view, &asked) {
+        Err(NotReady::Temporary(why)) if !asked.iter().any(|it| it.is_open()) => Some(why),
+        _ => None,
     }
 }
 

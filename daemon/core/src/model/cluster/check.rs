@@ -107,12 +107,16 @@ pub const REPLAY_BACKLOG: &str = "replay-backlog";
 /// Name of the check that reports tables that a new primary could not analyze.
 pub const TABLE_STATISTICS: &str = "table-statistics";
 
+/// Name of the check that exists while clients use every connection slot that is not reserved.
+pub const CONNECTION_SLOTS: &str = "connection-slots";
+
 /// Whether the named check finds problems that do not impair this cluster. They are warnings that
 /// affect neither its health nor its readiness.
 pub fn is_advisory(name: &str) -> bool {
     [
         CERTIFICATE_CHAIN,
         CERTIFICATE_EXPIRY,
+        CONNECTION_SLOTS,
         DATA_LAYOUT,
         HBA_ORDER,
         PAIRED_ADDRESSES,
