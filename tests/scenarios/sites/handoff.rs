@@ -14,7 +14,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-const GUIDE: &str = include_str!("../../../docs/guides/handoff.md");
+const GUIDE: &str = include_str!("../../../docs/guides/sites.md");
 
 /// Records its arguments, and fails the first time.
 const HOOK: &str = r#"#!/bin/sh
