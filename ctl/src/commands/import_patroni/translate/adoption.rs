@@ -43,7 +43,7 @@ pub(super) fn rest_security(restapi: &mut Source, file: &mut Source) {
             "set security.write_allowlist once all hosts have joined",
         );
     }
-    restapi.skip_rest("changes need TLS and the admin token; see docs/guides/security.md");
+    restapi.skip_rest("changes need TLS and the admin token; see docs/guides/access-control.md");
     file.ignore(&["ctl"]);
 }
 
