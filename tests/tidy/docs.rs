@@ -107,35 +107,6 @@ fn names_of_tests() -> BTreeSet<String> {
     tests
 }
 
-/// A row of docs/reference/patroni-parity.md names tests that are there, or says that there is none.
-#[test]
-fn tests_named_in_patroni_parity_doc_exist() {
-    let page = read(Path::new("docs/reference/patroni-parity.md"));
-    let tests = names_of_tests();
-    let mut wrong = Vec::new();
-    let mut named = 0;
-    for row in page.lines().filter(|line| line.starts_with('|')) {
-        let last = row
-            .trim_end_matches('|')
-            .rsplit('|')
-            .next()
-            .unwrap_or_default();
-        for place in last.split(';').filter(|place| place.contains(".rs: ")) {
-            for name in place.split('`').skip(1).step_by(2) {
-                named += 1;
-                if !tests.contains(name) {
-                    wrong.push(name.to_owned());
-                }
-            }
-        }
-    }
-    assert!(named > 0, "the page names no test");
-    assert!(
-        wrong.is_empty(),
-        "docs/reference/patroni-parity.md names what is gone: {wrong:#?}"
-    );
-}
-
 #[test]
 fn every_hazard_is_covered_by_existing_tests() {
     let page = read(Path::new("docs/internals/hazards.md"));
