@@ -8,8 +8,7 @@ const INTERNAL: [&str; 3] = ["Survivors", "Peer", "Raft"];
 #[test]
 fn grpc_page_is_current() {
     let source = read_directory("proto/clusterd/v1");
-    let (mut services, mut public, mut internal) = (Vec::new(), Vec::new(), Vec::new());
-    let mut service = "";
+    let (mut public, mut internal) = (Vec::new(), Vec::new());
     let mut comment_lines = Vec::new();
     for line in source.lines().map(str::trim) {
         if let Some(text) = line.strip_prefix("//") {
@@ -21,28 +20,20 @@ fn grpc_page_is_current() {
         let (Some(keyword @ ("service" | "rpc")), Some(name)) = (words.next(), words.next()) else {
             continue;
         };
+        // The page refers to these comments for the calls.
         assert!(!comment.is_empty(), "{keyword} {name} has no comment");
-        if keyword == "service" {
-            service = name;
-            services.push(vec![format!("`{name}`"), comment]);
-            continue;
-        }
-        let rpc = format!("`{service}/{name}`");
-        if INTERNAL.contains(&service) {
-            internal.push(vec![rpc, comment]);
-        } else if let Some((purpose, exception)) = comment.split_once(" Requires the admin token") {
-            let token = format!("yes{}", exception.trim_end_matches('.'));
-            public.push(vec![rpc, purpose.to_owned(), token]);
-        } else {
-            public.push(vec![rpc, comment, "no".to_owned()]);
+        let row = vec![format!("`{name}`"), comment];
+        match keyword {
+            "service" if INTERNAL.contains(&name) => internal.push(row),
+            "service" => public.push(row),
+            _ => {}
         }
     }
     assert_generated(
         "grpc.md",
         &[
-            ("services", table("Service | Purpose", services)),
-            ("client calls", table("RPC | Purpose | Token", public)),
-            ("member calls", table("RPC | Purpose", internal)),
+            ("services", table("Service | Purpose", public)),
+            ("member services", table("Service | Purpose", internal)),
         ],
     );
 }

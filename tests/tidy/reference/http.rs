@@ -14,7 +14,6 @@ struct Operation {
     summary: String,
     needs_token: bool,
     inputs: Vec<String>,
-    codes: Vec<String>,
 }
 
 /// Reads the `paths` of `openapi.yaml`, in which the indentation identifies each kind of key.
@@ -40,9 +39,6 @@ fn operations() -> Vec<Operation> {
                 last.inputs
                     .extend(value.split(',').next().map(str::to_owned));
             }
-            // The page explains 401 and 403 once for all routes.
-            (8, "401" | "403", _) => {}
-            (8, _, Some(last)) if key.parse::<u16>().is_ok() => last.codes.push(key.to_owned()),
             (16, _, Some(last)) => last.inputs.push(key.to_owned()),
             _ => {}
         }
@@ -53,9 +49,14 @@ fn operations() -> Vec<Operation> {
 #[test]
 fn http_page_is_current() {
     let (mut checks, mut reads, mut writes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut aliases = Vec::new();
     for operation in operations() {
         if operation.method.is_empty() {
-            checks.push(vec![format!("`{}`", operation.path), operation.summary]);
+            let path = format!("`{}`", operation.path);
+            match operation.summary.strip_prefix("Same as ") {
+                Some(other) => aliases.push((other.to_owned(), path)),
+                None => checks.push(vec![path, operation.summary]),
+            }
             continue;
         }
         let rows = if operation.needs_token {
@@ -67,10 +68,13 @@ fn http_page_is_current() {
             format!("`{} {}`", operation.method, operation.path),
             operation.summary,
             code_list(&operation.inputs),
-            operation.codes.join(", "),
         ]);
     }
-    let header = "Route | Purpose | Input | Status codes";
+    for (other, alias) in aliases {
+        let row = checks.iter_mut().find(|row| row[0].starts_with(&other));
+        row.expect("an alias names a health check")[0] += &format!(", {alias}");
+    }
+    let header = "Route | Purpose | Input";
     assert_generated(
         "http.md",
         &[

@@ -10,9 +10,7 @@ use cluster_core::decide::reason::ALL;
 const HEAD: &str = "\
 # Rules and reasons
 
-This page is generated from the decision core (`daemon/core/src/decide`). Do not edit it. After a change, run:
-
-    UPDATE_DOCS=1 cargo test --test rules rules_page
+<!-- generated from daemon/core/src/decide -->
 
 ";
 
@@ -28,17 +26,14 @@ const REASONS_HEAD: &str = "\
 ## Reasons
 
 Every action and every wait has one of these reasons. The code appears in logs as `reason` and in `clusterctl status`.
-Codes are stable between releases; the descriptions may change. Details such as a member, an epoch or an LSN follow the
-description in parentheses.
+Codes are stable between releases; the descriptions may change.
 
 ";
 
 fn page() -> String {
     let mut page = HEAD.to_owned() + RULES_HEAD;
-    for (rule, number) in RULES.iter().zip(1..) {
-        let _ = writeln!(page, "{number}. `{}`", rule.name);
-    }
-    page.push('\n');
+    let names: Vec<&str> = RULES.iter().map(|rule| rule.name).collect();
+    let _ = writeln!(page, "`{}`\n", names.join("`, `"));
     page.push_str(REASONS_HEAD);
     page.push_str("| code | meaning |\n|---|---|\n");
     for (code, meaning) in ALL.iter() {

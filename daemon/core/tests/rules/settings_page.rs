@@ -11,17 +11,9 @@ use cluster_core::model::settings::value::Value;
 const HEAD: &str = "\
 # Cluster settings
 
-This page is generated from `daemon/core/src/model/settings/table.rs`. Do not edit it. After a change, run:
+<!-- generated from daemon/core/src/model/settings/table.rs -->
 
-    UPDATE_DOCS=1 cargo test --test rules settings_page
-
-Settings are replicated to all members and can be changed at run time. All keys of one command change together, or none
-does. For a member's config file, see [Configuration](configuration.md).
-
-    clusterctl settings show
-    clusterctl settings set mode=strict sync_standbys=2
-    clusterctl settings set --member db3 nofailover=true
-
+Settings apply to the whole cluster, and are [changed](configuration.md#changing-settings) with `clusterctl settings set KEY=VALUE`.
 An empty value (`rpo=`) restores the default, unless the setting requires a value. Where a second name is given in
 parentheses, input accepts both and output uses the second. The field is the key in `settings show -o json` and `-o yaml`,
 where `off` is null.
@@ -29,7 +21,7 @@ where `off` is null.
 | Type | Examples |
 |---|---|
 | boolean | `true`, `on`, `yes`, `1`; `false`, `off`, `no`, `0`; in any letter case |
-| [duration](configuration.md#durations) | `250ms`, `10s`, `5min`, `1h30m`, `7d`. Only `0` needs no unit. |
+| [duration](configuration.md#durations) | `250ms`, `5min`, `7d` |
 | size | `512kB`, `16MB`, `4GB`, in powers of 1024 |
 | schedule | `off`, `every 6h`, `daily 02:00`, `weekly sun 02:00` or cron's `30 2 * * mon-fri`, in UTC |
 ";

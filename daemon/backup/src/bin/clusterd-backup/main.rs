@@ -420,3 +420,6 @@ fn target(flags: &TargetFlags) -> anyhow::Result<Target> {
     let name = flags.name.clone().map(Target::Name);
     Ok(lsn.or(xid).or(name).unwrap_or(Target::Latest))
 }
+
+#[cfg(test)]
+mod reference_tests;
