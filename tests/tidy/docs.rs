@@ -53,6 +53,19 @@ fn relative_links_resolve() {
 }
 
 #[test]
+fn every_page_is_in_the_summary() {
+    let summary = read(Path::new("docs/SUMMARY.md"));
+    let mut listed = links(&summary);
+    listed.push("SUMMARY.md");
+    let files = files();
+    let in_docs = files.iter().filter_map(|it| it.strip_prefix("docs").ok());
+    let pages = in_docs.filter(|it| it.extension().is_some_and(|end| end == "md"));
+    let is_missing = |page: &&Path| !listed.iter().any(|link| Path::new(link) == *page);
+    let missing: Vec<_> = pages.filter(is_missing).collect();
+    assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:#?}");
+}
+
+#[test]
 fn paths_in_the_code_map_exist() {
     let map = read(Path::new("ARCHITECTURE.md"));
     assert!(map.contains("##"), "there is no ARCHITECTURE.md");

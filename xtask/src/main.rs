@@ -4,6 +4,7 @@
 //! a cluster belong in `clusterctl`.
 
 mod apt;
+mod book;
 mod campaign;
 mod dist;
 mod image;
@@ -61,6 +62,8 @@ enum Command {
     Check,
     /// Format the code and apply clippy's fixes.
     Fix,
+    /// Build the manual in `target/book`, and check its links.
+    Book,
     /// Run the simulation on all cores, or trace a single seed.
     #[command(visible_alias = "sim")]
     Simulate(Simulate),
@@ -209,6 +212,7 @@ fn main() -> ExitCode {
         Command::Test(options) => return testing::test(&options),
         Command::Check => return testing::check(),
         Command::Fix => tools::fix(),
+        Command::Book => book::build(),
         Command::Simulate(args) => tools::simulate(&args),
         Command::Bench {
             what: Bench::Applications { arguments },

@@ -76,6 +76,7 @@ fn test_set(options: &Options, phases: &mut Phases) -> Option<Counts> {
     phases.run("ruff", lints::check_python);
     phases.run("eslint", lints::check_javascript);
     phases.run("javac", lints::check_java);
+    phases.run("book", crate::book::build);
     // Also with `--all`, so that it cannot pass where the default set would fail.
     let declared = phases.record(targets::declared())?;
     phases.record(selection::check_default(&tests, &listed, &declared));
@@ -138,6 +139,7 @@ fn install(all: bool, names: &[&str]) -> Result<()> {
         ("install::", Need::Image),
         ("install::addresses::", Need::Debian13Image),
         ("install::endpoint::", Need::Debian13Image),
+        ("install::tutorial::", Need::Debian13Image),
         ("install::upgrade::", Need::Debian13Image),
         ("install::upgrade::faults::", Need::Major(14)),
         ("install::package::lintian", Need::Lintian),
