@@ -21,6 +21,57 @@ pub struct Runbook {
     used: RefCell<BTreeSet<String>>,
 }
 
+/// A command that a page shows after `$ `, and the output below it.
+#[derive(Debug)]
+pub struct Example {
+    /// The command, without the `$ `.
+    pub command: String,
+    shown: Vec<String>,
+}
+
+impl Example {
+    const QUESTION: &str = "Continue? [y/N]";
+    /// Parts of the output that come and go, besides words with a digit.
+    const VARYING: [&str; 2] = ["Raft leader", "replayed all WAL"];
+    const TIME_UNITS: [&str; 3] = ["ms", "s", "min"];
+
+    /// Whether the page shows that the command asks for confirmation.
+    pub fn asks(&self) -> bool {
+        self.shown.iter().any(|line| line.contains(Self::QUESTION))
+    }
+
+    /// Fails unless, for each line that the page shows, a line of `output` has its stable words in
+    /// the same order.
+    pub fn require_output(&self, output: &str) -> Result<()> {
+        let words = |line: &str| -> Vec<String> {
+            let words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+            words
+                .filter(|word| !word.is_empty() && !Self::TIME_UNITS.contains(word))
+                .filter(|word| !word.contains(|c: char| c.is_ascii_digit()))
+                .map(str::to_owned)
+                .collect()
+        };
+        for line in &self.shown {
+            // The answer is typed, not printed.
+            let printed = line.replace("[y/N] y", "[y/N]");
+            let stable = Self::VARYING
+                .iter()
+                .fold(printed, |text, part| text.replace(part, ""));
+            let expected = words(&stable);
+            let matches = |line: &str| {
+                let mut found = words(line).into_iter();
+                expected.iter().all(|word| found.any(|it| it == *word))
+            };
+            ensure!(
+                output.lines().any(matches),
+                "`{}` did not print `{line}`:\n{output}",
+                self.command
+            );
+        }
+        Ok(())
+    }
+}
+
 impl Runbook {
     /// Reads a page. Its path is relative to `docs`.
     pub fn read(page: &str) -> Result<Runbook> {
@@ -93,6 +144,29 @@ impl Runbook {
         let lines: Vec<&str> = lines.take_while(|line| !line.is_empty()).collect();
         ensure!(!lines.is_empty(), "{} has no block `{first}`", self.page);
         Ok(self.substitute(&lines.join("\n")) + "\n")
+    }
+
+    /// The commands of the code blocks, in order. Fails if a block does not begin with `$ `.
+    pub fn examples(&self) -> Result<Vec<Example>> {
+        let mut examples: Vec<Example> = Vec::new();
+        let mut is_output = false;
+        for line in self.text.lines().filter(|line| !line.is_empty()) {
+            ensure!(!line.contains("```"), "{} has a fenced block", self.page);
+            let Some(code) = line.strip_prefix("    ") else {
+                is_output = false;
+                continue;
+            };
+            match (code.strip_prefix("$ "), examples.last_mut()) {
+                (Some(command), _) => examples.push(Example {
+                    command: self.substitute(command),
+                    shown: Vec::new(),
+                }),
+                (None, Some(example)) if is_output => example.shown.push(code.to_owned()),
+                (None, _) => bail!("{}: `{code}` is not marked as a command", self.page),
+            }
+            is_output = true;
+        }
+        Ok(examples)
     }
 
     /// Fails if a `clusterctl` or `clusterd` command of the page was neither executed nor listed in

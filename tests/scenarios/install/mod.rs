@@ -9,5 +9,6 @@ mod package;
 mod patroni;
 mod readme;
 mod sites;
+mod tutorial;
 mod updates;
 mod upgrade;
