@@ -1,17 +1,13 @@
-//! Runs chaos tests across all profiles for a given time and records the results. Each campaign
-//! continues where the previous one stopped.
+//! Runs a chaos test for each profile, with a seed that it has not had yet, and records the results.
 
 mod page;
 mod profiles;
 mod record;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::run::{repository, target_folder};
@@ -22,38 +18,29 @@ use record::Record;
 /// Options of `cargo xtask campaign`.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Keep starting new runs for this many minutes.
-    #[arg(long, default_value_t = 60)]
-    minutes: u64,
     /// Inject faults for this many minutes in each run.
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 8)]
     each: u64,
-    /// Run only the profiles with this many members: 3 or 5.
-    #[arg(long)]
-    members: Option<u8>,
     /// Run only this profile. Repeatable.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = profile_names())]
     only: Vec<String>,
-    /// Set the number of concurrent runs.
-    #[arg(long, default_value_t = 1)]
-    jobs: u64,
     /// Use `cluster-jepsen` and the product binaries from this directory instead of building them.
     #[arg(long, value_name = "FOLDER")]
     programs: Option<PathBuf>,
-    /// Pause this many milliseconds between a writer's rows, to leave CPU time for failovers in
-    /// concurrent runs.
-    #[arg(long, default_value_t = 40)]
-    pause_ms: u64,
 }
 
+fn profile_names() -> Vec<&'static str> {
+    PROFILES.iter().map(|profile| profile.name).collect()
+}
+
+/// The pause between a writer's rows, in milliseconds. It leaves two cores time for a failover.
+const PAUSE_MS: &str = "40";
 /// The binary that performs a run.
 const TOOL: &str = "cluster-jepsen";
 /// The profile whose latest passing run is published as an example.
-const EXAMPLE_PROFILE: &str = "members";
+const EXAMPLE_PROFILE: &str = "sync";
 /// The path of the example report.
 const EXAMPLE_PATH: &str = "target/verification/one-run.html";
-/// The profile that runs only when selected with `--only`.
-const OPT_IN_PROFILE: &str = "soak";
 
 /// The binaries under test.
 struct Build {
@@ -63,96 +50,27 @@ struct Build {
     commit: String,
 }
 
-/// The state shared between jobs.
-struct Shared {
-    record: Record,
-    running: BTreeSet<&'static str>,
-    failed: u64,
-}
-
 /// Runs the campaign.
 ///
 /// # Errors
 /// A run failed.
 pub fn run(options: &Options) -> Result<()> {
-    let is_wanted = |candidate: &&Profile| {
-        options
-            .members
-            .is_none_or(|members| members == candidate.members)
-            && if options.only.is_empty() {
-                candidate.name != OPT_IN_PROFILE
-            } else {
-                options.only.iter().any(|name| name == candidate.name)
-            }
+    let is_wanted = |profile: &&Profile| {
+        options.only.is_empty() || options.only.iter().any(|name| name == profile.name)
     };
-    let chosen: Vec<&'static Profile> = PROFILES.iter().filter(is_wanted).collect();
-    if chosen.is_empty() {
-        let names: Vec<&str> = PROFILES.iter().map(|candidate| candidate.name).collect();
-        bail!(
-            "no profile matches; available profiles: {}",
-            names.join(", ")
-        );
-    }
+    let chosen: Vec<&Profile> = PROFILES.iter().filter(is_wanted).collect();
     let build = match &options.programs {
         Some(folder) => Build::copy(folder)?,
         None => {
-            let arguments: Vec<_> = chosen
-                .iter()
-                .flat_map(|profile| profile.arguments)
-                .collect();
-            tools::build_release(TOOL, &arguments)?;
+            let arguments = chosen.iter().flat_map(|profile| profile.arguments());
+            tools::build_release(TOOL, &Vec::from_iter(arguments))?;
             Build::copy(&target_folder().join("release"))?
         }
     };
-    let shared = Mutex::new(Shared {
-        record: Record::read()?,
-        running: BTreeSet::new(),
-        failed: 0,
-    });
-    let until = Instant::now() + Duration::from_secs(60 * options.minutes);
-    std::thread::scope(|scope| {
-        let job = || work(options, &build, &chosen, &shared, until);
-        let jobs: Vec<_> = (0..options.jobs.max(1)).map(|_| scope.spawn(job)).collect();
-        let mut ended = jobs.into_iter().map(|job| job.join());
-        ended.try_for_each(|result| result.unwrap_or_else(|_| bail!("a job panicked")))
-    })?;
-    let failed = shared
-        .into_inner()
-        .unwrap_or_else(PoisonError::into_inner)
-        .failed;
-    // Regenerate the pages, including any runs that were added to the record manually.
-    Record::read()?.write()?;
-    std::fs::remove_dir_all(&build.programs).context("could not remove the copied binaries")?;
-    ensure!(
-        failed == 0,
-        "{failed} runs failed: see target/verification/campaigns.md"
-    );
-    Ok(())
-}
-
-fn work(
-    options: &Options,
-    build: &Build,
-    chosen: &[&'static Profile],
-    shared: &Mutex<Shared>,
-    until: Instant,
-) -> Result<()> {
-    let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
-    while Instant::now() < until {
-        let (profile, seed) = {
-            let mut shared = lock();
-            let free = chosen
-                .iter()
-                .filter(|candidate| !shared.running.contains(candidate.name));
-            let Some(next) = free.min_by_key(|candidate| shared.record.progress(candidate.name).0)
-            else {
-                return Ok(());
-            };
-            let seed = shared.record.progress(next.name).1 + 1;
-            shared.running.insert(next.name);
-            (*next, seed)
-        };
-        let run = run_one(options, build, profile, seed)?;
+    let (mut record, mut failed) = (Record::read()?, 0);
+    for profile in chosen {
+        let seed = record.last_seed(profile.name) + 1;
+        let run = run_one(options, &build, profile, seed)?;
         let is_good = run["good"] == true;
         println!(
             "{}, seed {seed}: {}; {} faults, {} rows, {} missing, {}",
@@ -163,17 +81,19 @@ fn work(
             run["missing"],
             run["repeat"].as_str().unwrap_or_default()
         );
+        failed += u32::from(!is_good);
+        record.add(run)?;
         if is_good && profile.name == EXAMPLE_PROFILE {
             let example = repository().join(EXAMPLE_PATH);
-            std::fs::create_dir_all(example.with_file_name("")).context(EXAMPLE_PATH)?;
             std::fs::copy(folder(profile, seed).join("report.html"), example)
                 .context("could not copy the example report")?;
         }
-        let mut shared = lock();
-        shared.running.remove(profile.name);
-        shared.failed += u64::from(!is_good);
-        shared.record.add(run)?;
     }
+    std::fs::remove_dir_all(&build.programs).context("could not remove the copied binaries")?;
+    ensure!(
+        failed == 0,
+        "{failed} runs failed: see target/verification/campaigns.md"
+    );
     Ok(())
 }
 
@@ -193,8 +113,8 @@ fn run_one(options: &Options, build: &Build, profile: &Profile, seed: u64) -> Re
     command
         .args(["--seed", &seed.to_string()])
         .args(["--seconds", &seconds.to_string()])
-        .args(["--pause-ms", &options.pause_ms.to_string()])
-        .args(profile.arguments)
+        .args(["--pause-ms", PAUSE_MS])
+        .args(profile.arguments())
         .arg("--folder")
         .arg(&folder);
     let log = std::fs::File::create(folder.join("output.log"))

@@ -5,92 +5,41 @@
 pub struct Profile {
     /// The profile's name.
     pub name: &'static str,
-    /// The number of members, including witnesses.
-    pub members: u8,
-    /// All arguments except the seed, duration and pause.
-    pub arguments: &'static [&'static str],
+    /// All arguments except the seed, duration and pause, separated by spaces.
+    arguments: &'static str,
 }
 
-const fn three(name: &'static str, arguments: &'static [&'static str]) -> Profile {
-    Profile {
-        name,
-        members: 3,
-        arguments,
+impl Profile {
+    /// The arguments for `cargo xtask chaos`.
+    pub fn arguments(&self) -> impl Iterator<Item = &'static str> + use<> {
+        self.arguments.split(' ')
     }
 }
 
-const fn five(name: &'static str, arguments: &'static [&'static str]) -> Profile {
-    Profile {
-        name,
-        members: 5,
-        arguments,
-    }
+const fn profile(name: &'static str, arguments: &'static str) -> Profile {
+    Profile { name, arguments }
 }
 
-/// All profiles. The defaults are mode `sync` and preset `lan`.
+/// Together, these have every fault, workload, mode and preset. The defaults are three members, mode
+/// `sync`, preset `lan` and the menu `all`.
 pub const PROFILES: &[Profile] = &[
-    three("members", &["--menu", "members", "--router"]),
-    three("cuts", &["--menu", "cuts"]),
-    three("splits", &["--menu", "splits"]),
-    three("people", &["--menu", "people", "--router"]),
-    three("copies", &["--menu", "copies"]),
-    three("disks", &["--menu", "disks"]),
-    three("archive", &["--menu", "archive"]),
-    three("store", &["--menu", "store"]),
-    three("clocks", &["--menu", "clocks"]),
-    three("histories", &["--menu", "members", "--workload", "all"]),
-    three("strict", &["--mode", "strict", "--menu", "members"]),
-    three("strict-cuts", &["--mode", "strict", "--menu", "cuts"]),
-    three(
-        "strict-histories",
-        &["--mode", "strict", "--menu", "all", "--workload", "all"],
-    ),
-    three("async", &["--mode", "async", "--menu", "all"]),
-    three(
-        "async-histories",
-        &["--mode", "async", "--menu", "members", "--workload", "all"],
-    ),
-    three("production", &["--production"]),
-    three("production-18", &["--production", "--major", "18"]),
-    three("extended", &["--menu", "extended"]),
-    three("extended-18", &["--menu", "extended", "--major", "18"]),
-    three("host-losses", &["--menu", "host-losses"]),
-    three(
-        "strict-sequences",
-        &["--mode", "strict", "--menu", "sequences"],
-    ),
-    three("fast", &["--preset", "fast", "--menu", "members"]),
-    three("wan", &["--preset", "wan", "--menu", "members"]),
-    three(
+    profile("sync", "--workload all --router"),
+    profile("strict", "--mode strict --workload all"),
+    profile("async", "--mode async --workload all"),
+    profile("disks", "--menu disks"),
+    profile("archive", "--menu archive"),
+    profile("store", "--menu store"),
+    profile("clocks", "--menu clocks"),
+    profile("production", "--production --major 18"),
+    profile("extended", "--menu extended"),
+    profile("sequences", "--mode strict --menu sequences --major 18"),
+    profile("five", "--members 5 --k 2"),
+    profile(
         "witness",
-        &["--members", "2", "--witnesses", "1", "--menu", "members"],
+        "--members 2 --witnesses 1 --preset wan --menu members",
     ),
-    // Run with `--only soak --each 120` to measure resource usage after two hours of failovers.
-    three("soak", &["--menu", "all", "--k", "1"]),
-    five("five", &["--members", "5", "--k", "2", "--menu", "all"]),
-    five(
-        "five-splits",
-        &["--members", "5", "--k", "2", "--menu", "splits"],
-    ),
-    five(
-        "five-strict",
-        &[
-            "--members",
-            "5",
-            "--mode",
-            "strict",
-            "--k",
-            "2",
-            "--menu",
-            "all",
-        ],
-    ),
-    five(
-        "five-async",
-        &["--members", "5", "--mode", "async", "--menu", "all"],
-    ),
-    five(
+    profile(
         "five-witnesses",
-        &["--members", "3", "--witnesses", "2", "--menu", "members"],
+        "--members 3 --witnesses 2 --preset fast --menu members",
     ),
 ];

@@ -1,4 +1,4 @@
-//! The record of all campaign runs, kept in the repository, and the pages generated from it.
+//! The record of all campaign runs, and the pages generated from it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -36,67 +36,48 @@ impl Record {
         Ok(Self { runs })
     }
 
-    /// Rereads the record to include concurrent campaigns, adds a run, and writes the record and
-    /// pages.
-    ///
-    /// # Errors
-    /// A file cannot be read or written.
-    pub fn add(&mut self, run: Value) -> Result<()> {
-        *self = Self::read()?;
-        self.runs.push(run);
-        self.write()
-    }
-
-    /// Writes the record and the pages.
+    /// Adds a run, and writes the record and the pages.
     ///
     /// # Errors
     /// A file cannot be written.
-    pub fn write(&self) -> Result<()> {
+    pub fn add(&mut self, run: Value) -> Result<()> {
+        self.runs.push(run);
         let lines: Vec<String> = self.runs.iter().map(Value::to_string).collect();
         write(RECORD, &(lines.join("\n") + "\n"))?;
         write(PAGE, &self.page())?;
         write(HTML, &page::html(&self.runs))
     }
 
-    /// Returns a profile's total run time in seconds and its highest seed.
-    pub fn progress(&self, profile: &str) -> (u64, u64) {
+    /// The highest seed of a profile, or 0 if it has not run.
+    pub fn last_seed(&self, profile: &str) -> u64 {
         let runs = self.runs.iter().filter(|run| run["profile"] == profile);
-        let number = |run: &Value, key: &str| run[key].as_u64().unwrap_or_default();
-        runs.fold((0, 0), |(seconds, seed), run| {
-            (
-                seconds + number(run, "seconds"),
-                seed.max(number(run, "seed")),
-            )
-        })
+        let seeds = runs.filter_map(|run| run["seed"].as_u64());
+        seeds.max().unwrap_or(0)
     }
 
     fn page(&self) -> String {
         let mut text = String::from(
             "# Campaigns\n\n\
              This page summarizes the runs of `cargo xtask campaign`, which injects faults into real clusters under load.\n\
-             Each run uses the profile with the least run time so far and a new seed, and adds a line to\n\
+             Each run uses a new seed, and adds a line to\n\
              [campaigns.jsonl](campaigns.jsonl). `cargo xtask campaign --only NAME` runs one profile. Each run's report ends\n\
              with the command that reproduces it. For the faults and checks, see jepsen/README.md.\n\
              campaigns.html shows these results with charts, and one-run.html shows one run in full. Both work offline.\n",
         );
-        for members in [3, 5] {
-            let names = PROFILES.iter().filter(|profile| profile.members == members);
-            let names: Vec<&str> = names.map(|profile| profile.name).collect();
-            text += &self.table(members, &names);
-        }
+        text += &self.table();
         text += &self.coverage();
         text += &self.failures();
         text
     }
 
-    fn table(&self, members: u8, names: &[&str]) -> String {
-        let mut text = format!(
-            "\n## {members} members\n\n| profile | runs | minutes | faults | primary changes | acknowledged rows | \
-             missing | two primaries (ms) | longest write outage (s) | result |\n|---|---|---|---|---|---|---|---|---|---|\n"
+    fn table(&self) -> String {
+        let mut text = String::from(
+            "\n| profile | runs | minutes | faults | primary changes | acknowledged rows | \
+             missing | two primaries (ms) | longest write outage (s) | result |\n|---|---|---|---|---|---|---|---|---|---|\n",
         );
         let mut all = Totals::default();
-        for name in names {
-            let runs = self.runs.iter().filter(|run| run["profile"] == *name);
+        for name in PROFILES.iter().map(|profile| profile.name) {
+            let runs = self.runs.iter().filter(|run| run["profile"] == name);
             let sums = runs.fold(Totals::default(), Totals::with);
             if sums.runs > 0 {
                 let _ = writeln!(text, "| `{name}` | {sums} |");
@@ -236,15 +217,15 @@ mod tests {
     #[test]
     fn failed_run_is_counted_and_listed_with_its_command() {
         let run = |good: bool, seed: u64| {
-            json!({"profile": "members", "seed": seed, "seconds": 120, "rows": 5, "good": good,
+            json!({"profile": "sync", "seed": seed, "seconds": 120, "rows": 5, "good": good,
                    "repeat": "cargo xtask chaos --seed 9", "commit": "abc", "why": "set"})
         };
         let record = Record {
             runs: vec![run(true, 8), run(false, 9)],
         };
-        assert_eq!(record.progress("members"), (240, 9));
+        assert_eq!(record.last_seed("sync"), 9);
         let page = record.page();
-        assert!(page.contains("| `members` | 2 | 4 |"), "{page}");
+        assert!(page.contains("| `sync` | 2 | 4 |"), "{page}");
         assert!(page.contains("**1 failed**") && page.contains("--seed 9`, on abc: set"));
     }
 }
