@@ -1,8 +1,7 @@
 //! `cargo xtask bench failover`: runs the trials of `bench roles` on Matriarch alone, with more
 //! faults and configurations, and also watches HAProxy and split-brain.
 //!
-//! Writes its table to `docs/internals/benchmarks.md`. Results are meaningful only for a release
-//! build.
+//! Prints its tables. Results are meaningful only for a release build.
 
 mod idle;
 mod load;
@@ -15,7 +14,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use cluster_tests::measure::benchmarks;
 
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
@@ -47,7 +45,7 @@ pub struct Arguments {
     /// Measure an idle cluster for this many seconds; 0 skips that.
     #[arg(long, default_value_t = 60)]
     idle: u64,
-    /// Measure only the idle cluster, and do not update docs/internals/benchmarks.md.
+    /// Measure only the idle cluster.
     #[arg(long)]
     only_idle: bool,
     /// Compare the idle CPU usage with that of the binaries in this directory.
@@ -68,9 +66,6 @@ pub struct Arguments {
     /// Has no effect: the method never uses huge pages.
     #[arg(long = "no-huge-pages", hide = true)]
     _no_huge_pages: bool,
-    /// Print the table without updating docs/internals/benchmarks.md.
-    #[arg(long)]
-    dry_run: bool,
     /// Keep the logs of the members and servers.
     #[arg(long)]
     keep_logs: bool,
@@ -125,11 +120,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
         return Ok(());
     }
     if arguments.sites {
-        let (heading, section) = sites::measure(&arguments)?;
-        println!("{section}");
-        if !arguments.dry_run {
-            benchmarks::write_section(&heading, &section)?;
-        }
+        println!("{}", sites::measure(&arguments)?);
         return Ok(());
     }
     if arguments.only_idle {
@@ -174,9 +165,6 @@ pub fn run(arguments: Arguments) -> Result<()> {
         all.iter().all(|(_, measured)| measured.failure.is_none()),
         "a round failed"
     );
-    if !arguments.dry_run {
-        report::write(&arguments, &table)?;
-    }
     Ok(())
 }
 

@@ -1,9 +1,8 @@
-//! Formats the failover section of `docs/internals/benchmarks.md`.
+//! Formats the report of `bench failover`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::Result;
 use cluster_tests::measure::benchmarks;
 
 use super::Arguments;
@@ -108,9 +107,4 @@ pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str
         let _ = writeln!(text, "\n{idle}");
     }
     text
-}
-
-/// Replaces the section with the same heading in `docs/internals/benchmarks.md`.
-pub fn write(arguments: &Arguments, table: &str) -> Result<()> {
-    benchmarks::write_section(&heading(arguments), table)
 }

@@ -13,8 +13,8 @@ use super::report::{percentile, spread};
 /// The rows that the writers insert before and after each switchover.
 const WARM_UP_ROWS: usize = 200;
 
-/// Alternates local and site switchovers. Returns the heading and the text of the section.
-pub fn measure(arguments: &Arguments) -> Result<(String, String)> {
+/// Alternates local and site switchovers. Returns the report.
+pub fn measure(arguments: &Arguments) -> Result<String> {
     let (first, second) = (arguments.builder("bench-a"), arguments.builder("bench-b"));
     let mut sites = Sites::paired(first, second)?;
     let (mut local, mut site) = (Vec::new(), Vec::new());
@@ -80,7 +80,7 @@ fn section(
     arguments: &Arguments,
     local: Vec<Duration>,
     site: Vec<Duration>,
-) -> Result<(String, String)> {
+) -> Result<String> {
     let medians = percentile(&site, 50).zip(percentile(&local, 50));
     let (across, within) = medians.context("no round was run")?;
     let heading = format!(
@@ -107,5 +107,5 @@ fn section(
         site = spread(site),
         ratio = across.as_secs_f64() / within.as_secs_f64(),
     );
-    Ok((heading, text))
+    Ok(text)
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use cluster_tests::measure::benchmarks;
 use cluster_tests::measure::chart::{self, Group};
 use cluster_tests::measure::commits::{RECOVERED_PERCENT, median};
-use cluster_tests::measure::timeline::PHASES;
 
 use super::event::Event;
 use super::method::{
@@ -65,9 +64,6 @@ impl Report {
             self.results(),
             "Ratios of the medians:\n".to_owned(),
             self.ratios(),
-            "Matriarch's outage by phase, from the daemons' logs. These are medians, so they need not add up.\n"
-                .to_owned(),
-            self.phases(),
             format!("Machine: {machine}.\n"),
         ];
         parts.join("\n")
@@ -167,26 +163,6 @@ impl Report {
                 let label = format!("{} | {} / {}", event.title(), above.title(), below.title());
                 text.push_str(&row(&label, &cells));
             }
-        }
-        text
-    }
-
-    fn phases(&self) -> String {
-        let titles: Vec<String> = self
-            .events
-            .iter()
-            .map(|event| event.title().to_owned())
-            .collect();
-        let mut text = row("Phase", &titles);
-        text.push_str(&format!("|---|{}\n", "--:|".repeat(titles.len())));
-        for (index, (title, _)) in PHASES.iter().enumerate() {
-            let cell = |event: &Event| {
-                let trials = self.trials_of(System::Matriarch, *event);
-                let lengths = trials.iter().map(|trial| trial.phases[index]);
-                millis(median(lengths.filter(Option::is_some)), NOT_MEASURED)
-            };
-            let cells: Vec<String> = self.events.iter().map(cell).collect();
-            text.push_str(&row(title, &cells));
         }
         text
     }
