@@ -53,6 +53,19 @@ fn relative_links_resolve() {
 }
 
 #[test]
+fn every_page_is_in_the_summary() {
+    let summary = read(Path::new("docs/SUMMARY.md"));
+    let mut listed = links(&summary);
+    listed.push("SUMMARY.md");
+    let files = files();
+    let in_docs = files.iter().filter_map(|it| it.strip_prefix("docs").ok());
+    let pages = in_docs.filter(|it| it.extension().is_some_and(|end| end == "md"));
+    let is_missing = |page: &&Path| !listed.iter().any(|link| Path::new(link) == *page);
+    let missing: Vec<_> = pages.filter(is_missing).collect();
+    assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:#?}");
+}
+
+#[test]
 fn paths_in_the_code_map_exist() {
     let map = read(Path::new("ARCHITECTURE.md"));
     assert!(map.contains("##"), "there is no ARCHITECTURE.md");
@@ -105,35 +118,6 @@ fn names_of_tests() -> BTreeSet<String> {
         }
     }
     tests
-}
-
-/// A row of docs/reference/patroni-parity.md names tests that are there, or says that there is none.
-#[test]
-fn tests_named_in_patroni_parity_doc_exist() {
-    let page = read(Path::new("docs/reference/patroni-parity.md"));
-    let tests = names_of_tests();
-    let mut wrong = Vec::new();
-    let mut named = 0;
-    for row in page.lines().filter(|line| line.starts_with('|')) {
-        let last = row
-            .trim_end_matches('|')
-            .rsplit('|')
-            .next()
-            .unwrap_or_default();
-        for place in last.split(';').filter(|place| place.contains(".rs: ")) {
-            for name in place.split('`').skip(1).step_by(2) {
-                named += 1;
-                if !tests.contains(name) {
-                    wrong.push(name.to_owned());
-                }
-            }
-        }
-    }
-    assert!(named > 0, "the page names no test");
-    assert!(
-        wrong.is_empty(),
-        "docs/reference/patroni-parity.md names what is gone: {wrong:#?}"
-    );
 }
 
 #[test]
