@@ -34,7 +34,10 @@ pub const NATIVE: Image = Image {
     folder: "image",
     release: None,
     installed: "python3-apt",
-    cached: &["--install-recommends postgresql haproxy pgbouncer"],
+    cached: &[
+        "--install-recommends postgresql haproxy pgbouncer",
+        "--no-install-recommends rpm",
+    ],
 };
 
 /// Debian 13, whose PgBouncer the endpoint needs, with the drivers of the test applications.

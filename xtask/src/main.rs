@@ -69,7 +69,7 @@ enum Command {
         #[command(subcommand)]
         what: Bench,
     },
-    /// Build the release tarball and the Debian package in `target/dist`.
+    /// Build the release tarball, the Debian package and the RPM in `target/dist`.
     Dist(dist::Options),
     /// Disable each safety rule in turn and check that a test fails.
     Mutants(mutants::Options),

@@ -35,6 +35,8 @@ pub enum Need {
     RecentPatroni,
     /// Tools that build the Debian package.
     Packaging,
+    /// Tools that build the RPM.
+    Rpmbuild,
     /// The linter for Debian packages, which needs more than a hundred others.
     Lintian,
     /// The system image of the installation tests.
@@ -84,6 +86,7 @@ impl Need {
                 ("ansible-lint", "ansible-lint"),
             ],
             Need::Packaging => &[("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")],
+            Need::Rpmbuild => &[("rpmbuild", "rpm"), ("strip", "binutils")],
             Need::Lintian => &[("lintian", "lintian")],
             Need::Shellcheck => &[("shellcheck", "shellcheck")],
             Need::Integrations => &[

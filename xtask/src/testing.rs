@@ -14,6 +14,9 @@ use crate::setup::{self, Need};
 use crate::targets::{self, Test};
 use crate::{dist, image, lints, majors, previous, root, tools};
 
+/// The prefix of the tests that install the RPM.
+const RPM_TESTS: &str = "install::rpm::";
+
 /// Options of `cargo xtask test`.
 #[derive(Args, Default)]
 pub struct Options {
@@ -138,6 +141,8 @@ fn install(all: bool, names: &[&str]) -> Result<()> {
         ("install::", Need::Image),
         ("install::addresses::", Need::Debian13Image),
         ("install::endpoint::", Need::Debian13Image),
+        ("install::package::debian_13", Need::Debian13Image),
+        (RPM_TESTS, Need::Rpmbuild),
         ("install::upgrade::", Need::Debian13Image),
         ("install::upgrade::faults::", Need::Major(14)),
         ("install::package::lintian", Need::Lintian),
@@ -200,6 +205,10 @@ fn run_as_root(
     {
         let package = phases.run("Debian package", dist::test_package);
         command.envs(package.map(|path| (dist::PACKAGE_VARIABLE, path)));
+    }
+    if selected.iter().any(|test| test.name.starts_with(RPM_TESTS)) {
+        let rpms = phases.run("RPM", dist::test_rpms);
+        command.envs(rpms.map(|paths| (dist::RPMS_VARIABLE, paths)));
     }
     for (version, commit) in previous::RELEASES {
         if selected

@@ -1,4 +1,4 @@
-//! The files that both the tarball and the Debian package ship.
+//! The files that the tarball and the packages ship.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,6 +15,12 @@ pub const BINARIES: [&str; 4] = [
     "clusterd-backup",
     "clusterd-guard",
 ];
+
+/// The shell functions of the packages' scripts, in `config`.
+pub const SCRIPTLETS: &str = "scriptlets.sh";
+
+/// The entries of `config` from which the packages are built.
+const PACKAGING: [&str; 3] = ["debian", "rpm", SCRIPTLETS];
 
 const PAGES: [&str; 4] = [
     "README.md",
@@ -77,9 +83,9 @@ impl Contents {
     }
 }
 
-/// The directory with the Debian package's static files.
-pub fn debian_sources() -> PathBuf {
-    repository().join("config/debian")
+/// The directory with the units, the samples and the packages' sources.
+pub fn config_folder() -> PathBuf {
+    repository().join("config")
 }
 
 /// Copies the documentation.
@@ -92,10 +98,11 @@ pub fn copy_docs(to: &Path) -> Result<()> {
 
 /// Copies the units, the samples and the Ansible role.
 pub fn copy_config(to: &Path) -> Result<()> {
-    let config = repository().join("config");
+    let config = config_folder();
     for file in files_below(&config)? {
-        if !file.starts_with(debian_sources()) {
-            copy(&file, &to.join(file.strip_prefix(&config)?), 0o644)?;
+        let name = file.strip_prefix(&config)?;
+        if !PACKAGING.iter().any(|source| name.starts_with(source)) {
+            copy(&file, &to.join(name), 0o644)?;
         }
     }
     Ok(())

@@ -1,16 +1,19 @@
-//! Builds the release: a tarball and a Debian package with the same contents.
+//! Builds the release: a tarball, a Debian package and an RPM with the same contents.
 //!
-//! Both are reproducible for the same tree, compiler and machine: entries are sorted, owned by UID 0
+//! All are reproducible for the same tree, compiler and machine: entries are sorted, owned by UID 0
 //! and dated at the commit time. Uncommitted changes are rejected by default, because the contents
 //! could not be traced to a commit.
 
 mod contents;
 mod debian;
 mod files;
+mod package;
+mod rpm;
 mod tarball;
 #[cfg(test)]
 mod tests;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -18,8 +21,8 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use self::contents::Contents;
-use self::debian::Compression;
 use self::files::{checksum, write};
+use self::package::Compression;
 use crate::run::{capture_stdout, cargo, repository, run, target_folder};
 use crate::setup::{self, Need};
 
@@ -27,6 +30,9 @@ pub use self::debian::check_scripts;
 
 /// Names the package that the installation tests use.
 pub const PACKAGE_VARIABLE: &str = "MATRIARCH_PACKAGE";
+
+/// Names two RPMs for the installation tests, in the syntax of `PATH`.
+pub const RPMS_VARIABLE: &str = "MATRIARCH_RPMS";
 
 /// The Cargo packages that provide the shipped binaries.
 pub const PACKAGES: [&str; 4] = ["clusterd", "clusterd-guard", "clusterctl", "cluster-backup"];
@@ -40,12 +46,12 @@ pub struct Options {
     /// Ship the binaries in this directory instead of building them.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
-    /// Build only the tarball, which needs no Debian tools.
+    /// Build only the tarball, which needs no packaging tools.
     #[arg(long)]
     no_package: bool,
 }
 
-/// Builds the tarball and the package, and prints their paths and checksums.
+/// Builds the tarball and the packages, and prints their paths and checksums.
 ///
 /// # Errors
 /// The tree has uncommitted changes, the build fails, a file cannot be written, or lintian reports
@@ -59,10 +65,10 @@ pub fn make(options: &Options) -> Result<()> {
     if !changes.is_empty() {
         commit += " with changes";
     }
-    let needs = [Need::Packaging, Need::Lintian];
+    let needs = [Need::Packaging, Need::Lintian, Need::Rpmbuild];
     if !options.no_package && needs.iter().any(|need| !need.missing_packages().is_empty()) {
         setup::install(&needs)
-            .context("could not install the Debian tools (--no-package does not need them)")?;
+            .context("could not install the packaging tools (--no-package does not need them)")?;
     }
     let binaries = match &options.binaries {
         Some(binaries) => binaries.clone(),
@@ -75,6 +81,7 @@ pub fn make(options: &Options) -> Result<()> {
         let package = debian::make(&contents, Compression::Xz)?;
         debian::lint(&package)?;
         publish(&package)?;
+        publish(&rpm::Stage::new(&contents)?.pack(1, Compression::Xz)?)?;
     }
     Ok(())
 }
@@ -84,10 +91,23 @@ pub fn make(options: &Options) -> Result<()> {
 /// # Errors
 /// The binaries are not built, or a Debian tool fails.
 pub fn test_package() -> Result<PathBuf> {
+    debian::make(&test_contents()?, Compression::Fast)
+}
+
+/// Packages the debug binaries as an RPM and as its successor, for [`RPMS_VARIABLE`].
+///
+/// # Errors
+/// The binaries are not built, or rpmbuild fails.
+pub fn test_rpms() -> Result<OsString> {
+    let contents = test_contents()?;
+    let stage = rpm::Stage::new(&contents)?;
+    let pack = |release| stage.pack(release, Compression::Fast);
+    Ok(std::env::join_paths([pack(1)?, pack(2)?])?)
+}
+
+fn test_contents() -> Result<Contents> {
     let binaries = target_folder().join("debug");
-    let folder = target_folder().join("package");
-    let contents = Contents::prepare(&binaries, &folder, commit_time()?)?;
-    debian::make(&contents, Compression::Fast)
+    Contents::prepare(&binaries, &target_folder().join("package"), commit_time()?)
 }
 
 /// Writes the file's checksum beside it, and prints its path and the checksum.
