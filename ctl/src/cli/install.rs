@@ -19,7 +19,7 @@ pub struct HostArgs {
     /// Use the PostgreSQL binaries in this directory (default: detected)
     #[arg(long, value_name = "DIR")]
     pub bin_dir: Option<PathBuf>,
-    /// Use this data directory (default: /var/lib/postgresql/MAJOR/main)
+    /// Use this data directory (default: /var/lib/postgresql/MAJOR/main, on RHEL /var/lib/pgsql/MAJOR/data)
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Show what would be done, and change nothing

@@ -12,6 +12,7 @@ use clusterd_guard::privileges::Account;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 use super::keepalived;
+use crate::commands::install::host::layout::Layout;
 use crate::commands::install::host::systemd::{self, POOLER, VIP, systemctl};
 use crate::commands::install::host::{files, pgbouncer, process, refused};
 use crate::exit::{CliError, ExitKind};
@@ -87,9 +88,10 @@ fn check(vip: Option<IpAddr>) -> Result<(), CliError> {
 
 fn check_vip(vip: IpAddr) -> Result<(), CliError> {
     if process::finish(process::command("keepalived").arg("--version")).is_err() {
-        return Err(refused(
-            "a VIP requires keepalived, which is not installed (`apt-get install keepalived`)",
-        ));
+        return Err(refused(format!(
+            "a VIP requires keepalived, which is not installed (`{}`)",
+            Layout::of_host().install("keepalived")
+        )));
     }
     let interfaces = services::interfaces().map_err(CliError::unexpected)?;
     keepalived::interface(&interfaces, vip).map(drop)

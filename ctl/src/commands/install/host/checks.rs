@@ -6,7 +6,8 @@ use std::path::Path;
 use super::config::{Effective, PostgresTable};
 use super::postgres::is_same;
 use super::server::Server;
-use super::{debian, files, refused, systemd};
+use super::unused::is_unused_default;
+use super::{files, refused, systemd};
 use crate::exit::CliError;
 
 /// Checks the state directory, the daemon's ports, and what the units may access.
@@ -52,18 +53,19 @@ pub fn check_host(config: &Effective, binary_dir: &Path) -> Result<(), CliError>
     Ok(())
 }
 
-/// Returns Debian's unused clusters, after checking that the data directory and the port are free
+/// Returns the unused clusters, after checking that the data directory and the port are free
 /// without them.
 pub fn unused_clusters(postgres: Option<&PostgresTable>) -> Result<Vec<Server>, CliError> {
     let clusters = Server::debian_clusters()?.into_iter();
-    let (unused, used): (Vec<Server>, Vec<Server>) = clusters.partition(debian::is_unused_default);
+    let (mut unused, used): (Vec<Server>, Vec<Server>) = clusters.partition(is_unused_default);
     let Some(postgres) = postgres else {
         return Ok(unused);
     };
-    let has_port = |server: &Server| {
-        let debian = server.debian.as_ref();
-        debian.is_some_and(|debian| debian.port == postgres.port)
-    };
+    let has_port = |server: &Server| server.port() == Some(postgres.port);
+    let is_vacated = |server: &Server| is_same(&server.data_dir, &postgres.data_dir);
+    // Only an operator creates the others, so they stay unless they are in the way.
+    let others = Server::all()?.into_iter().filter(|it| it.debian.is_none());
+    unused.extend(others.filter(|it| (is_vacated(it) || has_port(it)) && is_unused_default(it)));
     for server in &used {
         let Some(cluster) = &server.debian else {
             continue;
@@ -86,11 +88,11 @@ pub fn unused_clusters(postgres: Option<&PostgresTable>) -> Result<Vec<Server>, 
             )));
         }
     }
-    let is_vacated = |server: &Server| is_same(&server.data_dir, &postgres.data_dir);
     if !unused.iter().any(is_vacated) && !files::is_empty(&postgres.data_dir)? {
         return Err(refused(format!(
-            "{} is not empty. Move it away or choose another --data-dir. To keep a database in \
-             it, run `clusterctl init --adopt` here and join the other hosts to this one",
+            "{} is not empty. Stop any server in it and move it away, or choose another \
+             --data-dir. To keep a database in it, run `clusterctl init --adopt` here and join \
+             the other hosts to this one",
             postgres.data_dir.display()
         )));
     }

@@ -5,9 +5,10 @@
 
 mod checks;
 pub mod config;
-pub mod debian;
+mod debian;
 mod failures;
 pub mod files;
+pub mod layout;
 pub mod network;
 pub mod pgbouncer;
 pub mod postgres;
@@ -15,6 +16,7 @@ pub mod process;
 pub mod server;
 pub mod sizing;
 pub mod systemd;
+pub mod unused;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -41,7 +43,6 @@ use config::{Candidate, Effective, PostgresTable};
 pub use config::{Database, Existing, Member, Peer, Secrets};
 pub use network::{address, endpoint, member_name};
 pub use postgres::Postgres;
-use server::Server;
 
 /// The port of the gRPC API.
 pub const GRPC_PORT: u16 = 8009;
@@ -145,11 +146,10 @@ impl Host {
     pub fn check(&self, member: &Member) -> Result<(), CliError> {
         let config = self.check_except_data(member)?;
         check_port(&config.listen.http)?;
-        let unused = checks::unused_clusters(config.postgres.as_ref())?;
         if self.dry_run {
-            self.retire(&unused)?;
+            return unused::make_room(self, config.postgres.as_ref());
         }
-        Ok(())
+        checks::unused_clusters(config.postgres.as_ref()).map(drop)
     }
 
     /// Like [`Host::check`], for a data directory that will be adopted, and without the HTTP port,
@@ -224,7 +224,7 @@ impl Host {
         }
         // Later, a server in the data directory is the member's own.
         if !config.has_started() {
-            self.retire(&checks::unused_clusters(config.postgres.as_ref())?)?;
+            unused::make_room(self, config.postgres.as_ref())?;
         }
         self.install_services(config)?;
         let units: &[&str] = if existing.is_witness {
@@ -382,18 +382,6 @@ impl Host {
         }
         let what = format!("write {}", path.display());
         self.step(&what, || files::write(path, text, 0o644))
-    }
-
-    fn retire(&self, unused: &[Server]) -> Result<(), CliError> {
-        for server in unused {
-            let what = format!(
-                "stop Debian's unused cluster {}/main and rename {} to main.unused",
-                server.major,
-                server.data_dir.display()
-            );
-            self.step(&what, || debian::retire(server))?;
-        }
-        Ok(())
     }
 
     /// The guard starts before the daemon and identifies the data directory by its parent.

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
+use super::layout::Layout;
 use super::{files, process, refused, systemd};
 use crate::exit::CliError;
 
@@ -14,8 +15,12 @@ const STOCK_CONFIG: &str = "/etc/pgbouncer/pgbouncer.ini";
 /// Fails with a remedy unless a recent PgBouncer is installed.
 pub fn check_version() -> Result<(), CliError> {
     let needed = MIN_VERSION.map(|part| part.to_string()).join(".");
-    let remedy = "Debian 13 has it (`apt-get install pgbouncer`), and so does the PostgreSQL project's \
-                  repository for other systems";
+    let layout = Layout::of_host();
+    let source = match layout {
+        Layout::Debian => "Debian 13 and the PostgreSQL project's repository have it",
+        Layout::RedHat => "the PostgreSQL project's repository has it",
+    };
+    let remedy = format!("{source} (`{}`)", layout.install("pgbouncer"));
     let found = match process::run(process::command("pgbouncer").arg("--version")) {
         Ok(output) => match version(&output) {
             Some(version) if version[..] >= MIN_VERSION[..] => return Ok(()),

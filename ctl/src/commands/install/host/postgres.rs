@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_host::installation::{self, OLDEST_MAJOR, parse_major};
 
+use super::layout::Layout;
 use super::{files, process, refused, usage};
 use crate::cli::install::HostArgs;
 use crate::exit::CliError;
@@ -38,7 +39,7 @@ impl Postgres {
         }
         let data_dir = match &args.data_dir {
             Some(given) => absolute(given)?,
-            None => PathBuf::from(format!("/var/lib/postgresql/{found}/main")),
+            None => Layout::of_host().data_dir(found),
         };
         Ok(Postgres {
             bin_dir,
@@ -99,15 +100,15 @@ fn choose(installed: Vec<(u32, PathBuf)>, wanted: Option<u32>) -> Result<(u32, P
     let version = wanted.or_else(|| installed.iter().map(|(major, _)| *major).max());
     let mut installed = installed.into_iter();
     let found = installed.find(|(major, _)| Some(*major) == version);
-    found.ok_or_else(|| match wanted {
-        Some(major) => refused(format!(
-            "PostgreSQL {major} is not installed; install postgresql-{major} (Debian) or \
-             postgresql{major}-server (RPM), or pass --bin-dir"
-        )),
-        None => refused(
-            "the PostgreSQL server is not installed; install postgresql (Debian) or \
-             postgresqlMAJOR-server (RPM), or pass --bin-dir",
-        ),
+    found.ok_or_else(|| {
+        let server = match wanted {
+            Some(major) => format!("PostgreSQL {major}"),
+            None => "the PostgreSQL server".to_owned(),
+        };
+        refused(format!(
+            "{server} is not installed; run `{}`, or pass --bin-dir",
+            Layout::of_host().install_server(wanted)
+        ))
     })
 }
 
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(choose(installed(), None).unwrap().1, Path::new("/b"));
         assert_eq!(choose(installed(), Some(15)).unwrap().1, Path::new("/c"));
         let error = choose(installed(), Some(16)).unwrap_err();
-        assert!(error.message.contains("postgresql-16"), "{error}");
+        assert!(error.message.contains("PostgreSQL 16 is not"), "{error}");
         assert!(choose(Vec::new(), None).is_err());
     }
 }

@@ -8,6 +8,7 @@ use cluster_host::installation::{self, VERSION_FILE, parse_major};
 use cluster_host::pid_file::{PID_FILE, PidFile};
 use cluster_host::user;
 
+use super::layout::Layout;
 use super::postgres::is_same;
 use super::{files, process, refused, systemd};
 use crate::exit::CliError;
@@ -111,10 +112,11 @@ impl Server {
     pub fn all() -> Result<Vec<Server>, CliError> {
         let mut found = Server::debian_clusters()?;
         found.retain(|server| server.data_dir.join(VERSION_FILE).is_file());
-        let mut paths = vec![PathBuf::from("/var/lib/pgsql/data")];
-        for (root, name) in [("/var/lib/pgsql", "data"), ("/var/lib/postgresql", "main")] {
-            let versions = files::list(Path::new(root))?;
-            paths.extend(versions.iter().map(|version| version.join(name)));
+        // RHEL's own packages have one version, and no directory for it.
+        let mut paths = vec![Layout::RedHat.home().join(Layout::RedHat.data_name())];
+        for layout in Layout::ALL {
+            let versions = files::list(layout.home())?;
+            paths.extend(versions.iter().map(|it| it.join(layout.data_name())));
         }
         for path in paths {
             if !found.iter().any(|known| is_same(&known.data_dir, &path)) {
@@ -142,6 +144,14 @@ impl Server {
     pub fn postmaster(&self) -> Result<Option<PidFile>, CliError> {
         PidFile::of_running(&self.data_dir)
             .map_err(|cause| files::error("read", &self.data_dir.join(PID_FILE), cause))
+    }
+
+    /// The port that Debian has configured, or else the one on which the server listens now.
+    pub fn port(&self) -> Option<u16> {
+        match &self.debian {
+            Some(debian) => Some(debian.port),
+            None => Some(self.postmaster().ok()??.port),
+        }
     }
 
     /// Runs SQL as the superuser.
@@ -178,16 +188,7 @@ impl Server {
                 self.major, debian.name
             )));
         }
-        let versioned = format!("postgresql-{}.service", self.major);
-        for unit in [versioned.as_str(), "postgresql.service"] {
-            let environment = systemd::property(unit, "Environment")?;
-            let words = environment.split_whitespace();
-            let mut paths = words.filter_map(|word| word.strip_prefix("PGDATA="));
-            if paths.any(|path| is_same(Path::new(path), &self.data_dir)) {
-                return Ok(Some(unit.to_owned()));
-            }
-        }
-        Ok(None)
+        unit_with_data_dir(&self.data_dir, Some(self.major))
     }
 
     /// Performs a fast shutdown, unless the server is already stopped.
@@ -246,6 +247,20 @@ impl DebianCluster {
         let mut words = text.lines().filter_map(|line| line.split('#').next());
         !words.any(|word| ["manual", "disabled"].contains(&word.trim()))
     }
+}
+
+/// The service of PGDG's or RHEL's package, if its `PGDATA` is `data_dir`.
+pub fn unit_with_data_dir(data_dir: &Path, major: Option<u32>) -> Result<Option<String>, CliError> {
+    let versioned = major.map(|major| format!("postgresql-{major}.service"));
+    for unit in versioned.into_iter().chain(["postgresql.service".into()]) {
+        let environment = systemd::property(&unit, "Environment")?;
+        let words = environment.split_whitespace();
+        let mut paths = words.filter_map(|word| word.strip_prefix("PGDATA="));
+        if paths.any(|path| is_same(Path::new(path), data_dir)) {
+            return Ok(Some(unit));
+        }
+    }
+    Ok(None)
 }
 
 fn file_name(path: &Path) -> String {

@@ -11,8 +11,8 @@ use crate::commands::install::host::config::{Candidate, Effective};
 use crate::commands::install::host::postgres::{absolute, is_same};
 use crate::commands::install::host::server::Server;
 use crate::commands::install::host::{
-    Database, Host, Member, Postgres, Secrets, check_port, debian, files, process, refused,
-    systemd, usage,
+    Database, Host, Member, Postgres, Secrets, check_port, files, process, refused, systemd,
+    unused, usage,
 };
 use crate::commands::install::patroni::{Migration, Patroni};
 use crate::exit::{CliError, ExitKind};
@@ -36,7 +36,7 @@ pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
         Some(path) => Server::at(&absolute(path)?)?.into_iter().collect(),
         None => Server::all()?,
     };
-    found.retain(|server| !debian::is_unused_default(server));
+    found.retain(|server| !unused::is_unused_default(server));
     if found.len() > 1 {
         let paths = found.iter().map(|it| it.data_dir.display().to_string());
         return Err(usage(format!(
