@@ -42,6 +42,22 @@ pub fn bin_dir(major: u32) -> String {
     format!("/srv/shared/postgresql-{major}/bin")
 }
 
+/// Copies a major version to the shared directory, and returns a script that lets a host run it.
+pub(super) fn share(machines: &Machines, major: u32) -> Result<String> {
+    let prefix = postgres_bin(Some(major))?.join("..").canonicalize()?;
+    let mut copy = Command::new("cp");
+    copy.arg("-a")
+        .arg(&prefix)
+        .arg(machines.shared().join(format!("postgresql-{major}")));
+    Host::run(copy)?;
+    // These builds find their time zones under the prefix of their installation.
+    let parent = prefix.parent().context("no parent")?.display();
+    Ok(format!(
+        "mkdir -p {parent}; ln -s /srv/shared/postgresql-{major} {}",
+        prefix.display()
+    ))
+}
+
 impl UpgradeSite {
     /// Forms a cluster of version `from` on hosts that also have version `to`.
     pub fn start(from: u32, to: u32) -> Result<UpgradeSite> {
@@ -52,18 +68,7 @@ impl UpgradeSite {
              shared_preload_libraries = \"pg_stat_statements\"\\n' >/etc/clusterd/clusterd.toml.d/local.toml"
         );
         for major in [from, to] {
-            let prefix = postgres_bin(Some(major))?.join("..").canonicalize()?;
-            let mut copy = Command::new("cp");
-            copy.arg("-a")
-                .arg(&prefix)
-                .arg(machines.shared().join(format!("postgresql-{major}")));
-            Host::run(copy)?;
-            // These builds find their time zones under the prefix of their installation.
-            let (parent, prefix) = (
-                prefix.parent().context("no parent")?.display(),
-                prefix.display(),
-            );
-            setup += &format!("; mkdir -p {parent}; ln -s /srv/shared/postgresql-{major} {prefix}");
+            setup += &format!("; {}", share(&machines, major)?);
         }
         let mut members: Vec<Machine> = Vec::new();
         for name in NAMES {

@@ -4,6 +4,7 @@
 pub mod admin;
 mod machine;
 pub mod majors;
+pub mod pgdg;
 pub mod status;
 
 use std::fs;
@@ -54,11 +55,19 @@ pub struct Machines {
 impl Machines {
     /// Creates and boots the hosts. They get the addresses 10.77.0.1, 10.77.0.2 and so on.
     pub fn boot(names: &[&str]) -> Result<Self> {
-        let machines = Self::empty("MATRIARCH_IMAGE")?;
+        Self::empty("MATRIARCH_IMAGE")?.with_hosts(names)
+    }
+
+    /// Like [`Self::boot`], on Debian 13.
+    pub fn boot_debian_13(names: &[&str]) -> Result<Self> {
+        Self::empty("MATRIARCH_IMAGE_13")?.with_hosts(names)
+    }
+
+    fn with_hosts(self, names: &[&str]) -> Result<Self> {
         for name in names {
-            machines.add(name)?;
+            self.add(name)?;
         }
-        Ok(machines)
+        Ok(self)
     }
 
     /// Creates the network, for hosts of the image that `image_variable` names.

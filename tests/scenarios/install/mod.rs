@@ -1,4 +1,4 @@
-//! Installation: the Debian package, `init` and `join`, and the Ansible role.
+//! Installation: the packages, `init` and `join`, and the Ansible role.
 
 mod addresses;
 mod adopt;
@@ -8,6 +8,7 @@ mod health;
 mod package;
 mod patroni;
 mod readme;
+mod rpm;
 mod sites;
 mod updates;
 mod upgrade;

@@ -8,10 +8,11 @@ use cluster_tests::cluster::host::Host;
 use cluster_tests::debian::{self, Machine, Machines, PACKAGE};
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
+const HOSTS: [&str; 3] = ["db1", "db2", "witness"];
 const INSTALL: &str = "DEBIAN_FRONTEND=noninteractive apt-get install --yes";
-const WAIT_HEALTHY: &str = "clusterctl wait --healthy --timeout 2min";
+pub(super) const WAIT_HEALTHY: &str = "clusterctl wait --healthy --timeout 2min";
 const NEWER_PACKAGE: &str = "/srv/shared/newer.deb";
-const SESSION: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+pub(super) const SESSION: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
 
 #[test]
 fn lintian_finds_no_error() -> Result<()> {
@@ -21,11 +22,19 @@ fn lintian_finds_no_error() -> Result<()> {
     Host::run(lintian).map(drop)
 }
 
-// Uses preset `wan`, so that the test checks what the package does, not how fast a busy machine
-// reloads the daemon.
 #[test]
 fn an_upgrade_keeps_sessions_and_a_purge_keeps_data() -> Result<()> {
-    let machines = Machines::boot(&["db1", "db2", "witness"])?;
+    install_upgrade_and_purge(&Machines::boot(&HOSTS)?)
+}
+
+#[test]
+fn debian_13_keeps_sessions_in_an_upgrade_and_data_in_a_purge() -> Result<()> {
+    install_upgrade_and_purge(&Machines::boot_debian_13(&HOSTS)?)
+}
+
+// Uses preset `wan`, so that the test checks what the package does, not how fast a busy machine
+// reloads the daemon.
+fn install_upgrade_and_purge(machines: &Machines) -> Result<()> {
     let (db1, db2) = (machines.get("db1")?, machines.get("db2")?);
     let witness = machines.get("witness")?;
     db1.sh(&format!("{INSTALL} {PACKAGE}"))?;
@@ -52,9 +61,9 @@ fn an_upgrade_keeps_sessions_and_a_purge_keeps_data() -> Result<()> {
     query(&db1, "CREATE TABLE kept AS SELECT 42 AS answer")?;
 
     let session = open_session(&db1)?;
-    build_newer_package(&machines)?;
+    build_newer_package(machines)?;
     for machine in [&witness, &db2, &db1] {
-        upgrade(machine)?;
+        upgrade(machine, &format!("{INSTALL} {NEWER_PACKAGE}"))?;
     }
     ensure!(query(&db1, SESSION)? == session, "the session ended");
     db1.sh("systemctl is-active session.service")?;
@@ -74,7 +83,7 @@ fn an_upgrade_keeps_sessions_and_a_purge_keeps_data() -> Result<()> {
     Ok(())
 }
 
-fn query(machine: &Machine, sql: &str) -> Result<String> {
+pub(super) fn query(machine: &Machine, sql: &str) -> Result<String> {
     let output = machine.sh(&format!("cd /; sudo -u postgres psql -XAtc \"{sql}\""))?;
     Ok(output.trim().to_owned())
 }
@@ -84,7 +93,7 @@ fn property(machine: &Machine, unit: &str, name: &str) -> Result<String> {
     Ok(output.trim().to_owned())
 }
 
-fn require_of_both_units(machine: &Machine, name: &str, expected: &str) -> Result<()> {
+pub(super) fn require_of_both_units(machine: &Machine, name: &str, expected: &str) -> Result<()> {
     for unit in ["clusterd.service", "clusterd-guard.service"] {
         let value = property(machine, unit, name)?;
         ensure!(value == expected, "{name} of {unit} is {value}");
@@ -119,7 +128,7 @@ fn require_manual(machine: &Machine) -> Result<()> {
 }
 
 /// Starts a long query, and returns the PID of its backend.
-fn open_session(machine: &Machine) -> Result<String> {
+pub(super) fn open_session(machine: &Machine) -> Result<String> {
     machine.sh("systemd-run --unit=session --uid=postgres psql -Xc 'SELECT pg_sleep(3600)'")?;
     wait_until("the session is open", WAIT_TIMEOUT, || {
         match query(machine, SESSION) {
@@ -146,9 +155,10 @@ fn build_newer_package(machines: &Machines) -> Result<()> {
     Ok(fs::remove_dir_all(&tree)?)
 }
 
-fn upgrade(machine: &Machine) -> Result<()> {
+/// Runs a command that installs a newer package, and checks that it replaced only the daemon.
+pub(super) fn upgrade(machine: &Machine, command: &str) -> Result<()> {
     let guard = property(machine, "clusterd-guard.service", "MainPID")?;
-    let output = machine.sh(&format!("{INSTALL} {NEWER_PACKAGE} 2>&1"))?;
+    let output = machine.sh(&format!("{command} 2>&1"))?;
     ensure!(output.contains("clusterd runs the new version"), "{output}");
     let daemon = property(machine, "clusterd.service", "MainPID")?;
     let binary = machine.sh(&format!("readlink /proc/{daemon}/exe"))?;
