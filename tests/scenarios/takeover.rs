@@ -150,7 +150,7 @@ fn unmanaged_server_is_untouched_by_normal_start_or_dry_run() -> Result<()> {
         "two CHECKPOINTs just before the shutdown",
         "EMPTIED, now and at every later start of a primary: postgres.public.scratch",
         "Rollback steps",
-        "standby.signal",
+        "`clusterctl unmanage` on the host that is the current primary",
         "This server can be taken over",
     ] {
         ensure!(output.contains(word), "nothing about {word:?}: {output}");

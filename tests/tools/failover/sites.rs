@@ -76,11 +76,7 @@ fn outage(
     Ok(history.outage(from, to))
 }
 
-fn section(
-    arguments: &Arguments,
-    local: Vec<Duration>,
-    site: Vec<Duration>,
-) -> Result<String> {
+fn section(arguments: &Arguments, local: Vec<Duration>, site: Vec<Duration>) -> Result<String> {
     let medians = percentile(&site, 50).zip(percentile(&local, 50));
     let (across, within) = medians.context("no round was run")?;
     let heading = format!(

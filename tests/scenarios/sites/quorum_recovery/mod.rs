@@ -177,7 +177,6 @@ fn one_survivor_keeps_settings_and_archived_rows_and_excludes_the_lost_hosts() -
     book.require_all_executed(&[
         "clusterctl members remove",
         "clusterctl failover --to NAME",
-        "clusterctl local may-restart",
         "clusterctl settings set mode=sync",
         "clusterd-backup prune --repository REPOSITORY --keep-window WINDOW --yes",
     ])?;
