@@ -140,5 +140,7 @@ fn automation_is_rust() {
     let mut scripts: Vec<_> = files().into_iter().filter(is_script).collect();
     // These are not automation: they test the Python drivers.
     scripts.retain(|file| !file.starts_with("tests/harness/applications/programs"));
+    // Part of the packages, whose managers run only shell scripts.
+    scripts.retain(|file| !file.ends_with("config/scriptlets.sh"));
     assert!(scripts.is_empty(), "move to xtask/: {scripts:?}");
 }

@@ -290,7 +290,7 @@ impl World {
         let vote = self.nodes[node].raft.leading?;
         let command = self.mutated_command(node, command)?;
         let reports = &self.nodes[node].leader_state.reports;
-        feature::check(command.feature_version(), &self.state_of(node), reports).ok()?;
+        feature::check(command.feature_version(), self.state_of(node), reports).ok()?;
         let entry_id = self.log.new_entry(vote, command);
         self.append_to_leader(node, entry_id);
         self.nodes[node].raft.next_beat = self.now;

@@ -149,7 +149,7 @@ impl Host {
         if self.dry_run {
             return unused::make_room(self, config.postgres.as_ref());
         }
-        checks::unused_clusters(config.postgres.as_ref()).map(drop)
+        unused::clusters(config.postgres.as_ref()).map(drop)
     }
 
     /// Like [`Host::check`], for a data directory that will be adopted, and without the HTTP port,

@@ -7,8 +7,9 @@ use cluster_host::installation;
 
 use super::config::PostgresTable;
 use super::layout::Layout;
+use super::postgres::is_same;
 use super::server::{Server, unit_with_data_dir};
-use super::{Host, checks, files, process, systemd};
+use super::{Host, checks, files, process, refused, systemd};
 use crate::exit::CliError;
 
 /// PostgreSQL's `FirstNormalObjectId`. Only initdb assigns lower OIDs.
@@ -84,10 +85,59 @@ fn bin_dir(server: &Server) -> PathBuf {
     installation::find(&debian, server.major).unwrap_or(debian)
 }
 
+/// Returns the unused clusters, after checking that the data directory and the port are free
+/// without them.
+pub fn clusters(postgres: Option<&PostgresTable>) -> Result<Vec<Server>, CliError> {
+    let clusters = Server::debian_clusters()?.into_iter();
+    let (mut unused, used): (Vec<Server>, Vec<Server>) = clusters.partition(is_unused_default);
+    let Some(postgres) = postgres else {
+        return Ok(unused);
+    };
+    let has_port = |server: &Server| server.port() == Some(postgres.port);
+    let is_vacated = |server: &Server| is_same(&server.data_dir, &postgres.data_dir);
+    // Only an operator creates the others, so they stay unless they are in the way.
+    let others = Server::all()?.into_iter().filter(|it| it.debian.is_none());
+    unused.extend(others.filter(|it| (is_vacated(it) || has_port(it)) && is_unused_default(it)));
+    for server in &used {
+        let Some(cluster) = &server.debian else {
+            continue;
+        };
+        let name = format!("{} {}", server.major, cluster.name);
+        if is_same(&server.data_dir, &postgres.data_dir) {
+            return Err(refused(format!(
+                "Debian's cluster `{name}` in {} may hold data. To keep the data, run `clusterctl \
+                 init --adopt` here and join the other hosts to this one. To delete it, run \
+                 `pg_dropcluster --stop {name}` and repeat this command",
+                server.data_dir.display()
+            )));
+        }
+        if has_port(server) && cluster.starts_at_boot() {
+            return Err(refused(format!(
+                "Debian's cluster `{name}` also uses port {}. Run `pg_ctlcluster {name} stop` and \
+                 `echo manual > {}/start.conf`, or change its port",
+                postgres.port,
+                cluster.config_dir.display()
+            )));
+        }
+    }
+    if !unused.iter().any(is_vacated) && !files::is_empty(&postgres.data_dir)? {
+        return Err(refused(format!(
+            "{} is not empty. Stop any server in it and move it away, or choose another \
+             --data-dir. To keep a database in it, run `clusterctl init --adopt` here and join \
+             the other hosts to this one",
+            postgres.data_dir.display()
+        )));
+    }
+    if !unused.iter().any(has_port) {
+        checks::check_port(&format!("0.0.0.0:{}", postgres.port))?;
+    }
+    Ok(unused)
+}
+
 /// Retires the unused clusters, and a package's service that would start a second server in the
 /// member's data directory once that is filled.
 pub fn make_room(host: &Host, postgres: Option<&PostgresTable>) -> Result<(), CliError> {
-    for server in checks::unused_clusters(postgres)? {
+    for server in clusters(postgres)? {
         let path = server.data_dir.display();
         let what = format!("stop the unused cluster in {path} and rename it to {path}.unused");
         host.step(&what, || retire(&server))?;
