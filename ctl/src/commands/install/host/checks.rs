@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use super::config::Effective;
-use super::{files, refused, systemd};
+use super::{refused, systemd};
 use crate::exit::CliError;
 
 /// Checks the state directory, the daemon's ports, and what the units may access.
