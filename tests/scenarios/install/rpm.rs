@@ -11,7 +11,7 @@ use super::package::{SESSION, WAIT_HEALTHY, open_session, query, require_of_both
 const DATA_DIR: &str = "/var/lib/pgsql/17/data";
 const TABLE: &str = "CREATE TABLE kept AS SELECT 42 AS answer";
 
-// Both use preset `wan`, so that a busy machine causes no failover.
+// Uses preset `wan`, because a debug build on a busy machine can take over 1.6 s to re-execute.
 #[test]
 fn a_new_cluster_keeps_sessions_in_an_upgrade_and_data_in_a_removal() -> Result<()> {
     let machines = pgdg::machines()?;
@@ -23,6 +23,12 @@ fn a_new_cluster_keeps_sessions_in_an_upgrade_and_data_in_a_removal() -> Result<
     db1.sh("cd /usr/share/doc/matriarch; test -s config/clusterd.toml; test -s docs/install.md")?;
     require_of_both_units(&db1, "ActiveState", "inactive")?;
     require_of_both_units(&db1, "UnitFileState", "disabled")?;
+
+    // The earlier default applies where its directory exists.
+    db3.sh("mkdir -p /var/lib/postgresql/17/main/file")?;
+    let error = refusal(&db3, "clusterctl init --dry-run")?;
+    ensure!(error.contains("postgresql/17/main is not empty"), "{error}");
+    db3.sh("rm -r /var/lib/postgresql")?;
 
     // The package's service is enabled without a database, with an unused one, and not at all.
     db1.sh("systemctl enable postgresql-17; clusterctl init --preset wan")?;
@@ -76,9 +82,9 @@ fn a_database_is_adopted_given_back_and_upgraded() -> Result<()> {
     }
     let error = refusal(&db1, "clusterctl init --yes")?;
     ensure!(error.contains("--adopt"), "{error}");
-    db1.sh("clusterctl init --adopt --preset wan; clusterctl unmanage --yes")?;
+    db1.sh("clusterctl init --adopt; clusterctl unmanage --yes")?;
     assert_eq!(service(&db1)?, "active enabled");
-    db1.sh("clusterctl init --adopt --preset wan")?;
+    db1.sh("clusterctl init --adopt")?;
     assert_eq!(service(&db1)?, "inactive disabled");
 
     let command = format!("clusterctl join {}", ctl(&db1, "invite")?.trim());

@@ -39,6 +39,8 @@ impl Postgres {
         }
         let data_dir = match &args.data_dir {
             Some(given) => absolute(given)?,
+            // Release 0.2.0 used this path everywhere, so a volume may have been prepared there.
+            None if Layout::Debian.home().is_dir() => Layout::Debian.data_dir(found),
             None => Layout::of_host().data_dir(found),
         };
         Ok(Postgres {
