@@ -143,7 +143,7 @@ impl PreVote {
 
     /// Starts no election before `until`.
     pub fn abstain_until(&mut self, until: Instant) {
-        self.abstains_until = Some(until);
+        self.abstains_until = self.abstains_until.max(Some(until));
     }
 
     /// The election state while a quorum responds.

@@ -27,14 +27,17 @@ impl Shared {
 
     /// Why this leader must yield, if it must.
     pub fn reason_to_yield(&self) -> Option<UnreachableFor> {
-        let state = Arc::clone(&self.machine.watch().borrow().state);
-        let holder = state
-            .granted()
-            .and_then(|epoch| state.members.get(&epoch.holder));
-        let (own, holder) = (self.identity.node_id, holder.map(|member| member.node.0));
+        let (own, holder) = (self.identity.node_id, self.holder());
         let (configurations, timeout) = (self.configurations(), self.call_timeout());
         let callers = self.quorum_monitor.callers();
         callers.reason_to_yield(own, &configurations, holder, timeout, boottime())
+    }
+
+    /// Whether this member is the primary, and its own vote does not give a candidate the majority.
+    pub fn prefers_another_leader(&self) -> bool {
+        let configurations = self.configurations();
+        self.holder() == Some(self.identity.node_id)
+            && configurations.iter().all(|voters| voters.len() > 3)
     }
 
     /// A member that is starting, or whose loop is stalled, sends no reports. It probes the leader
@@ -51,6 +54,11 @@ impl Shared {
             let limit = self.times.election_max;
             tokio::spawn(async move { peer.is_reachable(limit).await });
         }
+    }
+
+    fn holder(&self) -> Option<u64> {
+        let state = Arc::clone(&self.machine.watch().borrow().state);
+        Some(state.members.get(&state.granted()?.holder)?.node.0)
     }
 
     fn configurations(&self) -> Vec<BTreeSet<u64>> {

@@ -35,6 +35,7 @@ pub(crate) struct Ticker {
     becoming_ready: Option<(LeaderVote, JoinHandle<()>)>,
     pre_vote: PreVote,
     started: Instant,
+    was_leading: bool,
 }
 
 impl Ticker {
@@ -46,6 +47,7 @@ impl Ticker {
             becoming_ready: None,
             pre_vote: PreVote::default(),
             started: Instant::now(),
+            was_leading: false,
         }
     }
 
@@ -112,6 +114,7 @@ impl Ticker {
         self.check_quorum(leading.is_some(), role.quorum_ack_age, now)
             .await;
         self.yield_if_unreachable(leading.is_some(), now);
+        self.abstain_if_deposed(leading.is_some(), now);
         role.is_silent = self.shared.quorum_monitor.is_suspended();
         role.is_unreachable = self.pre_vote.is_unreachable();
         let is_voter = role.is_voter;
@@ -234,6 +237,16 @@ impl Ticker {
             monitor.suspend(now);
             self.pre_vote
                 .abstain_until(now + self.shared.times.election() * 2);
+        }
+    }
+
+    /// Placement's candidate cannot win its first election among five voters, because the followers
+    /// still trust this leader. The primary would win the next one, as its timers have long expired.
+    fn abstain_if_deposed(&mut self, is_leading: bool, now: Instant) {
+        let was_leading = std::mem::replace(&mut self.was_leading, is_leading);
+        if was_leading && !is_leading && self.shared.prefers_another_leader() {
+            self.pre_vote
+                .abstain_until(now + self.shared.times.election());
         }
     }
 
