@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::clients::writer::clock;
-use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
@@ -38,6 +38,32 @@ fn writes_resume_soon_after_postmaster_is_killed() -> Result<()> {
     cluster.wait_healthy(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
+    cluster.finish()
+}
+
+/// A member applies a backup setting by re-executing its daemon, which would delay the failover.
+#[test]
+fn backup_setting_is_applied_only_after_a_failover() -> Result<()> {
+    const APPLIED: &str = "applying the cluster's backup configuration";
+    let mut cluster = ClusterBuilder::new("setting-failover")
+        .repository()
+        .start()?;
+    let drill = Drill::begin(&cluster)?;
+    cluster.ctl(&["settings", "set", "backup_stream_interval=1s"])?;
+    cluster.members[drill.primary].kill_host()?;
+    drill.wait_takeover(&cluster)?;
+    for survivor in (0..3).filter(|member| *member != drill.primary) {
+        let line = wait_until("the setting is applied", WAIT_TIMEOUT, || {
+            let log = std::fs::read_to_string(cluster.members[survivor].log());
+            let log = log.map_err(|error| error.to_string())?;
+            let line = log.lines().find(|line| line.contains(APPLIED));
+            line.map(str::to_owned).ok_or("not yet".to_owned())
+        })?;
+        ensure!(line.ends_with("epoch=2"), "{line}");
+    }
+    cluster.members[drill.primary].start()?;
+    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    drill.end(&cluster)?;
     cluster.finish()
 }
 

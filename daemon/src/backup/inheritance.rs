@@ -24,6 +24,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCEMENT: Duration = Duration::from_secs(2);
 /// A member that is silent for longer is not merely reloading.
 const SILENCE: Duration = Duration::from_secs(15);
+/// A cluster that has had no primary for longer may need the new configuration to get one.
+const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 /// The delay after a failure, because validating the config files starts processes.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -61,7 +63,7 @@ impl Inheritance {
         // A new host reloads at once, while its clone has only just begun. It can then clone from
         // the repository, and is never promoted without it.
         let mut skips_queue = has_joined;
-        let mut announced = None;
+        let (mut announced, mut had_primary_at) = (None, None);
         loop {
             let status = Arc::clone(&self.status.borrow());
             let wanted = Inherited {
@@ -70,7 +72,15 @@ impl Inheritance {
             };
             let is_outdated = self.sources.setup(&wanted) != running;
 
-            let obstacle = is_outdated.then(|| obstacle(&status)).flatten();
+            let has_primary = status.has_open_primary(status.refreshed_at);
+            had_primary_at = has_primary.then(Instant::now).or(had_primary_at);
+            let obstacle = match had_primary_at {
+                _ if !is_outdated => None,
+                Some(at) if !has_primary && at.elapsed() < FAILOVER_LIMIT => {
+                    Some("a new primary".to_owned())
+                }
+                _ => obstacle(&status),
+            };
             announced =
                 (is_outdated && obstacle.is_none()).then(|| announced.unwrap_or_else(Instant::now));
             self.report(announced.is_some());
