@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::operations::request::Step;
 use cluster_core::model::settings::secrets::is_secret_at;
-use cluster_core::model::{ClusterState, MemberName, RequestId, RequestKind, RequestOutcome};
+use cluster_core::model::{ClusterState, MemberName, PostgresStatus};
+use cluster_core::model::{RequestId, RequestKind, RequestOutcome};
 use cluster_host::error_chain;
 use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
@@ -30,6 +31,8 @@ const STOP_BUDGET: Duration = Duration::from_secs(30);
 const LEAVE_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the new primary may take to admit clients after the switchover has ended.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a former primary may take for crash recovery. A longer one resumes at the next start.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the endpoint's services may take to stop.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for `pg_controldata`, which hangs on a stalled disk.
@@ -197,6 +200,10 @@ impl LocalControl for LocalOperations {
                 let mut status = self.status.clone();
                 let is_open = status.wait_for(|it| it.has_open_primary(it.refreshed_at));
                 let _ = tokio::time::timeout(OPEN_TIMEOUT, is_open).await;
+                // The switchover has killed the server, and only a running one shuts down cleanly.
+                let is_recovered =
+                    status.wait_for(|it| matches!(it.own.postgres, PostgresStatus::Standby(_)));
+                let _ = tokio::time::timeout(RECOVERY_TIMEOUT, is_recovered).await;
             }
             match switched {
                 Ok(text) => text,
