@@ -13,6 +13,7 @@ use crate::config::{PoolerConfig, ROUTE_FILE, route_file};
 use crate::console::{self, Console, Session};
 use crate::publish;
 use crate::route::{Answer, Plan, Route};
+use crate::unused::UnusedPools;
 
 /// An operator's PgBouncer is resumed after this time in any case, because it may serve other clusters
 /// too. Longer than a switchover, but shorter than its default `query_wait_timeout`.
@@ -65,6 +66,7 @@ pub struct Driver {
     is_configured: bool,
     needs_reload: bool,
     has_moved: bool,
+    unused: UnusedPools,
 }
 
 impl Driver {
@@ -79,6 +81,7 @@ impl Driver {
             is_configured: false,
             needs_reload: false,
             has_moved: false,
+            unused: UnusedPools::default(),
         }
     }
 
@@ -174,6 +177,9 @@ impl Driver {
                 self.reload(&session).await?;
                 self.resume(&session).await?;
                 self.finish_move(&session, primary).await?;
+                if is_generated && plan.round == 0 {
+                    self.unused.release(&session).await?;
+                }
             }
             Route::Hold | Route::Off if is_generated => self.pause(&session, plan).await?,
             Route::Hold if !is_overdue => match session.refuse_session_pooling().await {

@@ -8,6 +8,7 @@ pub mod console;
 pub mod driver;
 pub mod route;
 pub mod services;
+mod unused;
 
 use tokio::sync::watch;
 

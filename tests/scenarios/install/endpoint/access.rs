@@ -66,6 +66,19 @@ pub(super) fn check_logins(site: &Site) -> Result<()> {
     )
 }
 
+/// Each statement needs a database without sessions.
+pub(super) fn check_unused_databases(site: &Site) -> Result<()> {
+    site.sql("CREATE DATABASE spare OWNER app")?;
+    for (database, statement) in [
+        ("spare", "ALTER DATABASE spare RENAME TO spare2"),
+        ("spare2", "DROP DATABASE spare2"),
+    ] {
+        site.query(&format!("dbname={database}"), "SELECT 1")?;
+        site.sql(statement)?;
+    }
+    Ok(())
+}
+
 /// Follows the guide, and logs in through every pooler after each step.
 fn rotate_secret(site: &Site) -> Result<()> {
     let (old, new) = ("/etc/clusterd/cluster-secret", "/etc/clusterd/new-secret");

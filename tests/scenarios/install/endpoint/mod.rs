@@ -186,6 +186,7 @@ fn expect_errors(
 fn applications_see_no_error_in_planned_work_and_recover_from_a_silent_host() -> Result<()> {
     let site = Site::with_endpoint()?;
     access::check_logins(&site)?;
+    access::check_unused_databases(&site)?;
     let paths = [site.through_vip()?, site.through_own_pooler()?];
     planned::switch_over(&site, &paths)?;
     faults::silence_primary(&site, &paths)?;
