@@ -19,8 +19,6 @@ use crate::output::{Paint, Report, confirm};
 
 /// A member retries by itself, and its report may describe the previous options.
 const FAILURE_LIMIT: Duration = Duration::from_secs(12);
-/// After this time, the command says what it is waiting for.
-const QUIET_LIMIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn fetch(client: &Client) -> Result<v1::EndpointStatus, CliError> {
     let call = |channel| async move {
@@ -139,7 +137,8 @@ async fn change(
                     format!("the endpoint is enabled, but does not work on every host: {text}");
                 Err(CliError::new(ExitKind::Failed, text))
             }
-            Some(text) if began.elapsed() > QUIET_LIMIT => {
+            // Until then, a problem is most likely a service that is still starting.
+            Some(text) if began.elapsed() > FAILURE_LIMIT => {
                 Ok(Progress::Stage(format!("waiting for {text}")))
             }
             Some(text) => Ok(Progress::Waiting(text)),
