@@ -67,7 +67,7 @@ enum Command {
     /// Run the simulation on all cores, or trace a single seed.
     #[command(visible_alias = "sim")]
     Simulate(Simulate),
-    /// Run a benchmark with a release build.
+    /// Run a benchmark on the binaries that `dist` ships.
     Bench {
         #[command(subcommand)]
         what: Bench,
@@ -169,7 +169,7 @@ enum Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Measure the idle resource usage of the daemon and guard, as built by `cargo xtask dist`.
+    /// Measure the idle resource usage of the daemon and guard.
     Idle {
         /// Measure for this many seconds.
         #[arg(long, default_value_t = 600)]
@@ -216,16 +216,16 @@ fn main() -> ExitCode {
         Command::Simulate(args) => tools::simulate(&args),
         Command::Bench {
             what: Bench::Applications { arguments },
-        } => tools::bench_applications(&arguments),
+        } => tools::benchmark("bench-applications", &arguments),
         Command::Bench {
             what: Bench::Roles { arguments },
-        } => tools::release_tool("bench-roles", &arguments),
+        } => tools::benchmark("bench-roles", &arguments),
         Command::Bench {
             what: Bench::Upgrade { arguments },
-        } => tools::release_tool("bench-upgrade", &arguments),
+        } => tools::benchmark("bench-upgrade", &arguments),
         Command::Bench {
             what: Bench::Failover { arguments },
-        } => tools::release_tool("bench-failover", &arguments),
+        } => tools::benchmark("bench-failover", &arguments),
         Command::Bench {
             what:
                 Bench::Idle {
@@ -236,10 +236,10 @@ fn main() -> ExitCode {
         } => tools::bench_idle(seconds, &preset, beside_release),
         Command::Bench {
             what: Bench::Backup { arguments },
-        } => tools::release_tool("bench-backup", &arguments),
+        } => tools::benchmark("bench-backup", &arguments),
         Command::Bench {
             what: Bench::Throughput { arguments },
-        } => tools::release_tool("bench-throughput", &arguments),
+        } => tools::benchmark("bench-throughput", &arguments),
         Command::Mutants(args) => return mutants::campaign(&args),
         Command::Dist(options) => dist::make(&options),
         Command::Health { arguments } => tools::on_package("health", &arguments),

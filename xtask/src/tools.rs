@@ -1,12 +1,12 @@
 //! Builds and runs the developer tools: simulation, demo, benchmarks and chaos.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::run::{capture_stdout, cargo, repository, run, target_folder};
+use crate::run::{cargo, repository, run, target_folder};
 use crate::setup::{self, Need};
 use crate::{Simulate, dist, image, previous, root};
 
@@ -91,7 +91,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.extend([Need::Pgbackrest, Need::SeaweedFs]),
         "bench-upgrade" => needs.extend([Need::Major(17), Need::Major(18)]),
-        "bench-applications" => needs.push(Need::Debian13Image),
+        "bench-applications" => needs.extend([Need::Packaging, Need::Debian13Image]),
         "health" | "sites" => needs.extend([Need::Packaging, Need::Image]),
         _ => {}
     }
@@ -137,16 +137,29 @@ fn build(profile: &str, tool: &str) -> Result<()> {
     run(build)
 }
 
-/// Installs what `tool` needs for `arguments`, and builds it and the product in the release profile.
-pub fn build_release(tool: &str, arguments: &[impl AsRef<str>]) -> Result<()> {
+/// Installs what `tool` needs for `arguments`, and returns a directory with it and the shipped binaries.
+pub fn build_shipped(tool: &str, arguments: &[impl AsRef<str>]) -> Result<PathBuf> {
     setup::install(&needs(tool, arguments))?;
-    build("release", tool)
+    dist::build_with_tool(binary_of(tool).0)
+}
+
+/// Runs a benchmark on the shipped binaries, as root.
+pub fn benchmark(tool: &str, arguments: &[String]) -> Result<()> {
+    let folder = build_shipped(tool, arguments)?;
+    let mut command = built_tool(&folder, tool);
+    if tool == "bench-applications" {
+        command.env(dist::PACKAGE_VARIABLE, dist::package_of(&folder)?);
+        command.env(image::DEBIAN_13.variable, image::DEBIAN_13.root_folder());
+    }
+    command.args(arguments);
+    run(command)
 }
 
 /// Builds `tool` in the release profile and runs it as root.
 pub fn release_tool(tool: &str, arguments: &[String]) -> Result<()> {
-    build_release(tool, arguments)?;
-    let mut command = built_tool("release", tool);
+    setup::install(&needs(tool, arguments))?;
+    build("release", tool)?;
+    let mut command = built_tool(&target_folder().join("release"), tool);
     command.args(arguments);
     run(command)
 }
@@ -155,7 +168,7 @@ pub fn release_tool(tool: &str, arguments: &[String]) -> Result<()> {
 pub fn on_package(tool: &str, arguments: &[String]) -> Result<()> {
     setup::install(&needs(tool, arguments))?;
     build("dev", tool)?;
-    let mut command = built_tool("debug", tool);
+    let mut command = built_tool(&target_folder().join("debug"), tool);
     command.env(dist::PACKAGE_VARIABLE, dist::test_package()?);
     command.env(image::NATIVE.variable, image::NATIVE.root_folder());
     command.args(arguments);
@@ -163,57 +176,24 @@ pub fn on_package(tool: &str, arguments: &[String]) -> Result<()> {
     run(command)
 }
 
-/// Runs the application benchmark on the package in `MATRIARCH_PACKAGE`, or else on one of the
-/// release binaries.
-pub fn bench_applications(arguments: &[String]) -> Result<()> {
-    let tool = "bench-applications";
-    build_release(tool, arguments)?;
-    let mut command = built_tool("release", tool);
-    if std::env::var_os(dist::PACKAGE_VARIABLE).is_none() {
-        command.env(dist::PACKAGE_VARIABLE, release_package()?);
-    }
-    command.env(image::DEBIAN_13.variable, image::DEBIAN_13.root_folder());
-    command.args(arguments);
-    run(command)
-}
-
-fn release_package() -> Result<PathBuf> {
-    let mut dist = cargo(&["xtask", "dist", "--allow-changes", "--binaries"]);
-    dist.arg(target_folder().join("release"));
-    let printed = capture_stdout(dist)?;
-    let packages = printed.lines().filter(|line| line.ends_with(".deb"));
-    let package = packages.map(PathBuf::from).find(|path| path.is_file());
-    package.context("`cargo xtask dist` printed no package")
-}
-
-fn built_tool(profile: &str, tool: &str) -> Command {
+fn built_tool(folder: &Path, tool: &str) -> Command {
     let (binary, subcommand) = binary_of(tool);
-    let path = target_folder().join(profile).join(binary);
+    let path = folder.join(binary);
     let mut command = root::command(&path.to_string_lossy());
     command.args(subcommand).current_dir(repository());
     command
 }
 
-/// Measures an idle cluster with the `dist` binaries, which are optimized for size and are cheaper
-/// to wake.
+/// Measures an idle cluster.
 pub fn bench_idle(seconds: u64, preset: &str, beside_release: bool) -> Result<()> {
-    let tool = "bench-failover";
-    setup::install(&[Need::Postgres, Need::Hosts])?;
-    build("release", tool)?;
-    let programs = dist::build()?;
-    let arguments = [
-        "--only-idle",
-        "--idle",
-        &seconds.to_string(),
-        "--preset",
-        preset,
-    ];
-    let mut command = built_tool("release", tool);
-    command.args(arguments).env("MATRIARCH_PROGRAMS", programs);
+    let seconds = seconds.to_string();
+    let arguments = ["--only-idle", "--idle", &seconds, "--preset", preset];
+    let mut arguments = arguments.map(str::to_owned).to_vec();
     if beside_release {
-        command.arg("--beside").arg(previous::latest_as_shipped()?);
+        let release = previous::latest_as_shipped()?;
+        arguments.push(format!("--beside={}", release.display()));
     }
-    run(command)
+    benchmark("bench-failover", &arguments)
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub fn machine_with_server(runs: &str, server: &str) -> String {
 }
 
 /// The 1, 5 and 15 minute load averages.
-pub fn load() -> Vec<String> {
+fn load() -> Vec<String> {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').take(3).map(str::to_owned).collect()
 }

@@ -45,7 +45,7 @@ pub struct Arguments {
     #[arg(long, value_enum, value_delimiter = ',')]
     event: Vec<Event>,
     /// Repeat each event this many times.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Report a hang if a driver has not recovered this many seconds after the servers.
     #[arg(long, default_value_t = 40, value_name = "SECONDS")]

@@ -46,9 +46,15 @@ impl Cell {
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.stall {
-            Stall::Ended(time) => write!(f, "{} / {:.1} s", self.errors, time.as_secs_f64()),
-            Stall::Hang => write!(f, "{} / **hangs**", self.errors),
+        write!(f, "{} / {}", self.errors, self.stall)
+    }
+}
+
+impl fmt::Display for Stall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Stall::Ended(time) => write!(f, "{:.1} s", time.as_secs_f64()),
+            Stall::Hang => f.write_str("**hangs**"),
         }
     }
 }
@@ -112,7 +118,8 @@ fn ratio(dividend: Stall, divisor: Stall) -> String {
 pub struct Report {
     /// PostgreSQL's version.
     pub server: String,
-    rows: BTreeMap<(Event, Route, Option<bool>), Row>,
+    /// The result of each round.
+    rows: BTreeMap<(Event, Route, Option<bool>), Vec<Row>>,
     costs: Vec<String>,
 }
 
@@ -124,7 +131,7 @@ impl Report {
         println!("{row}");
         print_errors(observed);
         let entry = self.rows.entry((row.event, row.route, row.has_vip));
-        entry.and_modify(|worst| worst.merge(&row)).or_insert(row);
+        entry.or_default().push(row);
     }
 
     pub fn add_cost(&mut self, line: String) {
@@ -142,16 +149,18 @@ impl Report {
         );
         if !self.rows.is_empty() {
             text += &format!(
-                "\nA driver's cell is its errors / its longest stall. Each figure is the worst of {} round(s). A driver hangs if it has not\n\
-                 recovered {} s after the servers. The ratios use the longest stall of all drivers.\n\n\
-                 {} Stall, Patroni ÷ Matriarch | Outage, Patroni ÷ Matriarch |\n|---|---|---|{}\n",
+                "\nA driver's cell is its errors / its longest stall. The last two columns are medians of {} rounds, and the others their worst. A\n\
+                 driver hangs if it has not recovered {} s after the servers. A round's stall is the longest of all drivers.\n\n\
+                 {} Median stall | Patroni ÷ Matriarch |\n|---|---|---|{}\n",
                 arguments.rounds,
                 arguments.hang_after,
                 event_columns(),
                 "--:|".repeat(DRIVERS.len() + 4),
             );
-            for row in self.rows.values() {
-                text += &format!("{row} {} |\n", self.compare(row));
+            for rounds in self.rows.values() {
+                let mut worst = rounds[0].clone();
+                rounds.iter().for_each(|round| worst.merge(round));
+                text += &format!("{worst} {} |\n", self.compare(rounds));
             }
         }
         if !self.costs.is_empty() {
@@ -165,17 +174,21 @@ impl Report {
         text
     }
 
-    /// The two cells that compare a row of Matriarch with Patroni's.
-    fn compare(&self, row: &Row) -> String {
-        match self.rows.get(&(row.event, Route::Haproxy, None)) {
-            Some(patroni) if row.route != Route::Haproxy => format!(
-                "{} | {:.1}",
-                ratio(patroni.longest_stall(), row.longest_stall()),
-                patroni.outage.div_duration_f64(row.outage)
-            ),
-            _ => "|".to_owned(),
-        }
+    /// The median stall, and for Matriarch its ratio to Patroni's.
+    fn compare(&self, rounds: &[Row]) -> String {
+        let (row, stall) = (&rounds[0], median_stall(rounds));
+        let patroni = self.rows.get(&(row.event, Route::Haproxy, None));
+        let patroni = patroni.filter(|_| row.route != Route::Haproxy);
+        let ratio = patroni.map(|patroni| ratio(median_stall(patroni), stall));
+        format!("{stall} | {}", ratio.unwrap_or_default())
     }
+}
+
+/// With an even number of rounds, the longer of the middle two.
+fn median_stall(rounds: &[Row]) -> Stall {
+    let mut stalls: Vec<Stall> = rounds.iter().map(Row::longest_stall).collect();
+    stalls.sort();
+    stalls[stalls.len() / 2]
 }
 
 fn event_columns() -> String {

@@ -42,7 +42,7 @@ pub struct Arguments {
     #[arg(long, value_delimiter = ',', default_value = "matriarch,pgbackrest")]
     tool: Vec<Tool>,
     /// Repeat each measurement this many times.
-    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
     /// Set Matriarch's jobs and pgBackRest's process-max; 0 leaves both at their defaults.
     #[arg(long, default_value_t = 2)]

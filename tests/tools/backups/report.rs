@@ -45,7 +45,7 @@ impl Report {
 
     pub fn print(&self) {
         println!(
-            "\nMedians, as Matriarch / pgBackRest. The speedup is pgBackRest's time divided by Matriarch's.\n"
+            "\nMedians, as Matriarch / pgBackRest. The speedup is pgBackRest's time divided by Matriarch's, with the worst round in parentheses.\n"
         );
         let headings = COLUMNS.map(|(heading, ..)| heading).join(" | ");
         println!("| Store | Operation | Speedup | {headings} | WAL MB/s |");
@@ -81,7 +81,12 @@ fn speedup(row: &BTreeMap<Tool, Vec<Cost>>) -> String {
             .map(|costs| median(costs, |cost| cost.seconds))
     };
     match (seconds(Tool::Matriarch), seconds(Tool::PgBackRest)) {
-        (Some(ours), Some(theirs)) => format!("{:.2}", theirs / ours),
+        (Some(ours), Some(theirs)) => {
+            let rounds = row[&Tool::Matriarch].iter().zip(&row[&Tool::PgBackRest]);
+            let ratios = rounds.map(|(ours, theirs)| theirs.seconds / ours.seconds);
+            let worst = ratios.fold(f64::INFINITY, f64::min);
+            format!("{:.2} ({worst:.2})", theirs / ours)
+        }
         _ => "–".to_owned(),
     }
 }

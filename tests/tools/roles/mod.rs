@@ -1,7 +1,7 @@
 //! `cargo xtask bench roles`: measures role changes in the default configuration, alternating with
 //! Patroni and with an unmanaged script as the floor.
 //!
-//! The method is fixed in `method.rs`. Only a complete run of a release build updates
+//! The method is fixed in `method.rs`. Only a complete run of the shipped build updates
 //! `docs/internals/benchmarks.md`.
 
 pub mod clients;
@@ -185,13 +185,13 @@ impl Turn<'_> {
 
 fn reason_not_to_publish(arguments: &Arguments) -> Result<Option<&'static str>> {
     // The dev profile has no debug assertions, so only the path identifies it.
-    let is_release = programs::binary_path("clusterd")?.ends_with("release/clusterd");
+    let is_shipped = programs::binary_path("clusterd")?.ends_with("dist/clusterd");
     let is_partial = !arguments.event.is_empty() || !arguments.system.is_empty();
     let has_log_level = std::env::var_os("MATRIARCH_LOG").is_some();
     let reasons = [
         (arguments.dry_run, "this is a dry run"),
         (is_partial, "--event or --system was given"),
-        (!is_release, "clusterd is not a release build"),
+        (!is_shipped, "clusterd is not the shipped build"),
         (has_log_level, "MATRIARCH_LOG changes the log level"),
     ];
     let mut reasons = reasons.into_iter();

@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::clients::writer::clock;
 use cluster_tests::cluster::host::Host;
-use cluster_tests::measure::benchmarks;
 use cluster_tests::measure::usage;
 use cluster_tests::measure::usage::DAEMON_PROCESSES;
 use cluster_tests::{Cluster, WAIT_TIMEOUT};
@@ -44,10 +43,6 @@ pub struct Pair {
     pub plain: Run,
     /// On Matriarch.
     pub ours: Run,
-    /// Whether Matriarch ran first.
-    pub ours_first: bool,
-    /// The one-minute load average before the pair.
-    pub load: String,
 }
 
 /// All pairs of a mode.
@@ -57,10 +52,6 @@ pub struct Campaign {
     pub mode: Mode,
     /// The pairs.
     pub pairs: Vec<Pair>,
-    /// `synchronous_standby_names` on the Matriarch primary.
-    pub names: String,
-    /// The number of parameters copied to the plain cluster.
-    pub parameters: usize,
     /// The share of one core that the idle daemons and guards used while plain PostgreSQL was
     /// measured.
     pub idle_share: f64,
@@ -92,8 +83,6 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
     let mut campaign = Campaign {
         mode,
         pairs: Vec::new(),
-        names: ours.sync_standby_names(primary)?.text,
-        parameters: plain.template.parameters.len(),
         idle_share: 0.0,
         volume: volume_of(&ours)?,
     };
@@ -138,7 +127,6 @@ fn wait_ready(mode: Mode, arguments: &Arguments, ours: &Cluster) -> Result<usize
 
 impl Sides<'_> {
     fn pair(&mut self, ours_first: bool) -> Result<Pair> {
-        let load = benchmarks::load().first().cloned().unwrap_or_default();
         let (mut plain, mut ours) = (Vec::new(), Vec::new());
         let ready = if self.arguments.alone {
             None
@@ -165,8 +153,6 @@ impl Sides<'_> {
         Ok(Pair {
             plain: Run::of(&plain),
             ours: Run::of(&ours),
-            ours_first,
-            load,
         })
     }
 

@@ -24,15 +24,10 @@ pub fn text(arguments: &Arguments, campaigns: &[Campaign]) -> String {
     let _ = writeln!(text, "{}", heading(arguments));
     let _ = writeln!(
         text,
-        "`pgbench -c {} -j {} -T {}` at scale {}, against Matriarch and against plain \
-         PostgreSQL with the same version, parameters and `initdb` options, two unmanaged \
-         standbys with replication slots, and in mode `sync` the same `ANY k`. Runs are \
-         paired and interleaved in {} slices in alternating order, with a checkpoint before \
-         each pair and {} s of warm-up; {}. The ratio is Matriarch to plain within a pair, \
-         given as the median with its 95 % confidence interval (order statistics). The \
-         clusters differ in paths and names, the standbys' slots for each other, the \
-         daemon's marker and probe writes, and the resources that clusterd and its guard \
-         use.\n",
+        "`cargo xtask bench throughput` runs `pgbench -c {} -j {} -T {}` at scale {}, against Matriarch and against \
+         unmanaged PostgreSQL with the same version, parameters, `initdb` options, slots and synchronous standbys. \
+         Each pair alternates in {} slices, after a checkpoint and {} s of warm-up; {}. Ratios are Matriarch to \
+         unmanaged: the median over the pairs, with its 95 % confidence interval.\n",
         arguments.clients,
         arguments.threads,
         arguments.seconds,
@@ -45,8 +40,8 @@ pub fn text(arguments: &Arguments, campaigns: &[Campaign]) -> String {
     let _ = writeln!(text, "Machine: {machine}.\n");
     let _ = writeln!(
         text,
-        "| mode | pairs | tps plain | tps ours | ratio of tps (95 %) | ratio of latency (95 %) |\n\
-         |---|---|---|---|---|---|"
+        "| mode | pairs | tps plain | tps Matriarch | ratio of tps (95 %) | worst pair | ratio of latency (95 %) |\n\
+         |---|--:|--:|--:|--:|--:|--:|"
     );
     for campaign in campaigns {
         let _ = writeln!(text, "{}", line(campaign));
@@ -60,8 +55,10 @@ pub fn text(arguments: &Arguments, campaigns: &[Campaign]) -> String {
 fn line(campaign: &Campaign) -> String {
     let pairs = &campaign.pairs;
     let of = |value: &dyn Fn(&Pair) -> f64| estimate(&pairs.iter().map(value).collect::<Vec<_>>());
+    let ratios = pairs.iter().map(|pair| pair.ours.tps / pair.plain.tps);
+    let worst = ratios.fold(f64::INFINITY, f64::min);
     format!(
-        "| `{}` | {} | {} | {} | {} | {} |",
+        "| `{}` | {} | {} | {} | {} | {worst:.3} | {} |",
         campaign.mode.as_str(),
         pairs.len(),
         whole(of(&|pair| pair.plain.tps)),
@@ -88,39 +85,11 @@ fn ratio(estimate: Option<Estimate>) -> String {
 }
 
 fn notes(campaign: &Campaign) -> String {
-    let loads: Vec<&str> = campaign
-        .pairs
-        .iter()
-        .map(|pair| pair.load.as_str())
-        .collect();
-    let runs: Vec<String> = campaign
-        .pairs
-        .iter()
-        .map(|pair| {
-            let (plain, ours) = (pair.plain, pair.ours);
-            if pair.ours_first {
-                format!("←{:.0}/{:.0}", plain.tps, ours.tps)
-            } else {
-                format!("{:.0}/{:.0}", plain.tps, ours.tps)
-            }
-        })
-        .collect();
-    let names = match campaign.names.as_str() {
-        "" => "empty".to_owned(),
-        names => format!("`{names}`"),
-    };
     format!(
-        "`{}`: `synchronous_standby_names` {names}; {} identical parameters; data \
-         directories on {}. While plain PostgreSQL was measured, the idle daemons and guards \
-         used {:.1} % of one core, which favours the ratio by at most that much. Load \
-         average before each pair: {}. Transactions per second, plain/Matriarch, ← where \
-         Matriarch ran first: {}.",
+        "In `{}`, the data was on {}. The idle daemons and guards took {:.1} % of one core from the unmanaged side.",
         campaign.mode.as_str(),
-        campaign.parameters,
         campaign.volume,
         100.0 * campaign.idle_share,
-        loads.join(" "),
-        runs.join(", ")
     )
 }
 

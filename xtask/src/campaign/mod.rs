@@ -63,8 +63,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(folder) => Build::copy(folder)?,
         None => {
             let arguments = chosen.iter().flat_map(|profile| profile.arguments());
-            tools::build_release(TOOL, &Vec::from_iter(arguments))?;
-            Build::copy(&target_folder().join("release"))?
+            Build::copy(&tools::build_shipped(TOOL, &Vec::from_iter(arguments))?)?
         }
     };
     let (mut record, mut failed) = (Record::read()?, 0);

@@ -91,7 +91,15 @@ pub fn make(options: &Options) -> Result<()> {
 /// # Errors
 /// The binaries are not built, or a Debian tool fails.
 pub fn test_package() -> Result<PathBuf> {
-    debian::make(&test_contents()?, Compression::Fast)
+    package_of(&target_folder().join("debug"))
+}
+
+/// Like [`test_package`], but of the binaries in this directory.
+///
+/// # Errors
+/// A Debian tool fails.
+pub fn package_of(binaries: &Path) -> Result<PathBuf> {
+    debian::make(&contents_of(binaries)?, Compression::Fast)
 }
 
 /// Packages the debug binaries as an RPM and as its successor, for [`RPMS_VARIABLE`].
@@ -99,15 +107,14 @@ pub fn test_package() -> Result<PathBuf> {
 /// # Errors
 /// The binaries are not built, or rpmbuild fails.
 pub fn test_rpms() -> Result<OsString> {
-    let contents = test_contents()?;
+    let contents = contents_of(&target_folder().join("debug"))?;
     let stage = rpm::Stage::new(&contents)?;
     let pack = |release| stage.pack(release, Compression::Fast);
     Ok(std::env::join_paths([pack(1)?, pack(2)?])?)
 }
 
-fn test_contents() -> Result<Contents> {
-    let binaries = target_folder().join("debug");
-    Contents::prepare(&binaries, &target_folder().join("package"), commit_time()?)
+fn contents_of(binaries: &Path) -> Result<Contents> {
+    Contents::prepare(binaries, &target_folder().join("package"), commit_time()?)
 }
 
 /// Writes the file's checksum beside it, and prints its path and the checksum.
@@ -134,10 +141,22 @@ fn commit_time() -> Result<String> {
 /// # Errors
 /// The build fails.
 pub fn build() -> Result<PathBuf> {
+    build_targets(PACKAGES.map(|package| ["-p", package]).as_flattened())
+}
+
+/// Like [`build`], and adds this binary of the test harness to the directory. It is built separately,
+/// so that its features do not reach the release.
+///
+/// # Errors
+/// A build fails.
+pub fn build_with_tool(binary: &str) -> Result<PathBuf> {
+    build()?;
+    build_targets(&["--workspace", "--bin", binary])
+}
+
+fn build_targets(selection: &[&str]) -> Result<PathBuf> {
     let mut build = cargo(&["build", "--profile", "dist", "--locked"]);
-    for package in PACKAGES {
-        build.args(["-p", package]);
-    }
+    build.args(selection);
     let mut flags = std::env::var("RUSTFLAGS").unwrap_or_default();
     flags += &format!(" --remap-path-prefix={}=.", repository().display());
     if let Some(home) = cargo_home() {
