@@ -40,5 +40,12 @@ pub enum UpgradeCommand {
     /// Cancel the upgrade, or return to the old version and its data
     Undo(ChangeArgs),
     /// Keep the new version and delete the old data directories
-    Confirm(ChangeArgs),
+    Confirm {
+        /// Dry run and reason.
+        #[command(flatten)]
+        change: ChangeArgs,
+        /// Wait this long for the backup of the new database to be taken and verified
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
+        timeout: Duration,
+    },
 }

@@ -36,7 +36,7 @@ pub async fn run(context: &Context, args: &Upgrade) -> Result<(), CliError> {
             context.show(*watch, show).await
         }
         Some(UpgradeCommand::Undo(change)) => undo(context, change).await,
-        Some(UpgradeCommand::Confirm(change)) => keep(context, change).await,
+        Some(UpgradeCommand::Confirm { change, timeout }) => keep(context, change, *timeout).await,
     }
 }
 
@@ -229,8 +229,24 @@ async fn undo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
     context.write(&report(Some(&upgrade)))
 }
 
-async fn keep(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
+async fn wait_for_backup(context: &Context, timeout: Duration) -> Result<(), CliError> {
+    let poll = async || {
+        Ok(match get(context).await? {
+            Some(upgrade) if upgrade.awaits_backup => Progress::Stage(
+                "waiting for the backup of the new database to be taken and verified".to_owned(),
+            ),
+            _ => Progress::Done(()),
+        })
+    };
+    let unfinished = |last: &str| format!("the upgrade is not confirmed: still {last}");
+    follow(Deadline::after(timeout), poll, unfinished).await
+}
+
+async fn keep(context: &Context, change: &ChangeArgs, timeout: Duration) -> Result<(), CliError> {
     let upgrade = latest(context, change).await?;
+    if !change.dry_run {
+        wait_for_backup(context, timeout).await?;
+    }
     let send = async |dry_run| {
         let (id, by) = (upgrade.id.clone(), requester(change.reason.as_deref()));
         let message = v1::ConfirmUpgradeRequest { id, by, dry_run };

@@ -783,7 +783,7 @@ fn a_job_fails_if_the_member_that_must_run_it_lacks_it() {
 #[test]
 fn an_upgrade_gets_a_verified_backup_without_a_schedule() {
     use cluster_core::change::command::UpgradeCommand;
-    use cluster_core::decide::explain::jobs::missing_protection;
+    use cluster_core::decide::explain::jobs::{is_protection_pending, missing_protection};
     use cluster_core::model::RequestId;
     use cluster_core::model::operations::upgrade::{Converted, UpgradeSpec, UpgradeStage};
 
@@ -806,7 +806,9 @@ fn an_upgrade_gets_a_verified_backup_without_a_schedule() {
     let missing = |cluster: &BackupFixture| {
         let (ages, reports) = (BTreeMap::new(), &cluster.fixture.reports);
         let view = ClusterView::settled(cluster.leader, cluster.state(), reports, &[], &ages);
-        missing_protection(&view).unwrap_or_default()
+        let text = missing_protection(&view).unwrap_or_default();
+        assert_eq!(is_protection_pending(&view, NOW), !text.is_empty());
+        text
     };
     let mut cluster = BackupFixture::new("off");
     cluster.commit(report(17, NOW)).expect("reported");

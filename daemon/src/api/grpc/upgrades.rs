@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use cluster_core::decide::explain::jobs::is_protection_pending;
 use cluster_core::decide::leader::site::upgrade_warning;
 use cluster_core::model::MemberName;
+use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::upgrade::{Upgrade, UpgradeStage};
+use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -44,7 +47,7 @@ fn member_status(status: &LocalStatus, upgrade: &Upgrade, name: &MemberName) -> 
     }
 }
 
-fn describe(status: &LocalStatus, upgrade: &Upgrade) -> v1::Upgrade {
+fn describe(status: &LocalStatus, upgrade: &Upgrade, now: BootTime) -> v1::Upgrade {
     let (state, spec) = (&status.state, &upgrade.spec);
     let is_checked = state.unchecked_members(upgrade).is_empty();
     let stage = match upgrade.stage {
@@ -83,6 +86,8 @@ fn describe(status: &LocalStatus, upgrade: &Upgrade) -> v1::Upgrade {
         by: spec.by.clone(),
         at_unix_ms: upgrade.at_unix_ms,
         switched_unix_ms: replaced.map(|it| it.until_unix_ms),
+        awaits_backup: upgrade.stage == UpgradeStage::Unconfirmed
+            && status.with_view(now, |view| is_protection_pending(view, now_unix_ms())),
         has_standby_at_start: state.settings.wanted_k() == 0
             || spec
                 .relinked
@@ -96,7 +101,7 @@ impl UpgradeService {
         let status = self.cluster.local_status();
         let upgrade = status.state.upgrades.latest.as_ref();
         let upgrade = upgrade.map(|upgrade| {
-            let mut shown = describe(&status, upgrade);
+            let mut shown = describe(&status, upgrade, self.lease.now());
             let warning = |view: &ClusterView| upgrade_warning(view, upgrade.spec.to);
             let warning = status.with_view(self.lease.now(), warning);
             shown.notes.extend(

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::change::feature::SHARED_BACKUP;
+use crate::decide::leader::backups::due_time;
 use crate::decide::leader::drills::{scheduled_since, window_of};
 use crate::model::backup::drill::{DrillKind, DrillOutcome};
 use crate::model::backup::snapshot::Stage;
@@ -254,6 +255,17 @@ pub fn missing_protection(view: &ClusterView) -> Option<&'static str> {
     } else {
         return None;
     })
+}
+
+/// Whether the cluster is taking or verifying the missing backup by itself, or is about to.
+pub fn is_protection_pending(view: &ClusterView, now_unix_ms: u64) -> bool {
+    let view = &ClusterView {
+        wall_unix_ms: Some(now_unix_ms),
+        ..view.clone()
+    };
+    let is_pending = |kind| view.state.open_run(kind).is_some() || due_time(view, kind).is_some();
+    missing_protection(view).is_some()
+        && (is_pending(RunKind::Backup) || is_pending(RunKind::Verify))
 }
 
 fn missing_runner(view: &ClusterView, kind: RunKind) -> Option<&'static str> {

@@ -103,7 +103,7 @@ fn fail_if_unreachable(view: &ClusterView, run: &BackupRun) -> Verdict {
 /// The scheduled time of the job to run now. If there was no run yet, this is the latest past time,
 /// so the first job starts immediately. If backups are scheduled, verification and pruning wait for
 /// the first one.
-fn due_time(view: &ClusterView, kind: RunKind) -> Option<u64> {
+pub(crate) fn due_time(view: &ClusterView, kind: RunKind) -> Option<u64> {
     let now = view.wall_unix_ms?;
     let settings = &view.state.settings;
     // An upgrade needs a verified backup even without a schedule.
