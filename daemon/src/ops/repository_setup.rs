@@ -176,6 +176,17 @@ impl RepositorySetup {
         work.await.map_err(refused)
     }
 
+    pub(crate) async fn switch_wal(self: Arc<Self>) -> Result<(), OpError> {
+        let state = Arc::clone(&self.status.borrow().state);
+        // A primary that is being drained must not write WAL.
+        if state.moving_request().is_some() || state.site.stops_primary() {
+            return Err(OpError::Refused("the primary is changing".to_owned()));
+        }
+        let runtime = self.io_runtime.clone();
+        let work = runtime.spawn(async move { self.postgres.sessions().switch_wal().await });
+        work.await.map_err(refused)?.map(drop).map_err(refused)
+    }
+
     async fn confirm_here(&self, request: &v1::ConfirmArchivingRequest) -> Result<Option<String>> {
         let (status, running) = (Arc::clone(&self.status.borrow()), self.sources.running());
         let checks = &status.own.health.checks;

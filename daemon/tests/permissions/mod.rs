@@ -63,7 +63,7 @@ const EXPECTED: &[(&str, &str)] = &[
     (
         "backup-operator dr-operator",
         "Admin/CreateBackup Snapshots/Create Snapshots/Cancel Snapshots/Download Restores/Plan \
-         Restores/StartSandbox Repository/VerifyBackup Repository/CancelBackup \
+         Restores/StartSandbox Repository/VerifyBackup Repository/CancelBackup Repository/SwitchWal \
          POST:/snapshot GET:/snapshot/{uuid}.tar",
     ),
     (

@@ -35,7 +35,6 @@ fn three_empty_hosts_go_through_a_failover_a_restore_and_a_major_upgrade() -> Re
     page.run(db3, "export APP=")?;
     page.run(db3, "export PGPASSWORD=")?;
     page.run(db3, "psql")?;
-    page.run(db3, "clusterctl settings set")?;
     page.run(db3, "clusterctl backup enable")?;
 
     lose_the_primary(&mut page, db1, db3)?;
@@ -112,16 +111,7 @@ fn upgrade(page: &mut Tutorial, db3: &Machine) -> Result<()> {
     page.run(db3, "clusterctl upgrade --to")?;
     let answer = page.run(db3, "psql")?;
     ensure!(answer.starts_with("1001|PostgreSQL 18."), "{answer}");
-    // The page says to repeat the command after this refusal.
-    let confirm = page.next("clusterctl upgrade confirm")?;
-    wait_until("the new backup is verified", WAIT_TIMEOUT, || {
-        match run(db3, &confirm) {
-            Err(error) if format!("{error:#}").contains("without a verified backup") => {
-                Err(format!("{error:#}"))
-            }
-            result => Ok(result),
-        }
-    })??;
+    page.run(db3, "clusterctl upgrade confirm")?;
     page.run(db3, "clusterctl wait").map(drop)
 }
 

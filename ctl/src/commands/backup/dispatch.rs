@@ -4,13 +4,17 @@
 use std::time::Duration;
 
 use cluster_proto::v1;
+use cluster_proto::v1::repository_client::RepositoryClient;
 use cluster_proto::v1::restore_target::Target;
 use tonic::{Request, Response, Status};
 
 use crate::cli::RestoreTarget;
 use crate::client::Channel;
 use crate::commands::Context;
+use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
+
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
     let time = args.to.clone().map(Target::Time);
@@ -21,6 +25,20 @@ pub(super) fn target(args: &RestoreTarget) -> v1::RestoreTarget {
     v1::RestoreTarget {
         target: Some(target.unwrap_or(Target::Latest(args.latest))),
     }
+}
+
+/// Has the primary archive its latest commits now. If it cannot, a restore to a recent target waits
+/// for `archive_timeout` instead.
+pub(super) async fn switch_wal(context: &Context, status: &v1::Status) {
+    let call = async {
+        let primary = status.members.iter().find(|member| member.is_primary())?;
+        let channel = context.client.channel(&primary.addresses().peer).await;
+        let by = requester(Some("for a restore"));
+        let request = context.client.authorised(v1::SwitchWalRequest { by });
+        let mut client = RepositoryClient::new(channel.ok()?);
+        client.switch_wal(request.ok()?).await.ok()
+    };
+    let _ = tokio::time::timeout(SWITCH_TIMEOUT, Box::pin(call)).await;
 }
 
 /// Sends `message` to each eligible member until one accepts it. Standbys come first, to keep the

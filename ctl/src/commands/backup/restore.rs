@@ -10,7 +10,7 @@ use cluster_proto::v1::restore_target::Target;
 use cluster_proto::v1::restores_client::RestoresClient;
 use serde_json::json;
 
-use super::dispatch::{call_first_capable_member, target};
+use super::dispatch::{call_first_capable_member, switch_wal, target};
 use super::sandbox;
 use crate::cli::{ChangeArgs, Restore, RestoreCommand};
 use crate::client::Channel;
@@ -76,6 +76,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
             status.cluster, plan.target
         ))?;
     }
+    switch_wal(context, &status).await;
     let mut confirmed = target(&args.target);
     // A relative time must not move between the plan and its confirmation.
     if let Some(Target::Time(time)) = &mut confirmed.target {

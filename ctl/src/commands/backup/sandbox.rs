@@ -7,7 +7,7 @@ use cluster_proto::v1;
 use cluster_proto::v1::restores_client::RestoresClient;
 use serde_json::json;
 
-use super::dispatch::{call_first_capable_member, target};
+use super::dispatch::{call_first_capable_member, switch_wal, target};
 use crate::cli::Restore;
 use crate::client::Channel;
 use crate::commands::Context;
@@ -30,6 +30,7 @@ pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
         by: requester(args.change.reason.as_deref()),
     };
     eprintln!("Creating the sandbox; this takes as long as a restore …");
+    switch_wal(context, &status).await;
     let call =
         async |channel: Channel, request| RestoresClient::new(channel).start_sandbox(request).await;
     let member = args.member.as_deref();

@@ -7,6 +7,9 @@ use nix::unistd::Pid;
 
 use crate::{Error, Sessions, limits};
 
+/// At the start of a segment, `pg_walfile_name` depends on the version.
+const SWITCH: &str = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
+
 const STATUS: &str = "\
 SELECT (extract(epoch FROM last_archived_time) * 1000)::int8, \
 (last_failed_time > greatest(last_archived_time, pg_postmaster_start_time())) IS TRUE, \
@@ -46,11 +49,16 @@ impl Sessions {
     pub async fn complete_segment(&self, limit: Duration) -> Result<Option<String>, Error> {
         let session = self.connect_with(limit).await?;
         session.batch(limit, "CHECKPOINT").await?;
-        // At the start of a segment, `pg_walfile_name` depends on the version.
-        let rows = session
-            .query(limit, "SELECT pg_walfile_name(pg_switch_wal() - 1)", &[])
-            .await?;
+        let rows = session.query(limit, SWITCH, &[]).await?;
         Ok(rows.first().and_then(|row| row.get(0)))
+    }
+
+    /// Like [`Sessions::complete_segment`], but without a checkpoint. Does nothing to an empty segment.
+    ///
+    /// # Errors
+    /// The server is not a primary, or does not respond.
+    pub async fn switch_wal(&self) -> Result<Option<String>, Error> {
+        Ok(self.query_one(limits::STATEMENT, SWITCH, &[]).await?.get(0))
     }
 
     /// The state of the archiver.

@@ -94,7 +94,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         ("Admin", "CancelRequest") => Rule::Change(&[Operator, DrOperator]),
 
         ("Admin", "CreateBackup")
-        | ("Repository", "VerifyBackup" | "CancelBackup")
+        | ("Repository", "VerifyBackup" | "CancelBackup" | "SwitchWal")
         | ("Snapshots", "Create" | "Cancel")
         | ("Restores", "StartSandbox") => BACK_UP,
         ("Snapshots", "Download") | ("Restores", "Plan") => DOWNLOAD,

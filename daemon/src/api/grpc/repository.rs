@@ -19,6 +19,15 @@ impl v1::repository_server::Repository for RepositoryOperations {
         Ok(Response::new(v1::CancelBackupReply {}))
     }
 
+    async fn switch_wal(
+        &self,
+        request: Request<v1::SwitchWalRequest>,
+    ) -> Result<Response<v1::SwitchWalReply>, Status> {
+        attributed(request, |message| &mut message.by);
+        self.setup()?.switch_wal().await?;
+        Ok(Response::new(v1::SwitchWalReply {}))
+    }
+
     async fn verify_backup(
         &self,
         request: Request<v1::VerifyBackupRequest>,
