@@ -145,7 +145,7 @@ pub fn build() -> Result<PathBuf> {
 }
 
 /// Like [`build`], and adds this binary of the test harness to the directory. It is built separately,
-/// so that its features do not reach the release.
+/// so that it cannot change how the dependencies of the release are compiled.
 ///
 /// # Errors
 /// A build fails.
