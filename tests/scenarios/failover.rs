@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::clients::writer::clock;
-use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
@@ -41,24 +41,36 @@ fn writes_resume_soon_after_postmaster_is_killed() -> Result<()> {
     cluster.finish()
 }
 
+/// Waits for the member's log to have `count` lines with this text, and returns the last.
+fn wait_logged(cluster: &Cluster, member: usize, text: &str, count: usize) -> Result<String> {
+    wait_until(text, WAIT_TIMEOUT, || {
+        let log = std::fs::read_to_string(cluster.members[member].log());
+        let log = log.map_err(|error| error.to_string())?;
+        let mut lines = log.lines().filter(|line| line.contains(text));
+        lines.nth(count - 1).map(str::to_owned).ok_or(String::new())
+    })
+}
+
 /// A member applies a backup setting by re-executing its daemon, which would delay the failover.
 #[test]
 fn backup_setting_is_applied_only_after_a_failover() -> Result<()> {
     const APPLIED: &str = "applying the cluster's backup configuration";
-    let mut cluster = ClusterBuilder::new("setting-failover")
-        .repository()
-        .start()?;
+    // The long lease leaves time to change the setting between the fault and the promotion.
+    let builder = ClusterBuilder::new("setting-failover").preset("wan");
+    let mut cluster = builder.repository().start()?;
+    // The first use of the setting needs every member.
+    cluster.ctl(&["settings", "set", "backup_stream_interval=2s"])?;
+    for member in 0..3 {
+        wait_logged(&cluster, member, APPLIED, 1)?;
+    }
     let drill = Drill::begin(&cluster)?;
-    cluster.ctl(&["settings", "set", "backup_stream_interval=1s"])?;
+    let survivors = [1, 2].map(|offset| (drill.primary + offset) % 3);
     cluster.members[drill.primary].kill_host()?;
+    wait_logged(&cluster, survivors[0], "check=streaming", 1)?;
+    cluster.ctl(&["settings", "set", "backup_stream_interval=1s"])?;
     drill.wait_takeover(&cluster)?;
-    for survivor in (0..3).filter(|member| *member != drill.primary) {
-        let line = wait_until("the setting is applied", WAIT_TIMEOUT, || {
-            let log = std::fs::read_to_string(cluster.members[survivor].log());
-            let log = log.map_err(|error| error.to_string())?;
-            let line = log.lines().find(|line| line.contains(APPLIED));
-            line.map(str::to_owned).ok_or("not yet".to_owned())
-        })?;
+    for survivor in survivors {
+        let line = wait_logged(&cluster, survivor, APPLIED, 2)?;
         ensure!(line.ends_with("epoch=2"), "{line}");
     }
     cluster.members[drill.primary].start()?;
