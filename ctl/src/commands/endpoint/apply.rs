@@ -147,7 +147,8 @@ fn start(verb: &str, unit: &str) -> Result<(), CliError> {
 
 fn stop(unit: &str) -> Result<(), CliError> {
     if systemd::property(unit, "ActiveState")? != "inactive" {
-        systemctl(&["stop", unit])?;
+        // The job would otherwise be queued behind a stop of clusterd, which waits for this request.
+        systemctl(&["stop", "--job-mode=ignore-dependencies", unit])?;
         // A pooler is killed if a transaction outlasts its stop, which is no failure.
         process::finish(process::command("systemctl").args(["reset-failed", unit]))?;
     }

@@ -189,6 +189,7 @@ fn applications_see_no_error_in_planned_work_and_recover_from_a_silent_host() ->
     access::check_unused_databases(&site)?;
     let paths = [site.through_vip()?, site.through_own_pooler()?];
     planned::switch_over(&site, &paths)?;
+    planned::stop_vip_holder(&site, &paths)?;
     faults::silence_primary(&site, &paths)?;
     paths.iter().try_for_each(Applications::finish)
 }

@@ -67,6 +67,20 @@ pub(super) fn switch_over(site: &Site, paths: &[Applications]) -> Result<()> {
     })
 }
 
+/// The address must have moved when the daemon exits. Until then, its clients are held.
+pub(super) fn stop_vip_holder(site: &Site, [vip, own]: &[Applications; 2]) -> Result<()> {
+    let holder = site.vip_holder()?;
+    unnoticed(std::slice::from_ref(own), "a stop of clusterd", || {
+        let states = holder.sh(
+            "systemctl stop clusterd; systemctl show -P ActiveState clusterd-pooler clusterd-vip",
+        )?;
+        assert_eq!(Vec::from_iter(states.split_whitespace()), ["inactive"; 2]);
+        vip.wait_for_commits()
+    })?;
+    holder.sh("systemctl start clusterd")?;
+    site.wait_until_healthy()
+}
+
 #[test]
 fn restarts_reloads_and_reboots_cause_no_error_and_a_stuck_transaction_is_not_killed() -> Result<()>
 {
