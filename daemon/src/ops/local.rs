@@ -201,8 +201,9 @@ impl LocalControl for LocalOperations {
                 let is_open = status.wait_for(|it| it.has_open_primary(it.refreshed_at));
                 let _ = tokio::time::timeout(OPEN_TIMEOUT, is_open).await;
                 // The switchover has killed the server, and only a running one shuts down cleanly.
-                let is_recovered =
-                    status.wait_for(|it| matches!(it.own.postgres, PostgresStatus::Standby(_)));
+                let is_recovered = status.wait_for(|it| {
+                    matches!(it.own.postgres, PostgresStatus::Standby(_)) && it.own.busy.is_none()
+                });
                 let _ = tokio::time::timeout(RECOVERY_TIMEOUT, is_recovered).await;
             }
             match switched {
