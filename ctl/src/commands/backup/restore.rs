@@ -269,8 +269,12 @@ pub fn report(restore: Option<&v1::Restore>) -> Report {
     }
     if !restore.keep_aside.is_empty() {
         let names = restore.keep_aside.join(", ");
+        let state = match &*restore.stage {
+            "confirmed" => "still being deleted",
+            _ => "kept",
+        };
         human.push_str(&format!(
-            "pre-restore data directories are kept on {names}\n"
+            "pre-restore data directories are {state} on {names}\n"
         ));
     }
     let columns = ["id", "target", "stage", "text"];
