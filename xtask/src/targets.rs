@@ -15,8 +15,9 @@ use crate::run::{capture_stdout, cargo, in_repository};
 /// selecting packages would change the features of dependencies and recompile them.
 pub const ALL: [&str; 4] = ["--workspace", "--lib", "--bins", "--test=*"];
 
-/// Ignored functions that are not tests: another test or a tool starts them with arguments.
-const ENTRY_POINTS: [&str; 6] = [
+/// Ignored functions that no test set includes: another test, a tool or a developer starts them.
+const ENTRY_POINTS: [&str; 7] = [
+    "durability::no_deep_interleaving_loses_an_acknowledged_write",
     "fencing::client_process",
     "guard_client::unprivileged_daemon",
     "majors::externally_installed_major_fails_over_and_switches_over",

@@ -3,7 +3,7 @@
 //! core's `apply` and its checks of timeline ancestry and flush positions. There are no clocks.
 //!
 //! `cargo test --test sim durability:: -- --nocapture` prints the bounds and state
-//! counts. `DURABILITY_DEEP=30` also runs the long searches, each for at most 30 minutes.
+//! counts. `--ignored` runs the long searches instead.
 
 mod search;
 mod states;
@@ -122,7 +122,7 @@ const ALL_THREE: Bounds = Bounds {
     ..bounds(4, 2, 1, 0, 0)
 };
 
-/// The searches that `DURABILITY_DEEP` enables. They take minutes to hours and up to tens of GiB.
+/// The long searches, which take minutes and several GiB.
 const DEEP: &[Bounds] = &[
     bounds(3, 3, 2, 0, 0),
     bounds(3, 3, 1, 0, 1),
@@ -143,11 +143,6 @@ const DEEP: &[Bounds] = &[
     bounds(3, 2, 2, 1, 1),
 ];
 
-fn deep() -> Option<Duration> {
-    let minutes = std::env::var("DURABILITY_DEEP").ok()?;
-    Some(Duration::from_secs(60 * minutes.parse().unwrap_or(60)))
-}
-
 #[test]
 fn no_interleaving_loses_an_acknowledged_write() {
     let mut reached = std::collections::BTreeSet::new();
@@ -164,15 +159,14 @@ fn no_interleaving_loses_an_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "takes minutes and several GiB"]
 fn no_deep_interleaving_loses_an_acknowledged_write() {
-    let Some(limit) = deep() else {
-        println!("skipped: set DURABILITY_DEEP to the minutes each search may take");
-        return;
-    };
+    let limit = Duration::from_secs(1800);
     for bounds in DEEP {
         let result = search(*bounds, Wrong::Nothing, 2, limit);
         print_result("protocol", bounds, &result);
         assert!(result.counterexample.is_none());
+        assert!(result.is_complete, "not finished within {limit:?}");
     }
 }
 
