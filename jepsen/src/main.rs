@@ -185,7 +185,10 @@ fn run(arguments: &Arguments) -> Result<Report> {
                 report.missing = cluster.missing(sole, set)?.len();
             }
         }
-        Ok(primary) => checker::check_members(mode, &cluster, primary, set, &mut report)?,
+        Ok(primary) => {
+            let is_control = arguments.control().is_some();
+            checker::check_members(mode, is_control, &cluster, primary, set, &mut report)?;
+        }
     }
     if has_archive && has_recovered && mode != Mode::Async {
         report.add(archive::check(&cluster, set)?);

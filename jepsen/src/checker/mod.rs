@@ -72,11 +72,13 @@ pub fn check_epochs(history: &History) -> Verdict {
 }
 
 /// Compares each member's data with the acknowledged rows, under the guarantees of `mode`.
+/// A control system does not estimate its losses, so no estimate is checked for it.
 ///
 /// # Errors
 /// A member could not be queried.
 pub fn check_members(
     mode: Mode,
+    is_control: bool,
     cluster: &Cluster,
     primary: usize,
     history: &History,
@@ -86,7 +88,7 @@ pub fn check_members(
     let missing = found.missing.iter().map(|(_, rows)| rows.len());
     report.missing = missing.max().unwrap_or_default();
     report.add(no_lost_write::check(mode, history, &found));
-    if mode == Mode::Async && report.missing > 0 {
+    if mode == Mode::Async && report.missing > 0 && !is_control {
         let output = cluster.ctl(&["history", "-o", "json"])?;
         let grants = estimate::grants(&output, wall_time() - clock())?;
         let lost_rows = found.missing.iter().flat_map(|(_, rows)| rows);
