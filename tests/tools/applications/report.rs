@@ -149,8 +149,9 @@ impl Report {
         );
         if !self.rows.is_empty() {
             text += &format!(
-                "\nA driver's cell is its errors / its longest stall. The last two columns are medians of {} rounds, and the others their worst. A\n\
-                 driver hangs if it has not recovered {} s after the servers. A round's stall is the longest of all drivers.\n\n\
+                "\nA row covers those of the {} rounds in which the VIP was placed as shown. The outage and a driver's cell, its errors / its longest stall, are\n\
+                 the worst of these rounds, and \"Stall ÷ outage\" divides the worst by the worst. The last two columns use the median of each round's longest\n\
+                 stall; of two rounds, the longer. A driver hangs if it has not recovered {} s after the servers.\n\n\
                  {} Median stall | Patroni ÷ Matriarch |\n|---|---|---|{}\n",
                 arguments.rounds,
                 arguments.hang_after,
