@@ -174,7 +174,7 @@ enum Bench {
         /// Measure for this many seconds.
         #[arg(long, default_value_t = 600)]
         seconds: u64,
-        /// Compare the CPU usage, including PostgreSQL's, with that of the latest release.
+        /// Compare the CPU usage, including PostgreSQL's, with that of the previous release.
         #[arg(long)]
         beside_release: bool,
         /// Set the timing preset: `fast`, `lan` or `wan`.

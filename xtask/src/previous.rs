@@ -60,7 +60,7 @@ pub fn binaries(commit: &str, variable: &str) -> Result<PathBuf> {
     Ok(programs)
 }
 
-/// Builds the latest release with its own `cargo xtask dist` profile, and returns the directory of
+/// Builds the previous release with its own `cargo xtask dist` profile, and returns the directory of
 /// its binaries.
 ///
 /// # Errors
