@@ -33,6 +33,21 @@ impl v1::Status {
         self.voters_total > 0 && !self.has_quorum()
     }
 
+    /// Whether the verdict is that the cluster does not serve its clients.
+    pub fn is_unavailable(&self) -> bool {
+        let summary = self.summary.as_ref();
+        summary.is_some_and(|summary| summary.verdict == "unavailable")
+    }
+
+    /// Whether the `daemon` check of this member has passed.
+    pub fn is_reachable(&self, member: &str) -> bool {
+        self.checks.iter().any(|check| {
+            check.name == "daemon"
+                && check.member == member
+                && check.result() == v1::CheckResult::Passed
+        })
+    }
+
     /// The state of synchronous replication.
     pub fn confirming(&self) -> &v1::Confirming {
         static UNSET: LazyLock<v1::Confirming> = LazyLock::new(Default::default);

@@ -105,7 +105,7 @@ fn unreachable(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<
                 member_status.name, status.answered_by
             ),
         )),
-        Some(age) if age > status.lease_ms => Some(line(
+        Some(age) if !status.is_reachable(&member_status.name) => Some(line(
             UNREACHABLE_CODE,
             format!(
                 "is unreachable, last seen {}.{} s ago; the following may be stale",

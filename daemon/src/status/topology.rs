@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use cluster_core::decide::explain::is_reachable;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::dsn::{Dsn, Target};
 use cluster_core::model::cluster::lease::BootTime;
@@ -48,7 +49,7 @@ pub struct MemberFacts<'a> {
     pub report: Option<&'a MemberReport>,
     /// The age of `report`.
     pub age: Option<Duration>,
-    /// Whether `report` is at most one lease duration old.
+    /// Whether `report` is recent enough for the member to count as reachable.
     pub is_fresh: bool,
     /// The member's role.
     pub role: Role,
@@ -101,7 +102,9 @@ pub fn members(local_status: &LocalStatus, now: BootTime) -> Vec<MemberFacts<'_>
         .iter()
         .map(|(name, member)| {
             let (report, age) = report_of(local_status, name, now);
-            let is_fresh = age.is_some_and(|age| age <= local_status.times.lease);
+            let is_fresh = report.zip(age).is_some_and(|(report, age)| {
+                is_reachable(&local_status.state, local_status.times.lease, report, age)
+            });
             let role = role(&local_status.state, name, member, report);
             let (timeline, receive, replay) = positions(report);
             let primary_flush = match role {

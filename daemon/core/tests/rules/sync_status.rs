@@ -397,6 +397,27 @@ fn a_synchronous_standby_without_its_daemon_fails_the_failover_check() {
 }
 
 #[test]
+fn a_replaced_primary_is_unreachable_once_the_lease_that_it_reported_has_expired() {
+    let is_reachable = |is_revoked, lease_left_ms, age_ms| {
+        let mut fixture = with_standbys(2, 1);
+        if is_revoked {
+            revoke(&mut fixture.state);
+        }
+        let seen = fixture.reports.get_mut(&name("a")).expect("a report");
+        seen.report_mut().lease_left_ms = lease_left_ms;
+        seen.age = Duration::from_millis(age_ms);
+        outcome(&fixture, "a", "daemon") == Outcome::Passed
+    };
+    assert!(!is_reachable(true, Some(2400), 2900));
+    assert!(is_reachable(true, Some(2400), 2300));
+    // The next report is not overdue, the lease may have been renewed, or it was given up.
+    assert!(is_reachable(true, Some(10), 200));
+    assert!(is_reachable(false, Some(2400), 2900));
+    assert!(is_reachable(true, None, 2900));
+    assert!(!is_reachable(false, None, 3100));
+}
+
+#[test]
 fn a_missing_synchronous_standby_is_a_failure_only_if_tags_allow_one() {
     let mut fixture = with_standbys(2, 0);
     assert!(status_of(&fixture).is_settling);

@@ -240,7 +240,7 @@ fn member(cluster_status: &v1::Status, member_status: &v1::MemberStatus) -> Valu
         "name": member_status.name,
         "role": explain::role_name(member_status.role()),
         "state": member_status.state,
-        "is_heard": member_status.report_age_ms.is_some_and(|age| age <= cluster_status.lease_ms),
+        "is_heard": cluster_status.is_reachable(&member_status.name),
         "report_age_ms": member_status.report_age_ms,
         "timeline": member_status.timeline,
         "lsn": lsn(member_status.receive_lsn.max(member_status.replay_lsn)),

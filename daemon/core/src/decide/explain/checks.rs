@@ -1,6 +1,8 @@
 //! Failover readiness: the checks of the whole cluster, together with those that members report.
 //! They are shown to operators; no decision depends on them.
 
+use std::time::Duration;
+
 use crate::decide::explain::sync_status::sync_status;
 use crate::decide::leader::corruption;
 use crate::decide::limitations::Limitations;
@@ -10,7 +12,7 @@ use crate::model::cluster::check::{
 use crate::model::cluster::endpoint::ENDPOINT_VIP;
 use crate::model::cluster::host::{HOST_DIFFERENCES, POSTGRES_VERSION};
 use crate::model::cluster::view::ClusterView;
-use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
+use crate::model::{ClusterState, MemberKind, MemberName, MemberReport, PostgresStatus};
 
 use super::{Obstacle, explain, obstacle};
 
@@ -95,10 +97,27 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
     all
 }
 
-/// The member's report, unless it is older than a lease. Member states in `status` use the same limit.
+/// Whether a member whose latest report has this age is shown as reachable. The limit is one lease.
+///
+/// A failover counts from the last renewal, which can be older than the last report. A former
+/// primary's limit is therefore the end of the lease that it reported, which precedes the failover.
+pub fn is_reachable(
+    state: &ClusterState,
+    lease: Duration,
+    report: &MemberReport,
+    age: Duration,
+) -> bool {
+    let is_holder = state.granted().is_some_and(|it| it.holder == report.member);
+    let reported = report.lease_left_ms.filter(|_| !is_holder);
+    // However little was left, the next report needs time to arrive.
+    age <= reported.map_or(lease, |left| {
+        Duration::from_millis(left).clamp(lease / 2, lease)
+    })
+}
+
 fn reachable<'a>(view: &ClusterView<'a>, name: &MemberName) -> Option<&'a MemberReport> {
     let seen = view.reports.get(name)?;
-    (seen.age <= view.times.lease).then_some(&seen.report)
+    is_reachable(view.state, view.times.lease, &seen.report, seen.age).then_some(&seen.report)
 }
 
 /// Why the endpoint's virtual IP address is not held by exactly one reachable member.

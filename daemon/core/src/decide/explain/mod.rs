@@ -24,7 +24,7 @@ use super::leader::failover::succession;
 use super::leader::{RuleVerdict, Verdict};
 use super::reason::Reason;
 
-pub use checks::{Check, Outcome, checks, vip_problem};
+pub use checks::{Check, Outcome, checks, is_reachable, vip_problem};
 
 /// A condition that prevents automatic failover regardless of the candidates.
 #[derive(Clone, Debug, PartialEq, Eq)]
