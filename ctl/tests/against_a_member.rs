@@ -26,6 +26,8 @@ struct Fake {
     asked: Arc<Mutex<Vec<(String, String)>>>,
     /// The responses to `Ask`, in order.
     scripts: Arc<Mutex<Vec<AskScript>>>,
+    /// The first responses to `GetStatus`, in order.
+    earlier: Arc<Mutex<Vec<v1::Status>>>,
     status: v1::Status,
     hangs: bool,
     /// The member cannot reach a leader, so proposals fail.
@@ -68,7 +70,12 @@ impl Admin for Fake {
         if self.hangs {
             std::future::pending::<()>().await;
         }
-        Ok(Response::new(self.status.clone()))
+        let mut earlier = self.earlier.lock().expect("not poisoned");
+        Ok(Response::new(if earlier.is_empty() {
+            self.status.clone()
+        } else {
+            earlier.remove(0)
+        }))
     }
 
     async fn get_history(
@@ -444,6 +451,37 @@ async fn uses_any_reachable_member() {
         "{}",
         stdout(&output)
     );
+}
+
+#[tokio::test]
+async fn an_outage_is_shown_only_from_reports_that_are_newer_than_the_command() {
+    let status = |verdict: &str, age_ms| v1::Status {
+        members: vec![v1::MemberStatus {
+            report_age_ms: Some(age_ms),
+            ..Default::default()
+        }],
+        summary: Some(v1::Summary {
+            verdict: verdict.to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    for (earlier, later, shown) in [
+        (("unavailable", 900), ("degraded", 900), "DEGRADED"),
+        // The outage lasts, or no newer report is expected.
+        (("unavailable", 900), ("unavailable", 900), "UNAVAILABLE"),
+        (("unavailable", 4000), ("degraded", 0), "UNAVAILABLE"),
+        (("healthy", 900), ("degraded", 0), "HEALTHY"),
+    ] {
+        let fake = Fake {
+            earlier: Arc::new(Mutex::new(vec![status(earlier.0, earlier.1)])),
+            status: status(later.0, later.1),
+            ..Fake::default()
+        };
+        let output = clusterctl(&[serve(fake).await], None, &["status"]).await;
+        assert_exit(&output, 0, "");
+        assert!(stdout(&output).contains(shown), "{}", stdout(&output));
+    }
 }
 
 #[tokio::test]

@@ -4,12 +4,15 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use cluster_proto::v1;
+use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, no_member_responded};
 use crate::exit::{CliError, ExitKind};
 
 /// Members report several times a second, so an older report suggests a broken link.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
+/// The interval between reads while newer reports are awaited.
+const REREAD_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns whether the view is recent enough that no other member can have a better one.
 fn is_current(status: &v1::Status) -> bool {
@@ -50,4 +53,31 @@ pub async fn best_member(client: &Client) -> Result<(String, v1::Status), CliErr
         .into_iter()
         .min_by_key(|(_, status)| Reverse((status.has_quorum(), status.applied_index)));
     best.ok_or_else(|| no_member_responded(&failures))
+}
+
+/// Reads the status again while it shows an outage that rests on reports from before `began`.
+///
+/// Reports reach a member through the Raft leader, so it can show an outage for a moment after a new
+/// primary has committed. Overdue reports are not awaited, which limits the wait to [`MAX_REPORT_AGE`].
+pub async fn confirm_outage(
+    client: &Client,
+    address: &str,
+    mut status: v1::Status,
+    began: Instant,
+) -> v1::Status {
+    let predates = |status: &v1::Status, read_after: Duration| {
+        let ages = status.members.iter().filter_map(|it| it.report_age_ms);
+        ages.map(Duration::from_millis)
+            .any(|age| read_after < age && age <= MAX_REPORT_AGE)
+    };
+    let mut read_after = Duration::ZERO;
+    while status.is_unavailable() && predates(&status, read_after) {
+        sleep(REREAD_INTERVAL).await;
+        read_after = began.elapsed();
+        match client.status_of(address).await {
+            Ok(newer) => status = newer,
+            Err(_) => break,
+        }
+    }
+    status
 }

@@ -29,6 +29,7 @@ use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 
 use crate::cli::audit::{Audit, AuditCommand};
+use crate::cli::site::SiteCommand;
 use crate::cli::{
     Arguments, Command, DrCommand, Events, Format, Global, MaintenanceCommand, MembersCommand,
     Snapshot, SnapshotCommand, WatchArgs,
@@ -92,6 +93,23 @@ impl Context {
     }
 }
 
+/// Whether the command only reads, and its answer depends on which member is the primary now.
+fn shows_current_state(command: &Command) -> bool {
+    match command {
+        Command::List(_)
+        | Command::Topology(_)
+        | Command::Status(_)
+        | Command::Overview(_)
+        | Command::Doctor
+        | Command::Explain(_)
+        | Command::Dsn(_)
+        | Command::Query(_) => true,
+        Command::Dr(args) => matches!(args.command, DrCommand::Status(_)),
+        Command::Site(args) => matches!(args.command, SiteCommand::Status(_)),
+        _ => false,
+    }
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -117,7 +135,10 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         }) => return audit::verify_file(file, global.output),
         _ => {}
     }
-    let context = Context::new(global)?;
+    let mut context = Context::new(global)?;
+    if shows_current_state(&command) {
+        context.client.confirm_outages();
+    }
     match command {
         Command::List(args) => {
             context

@@ -1,5 +1,6 @@
 //! Failover readiness checks, `doctor` and `status`.
 
+mod after_change;
 mod differences;
 mod local;
 mod new_primary;
