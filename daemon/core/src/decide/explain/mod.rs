@@ -7,6 +7,8 @@ mod checks;
 pub mod fault_tolerance;
 pub(super) mod health;
 pub mod jobs;
+mod member_checks;
+mod reachability;
 pub mod sync_status;
 
 use std::fmt;
@@ -24,7 +26,8 @@ use super::leader::failover::succession;
 use super::leader::{RuleVerdict, Verdict};
 use super::reason::Reason;
 
-pub use checks::{Check, Outcome, checks, is_reachable, vip_problem};
+pub use checks::{Check, Outcome, checks, vip_problem};
+pub use reachability::is_reachable;
 
 /// A condition that prevents automatic failover regardless of the candidates.
 #[derive(Clone, Debug, PartialEq, Eq)]
