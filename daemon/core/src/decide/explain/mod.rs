@@ -7,7 +7,6 @@ mod checks;
 pub mod fault_tolerance;
 pub(super) mod health;
 pub mod jobs;
-mod member_checks;
 mod reachability;
 pub mod sync_status;
 

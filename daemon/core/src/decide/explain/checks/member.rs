@@ -1,5 +1,6 @@
 //! The readiness checks of one member: those that it reports, and those derived from its report.
 
+use crate::decide::explain::reachability::reachable;
 use crate::decide::leader::corruption;
 use crate::decide::limitations::Limitations;
 use crate::model::cluster::check::{
@@ -9,8 +10,7 @@ use crate::model::cluster::host::{HOST_DIFFERENCES, POSTGRES_VERSION};
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
-use super::checks::{Outcome, problem};
-use super::reachability::reachable;
+use super::{Outcome, problem};
 
 /// A member in maintenance is expected to be down.
 pub(super) fn fault(view: &ClusterView, name: &MemberName, problem: Problem) -> Outcome {

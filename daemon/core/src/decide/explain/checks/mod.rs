@@ -1,13 +1,15 @@
 //! Failover readiness: the checks of the whole cluster, together with those that members report.
 //! They are shown to operators; no decision depends on them.
 
+mod member;
+
 use crate::decide::explain::sync_status::sync_status;
 use crate::model::cluster::check::Problem;
 use crate::model::cluster::endpoint::ENDPOINT_VIP;
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberName, PostgresStatus};
 
-use super::member_checks::{fault, of_member, unreachable};
+use self::member::{fault, of_member, unreachable};
 use super::reachability::reachable;
 use super::{Obstacle, explain, obstacle};
 
@@ -35,7 +37,7 @@ pub enum Outcome {
     Unknown(Problem),
 }
 
-pub(super) fn problem(message: impl Into<String>, remedy: impl Into<String>) -> Problem {
+fn problem(message: impl Into<String>, remedy: impl Into<String>) -> Problem {
     Problem {
         message: message.into(),
         remedy: remedy.into(),
