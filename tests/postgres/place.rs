@@ -394,6 +394,17 @@ impl Server {
         };
         self.postgres.start_standby(&inputs).await?;
         self.postgres.wait_until_responding(LIMIT).await?;
+        // The clone can contain all of the primary's WAL, so replay does not imply streaming.
+        let prefix = format!("{}~", self.name);
+        let streams = |status: &PostgresStatus| match status {
+            PostgresStatus::Primary(primary) => primary
+                .senders
+                .iter()
+                .any(|it| it.application_name.starts_with(&prefix) && it.state == "streaming")
+                .then_some(()),
+            _ => None,
+        };
+        primary.wait_status("a walsender", streams).await?;
         self.wait_replayed(primary.flushed().await?).await
     }
 
