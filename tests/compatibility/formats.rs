@@ -121,6 +121,14 @@ formats! {
     backup_prune_reply: backup::retention::reply::PruneReply, Extensible, since "0.2.0";
     integrity: model::operations::integrity::IntegrityReport, Extensible, since "0.2.0";
     site_report: model::site::SiteReport, Extensible, since "0.2.0";
+
+    backup_database_change: model::backup::succession::DatabaseChange, Exact, since "0.3.0";
+    backup_final_wal: backup::storage::succession::FinalWal, Extensible, since "0.3.0";
+    backup_server_event: backup::take::messages::ServerEvent, Extensible, since "0.3.0";
+    backup_worker_event: backup::take::messages::WorkerEvent, Extensible, since "0.3.0";
+    inherited_backup: config::inherited::Inherited, Extensible, since "0.3.0";
+    job_record: model::operations::job::JobRecord, Extensible, since "0.3.0";
+    loaded_config: config::loaded::LoadRecord, Extensible, since "0.3.0";
 }
 
 #[test]

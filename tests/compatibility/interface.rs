@@ -25,10 +25,9 @@ fn commands_and_flags() -> Result<()> {
         from_help(&[program], &mut names)?;
     }
     // Hidden, but a daemon that has not been restarted yet runs them in the upgraded binary.
-    for command in ["ahead", "rebuild", "sandbox"] {
+    for command in "ahead catalog drill external rebuild replayable sandbox take".split(' ') {
         from_help(&["clusterd-backup", command], &mut names)?;
     }
-    from_help(&["clusterd-backup", "drill"], &mut names)?;
     require_no_removals("command_line.txt", &names)
 }
 
@@ -189,7 +188,10 @@ const CLUSTER_SETTINGS: &str = "mode=async; mode=sync; mode=strict; k=2; k_min=1
     failover_drill_schedule=every 7d; restore_drill_schedule=every 7d; site_drill_schedule=every 7d; \
     failover_drill_fault=kill-postgres; failover_drill_fault=stop-renewals; \
     failover_drill_fault=drop-replication; drill_accepts_data_loss=true; drill_window=daily 02:00; \
-    drill_window_length=2h";
+    drill_window_length=2h; endpoint=off; endpoint=on vip=10.0.0.9 name=db port=7432 pool_size=5 wait=9s; \
+    backup_repository=/srv/backups; backup_repository=s3://bucket/prefix host_role; backup_repository=off; \
+    backup_copies=/srv/one,/srv/two; backup_stream_interval=250ms; \
+    backup_recipients=age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
 
 /// The same for `settings set --member`.
 const MEMBER_SETTINGS: &str = "parameters.work_mem=8MB; nofailover=true; failover_priority=2; \

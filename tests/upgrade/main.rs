@@ -16,6 +16,11 @@ macro_rules! from_each_release {
             fn from_0_2_0() -> anyhow::Result<()> {
                 super::$test(&crate::release::Release::find("0_2_0")?)
             }
+
+            #[test]
+            fn from_0_3_0() -> anyhow::Result<()> {
+                super::$test(&crate::release::Release::find("0_3_0")?)
+            }
         }
     };
 }

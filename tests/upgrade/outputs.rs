@@ -9,7 +9,8 @@ use crate::stored_data::take_snapshot;
 
 const HEALTH_ROUTES: &str = "/ /primary /master /leader /read-write /standby-leader /standby_leader /replica \
     /replica?lag=1GB /read-only /sync /synchronous /quorum /async /asynchronous /read-only-sync \
-    /read-only-synchronous /read-only-quorum /health /liveness /readiness /failsafe /dsn /ui /metrics";
+    /read-only-synchronous /read-only-quorum /health /liveness /readiness /failsafe /dsn /ui /metrics \
+    /endpoint";
 
 const JSON_ROUTES: &str =
     "/patroni /cluster /config /history /snapshot /snapshot/UUID /site /drills /handoff";
@@ -25,6 +26,8 @@ const COMMANDS: &str = "list, topology, overview, status, explain, explain STAND
     failover --to STANDBY --dry-run, restart STANDBY --dry-run, reinit STANDBY --dry-run, reload --dry-run, \
     maintenance on STANDBY --dry-run, settings set probe_limit=9s --dry-run, \
     doctor, token list, tls status, audit list, audit verify, dr drill list, site status, \
+    endpoint status, upgrade status, handoff status, access list, access whoami, cancel restore --dry-run, \
+    backup verify --dry-run, backup prune --dry-run, backup disable --dry-run, \
     switchover --to absent --yes, settings set absent=1, --absent";
 
 /// Names that contain one of these depend on timing or on the machine, and are not recorded.

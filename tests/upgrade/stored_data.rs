@@ -254,7 +254,15 @@ fn released_snapshot_starts_a_current_cluster(release: &Release) -> Result<()> {
 
 #[test]
 fn block_level_backups_from_0_2_0_restore_and_are_extended() -> Result<()> {
-    let release = Release::find("0_2_0")?;
+    restores_and_extends_a_chain(&Release::find("0_2_0")?)
+}
+
+#[test]
+fn packed_backups_from_0_3_0_restore_and_are_extended() -> Result<()> {
+    restores_and_extends_a_chain(&Release::find("0_3_0")?)
+}
+
+fn restores_and_extends_a_chain(release: &Release) -> Result<()> {
     let wanted = ClusterBuilder::new("upgrade-blocks")
         .preset("wan")
         .members(2, 1);
