@@ -1,12 +1,15 @@
-//! Backups, restores, retention and a logical slot across `clusterctl upgrade` and its undo.
+//! Backups, restores, retention and logical replication across `clusterctl upgrade` and its undo.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::clients::writer;
 use cluster_tests::cluster::host::Host;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
+
+use crate::takeover::UnmanagedServer;
 
 const ROWS: &str = "SELECT current_setting('server_version_num')::int / 10000 || ':' || \
                     string_agg(i::text, ',' ORDER BY i) FROM t";
@@ -164,5 +167,47 @@ fn backups_and_a_logical_slot_continue_across_an_upgrade() -> Result<()> {
     let (done, output) = member.run_daemon(&["--forget-cluster", "--yes"])?;
     ensure!(done && state_files(member) == 0, "{output}");
     ensure!(member.data_dir().join("PG_VERSION").exists());
+    cluster.finish()
+}
+
+/// From version 17 on, `pg_upgrade` stops subscriptions itself.
+#[test]
+fn a_subscriber_on_16_applies_nothing_while_pg_upgrade_runs() -> Result<()> {
+    const PUBLISHER: usize = 2;
+    let builder = ClusterBuilder::new("upgrade-subscriber").major(16);
+    let mut cluster = builder.joining_later(1).make()?;
+    for member in 0..PUBLISHER {
+        cluster.edit_config(member, "preset =", "accept_no_failover = true\npreset =")?;
+        cluster.members[member].start()?;
+    }
+    let publisher = &cluster.members[PUBLISHER];
+    UnmanagedServer::start(publisher, &["--no-sync"], "wal_level = logical")?;
+    let primary = cluster.wait_streaming(1, WAIT_TIMEOUT)?;
+    for member in [PUBLISHER, primary] {
+        cluster.sql(member, writer::TABLE)?;
+    }
+    cluster.sql(PUBLISHER, "CREATE PUBLICATION p FOR TABLE written")?;
+    let subscribe = format!(
+        "CREATE SUBSCRIPTION s CONNECTION 'host={} user=postgres' PUBLICATION p \
+         WITH (synchronous_commit = on)",
+        publisher.host.address
+    );
+    cluster.sql(primary, &subscribe)?;
+    cluster.sql(primary, "CREATE EXTENSION amcheck")?;
+    let writers = cluster.pinned_writers(PUBLISHER, 1);
+    eventually("the subscription", || {
+        let states = cluster.sql(primary, "SELECT srsubstate FROM pg_subscription_rel")?;
+        ensure!(states == ["r"] && writers.count() > 100, "{states:?}");
+        Ok(())
+    })?;
+
+    cluster.ctl(&["upgrade", "--to", "18", "--yes"])?;
+    writers.stop();
+    let primary = cluster.wait_streaming(1, WAIT_TIMEOUT)?;
+    let damage = "SELECT msg FROM verify_heapam('written') LIMIT 3";
+    assert_eq!(cluster.sql(primary, damage)?, [""; 0]);
+    // The upgrade leaves the subscription disabled.
+    let digest = "SELECT count(*) || md5(string_agg(mark::text, '' ORDER BY number)) FROM written";
+    assert_eq!(cluster.sql(0, digest)?, cluster.sql(1, digest)?);
     cluster.finish()
 }

@@ -9,7 +9,7 @@ use cluster_core::model::operations::upgrade::Converted;
 use cluster_host::{files, shell};
 use walkdir::WalkDir;
 
-use super::{SLOT, package, refusal, text};
+use super::{NO_WORKERS, SLOT, package, refusal, text};
 use crate::datadir::state::STANDBY_SIGNAL;
 use crate::datadir::tree::{relink, remove_tree};
 use crate::session::superuser_options;
@@ -106,7 +106,8 @@ impl Postgres {
             format!("--old-datadir={}", self.options().data_dir.display()),
             format!("--new-datadir={}", target.display()),
             format!("--username={}", self.options().superuser),
-            format!("--new-options={SERVER_OPTIONS}"),
+            format!("--old-options={NO_WORKERS}"),
+            format!("--new-options={SERVER_OPTIONS} {NO_WORKERS}"),
             format!("--jobs={jobs}"),
             "--link".to_owned(),
         ];

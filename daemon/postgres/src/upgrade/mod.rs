@@ -67,6 +67,11 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
+/// For every server that an upgrade starts. `pg_upgrade` stops autovacuum, but not the workers of
+/// extensions or, before version 17, of subscriptions. They would write rows with transaction IDs that
+/// the new database assigns again, and that no standby receives.
+const NO_WORKERS: &str = "--max_worker_processes=0";
+
 impl Postgres {
     /// The programs of another major version.
     async fn tools_of(&self, major: Major) -> Result<Tools, Error> {

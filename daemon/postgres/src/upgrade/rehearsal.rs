@@ -11,15 +11,15 @@ use cluster_host::clock::millis;
 use tokio::time::{Instant, sleep};
 
 use super::check::{Contents, QUERY_LIMIT, listing};
-use super::{refusal, text};
+use super::{NO_WORKERS, refusal, text};
 use crate::datadir::slot::DataDirSlot;
 use crate::session::{Session, superuser_options};
 use crate::{Error, Postgres, Tools, limits};
 
 /// The scratch server has only a socket in a private directory, so any port will do.
 const PORT: u16 = 50432;
-/// `-b` is the mode in which `pg_upgrade` runs a server, without background workers.
-const SERVER_OPTIONS: [&str; 3] = ["-b", "--fsync=off", "--max_logical_replication_workers=0"];
+/// `-b` is the mode in which `pg_upgrade` runs a server.
+const SERVER_OPTIONS: [&str; 3] = ["-b", "--fsync=off", NO_WORKERS];
 const AVAILABLE: &str = "SELECT default_version FROM pg_available_extensions WHERE name = $1";
 
 impl Postgres {
