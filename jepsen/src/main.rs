@@ -144,7 +144,7 @@ fn run(arguments: &Arguments) -> Result<Report> {
     let healed = clock();
     // A cluster that failed to recover has had its time.
     let timeout = Duration::from_secs(if rounds.has_failed() { 5 } else { 90 });
-    let primary = cluster.wait_healthy(timeout);
+    let primary = cluster.wait_replicating(timeout);
     let recovery = clock() - healed;
     let verdicts = rounds.finish(&cluster)?;
     let mode = arguments.judge_as.unwrap_or(arguments.mode);

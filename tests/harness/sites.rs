@@ -63,7 +63,7 @@ impl Sites {
     /// Starts the sites that [`Sites::make`] created, as [`Sites::start`] does.
     pub fn start_all(&mut self) -> Result<()> {
         self.first.start_all()?;
-        let healthy = self.first.wait_healthy(WAIT_TIMEOUT);
+        let healthy = self.first.wait_replicating(WAIT_TIMEOUT);
         healthy.context("start the first site")?;
         admit(&self.first, 1)?;
         self.second.start_all()?;

@@ -41,7 +41,7 @@ fn wait_rejected(cluster: &Cluster, member: usize) -> Result<()> {
 #[test]
 fn access_rules_follow_the_role_and_never_lock_out_members() -> Result<()> {
     let mut cluster = ClusterBuilder::new("access").start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE ROLE reader LOGIN")?;
     let standby = (old + 1) % 3;
     wait_accepted(&cluster, standby)?;
@@ -81,7 +81,7 @@ fn access_rules_follow_the_role_and_never_lock_out_members() -> Result<()> {
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     wait_rejected(&cluster, new)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     wait_accepted(&cluster, old)?;
     cluster.ctl(&["settings", "set", "primary.hba="])?;
     wait_accepted(&cluster, new)?;

@@ -76,7 +76,7 @@ fn a_backup_needs_no_local_space_for_the_database() -> Result<()> {
     let row = "SELECT string_agg(md5(it::text), '') FROM generate_series(1, 32768) AS it";
     let rows = format!("INSERT INTO large SELECT ({row}) FROM generate_series(1, {TABLE})");
     cluster.sql(primary, &rows)?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let member = &cluster.members[standby];
     let ballast = fill_volume(&member.volume(), LEFT)?;
@@ -85,7 +85,7 @@ fn a_backup_needs_no_local_space_for_the_database() -> Result<()> {
     let stored = cluster.ctl(&create)?;
     ensure!(stored.contains(" completed ("), "{stored}");
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     std::fs::remove_file(ballast)?;

@@ -42,7 +42,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, wanted: bool) -> Result<()> {
 #[test]
 fn archive_only_standby_follows_a_failover_until_untagged() -> Result<()> {
     let mut cluster = ClusterBuilder::new("archive-only").repository().start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (other, standby) = ((primary + 1) % 3, (primary + 2) % 3);
     let name = cluster.members[standby].name.clone();
     let set = |cluster: &Cluster, what: &str| {
@@ -67,6 +67,6 @@ fn archive_only_standby_follows_a_failover_until_untagged() -> Result<()> {
     set(&cluster, "nostream=")?;
     wait_streams(&cluster, standby, true)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -67,7 +67,7 @@ impl Fixture {
         self.cluster.members[old].kill_host()?;
         self.cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
         self.cluster.members[old].start()?;
-        self.cluster.wait_healthy(WAIT_TIMEOUT)?;
+        self.cluster.wait_replicating(WAIT_TIMEOUT)?;
         Ok(())
     }
 
@@ -158,7 +158,7 @@ fn pgbackrest_stanza_is_verified_audited_and_restored_in_place() -> Result<()> {
     );
     let restore = ["restore", "--lsn", &lsn, "--reason", "a mistake", "--yes"];
     fixture.cluster.ctl(&restore)?;
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     let found = fixture.one("SELECT count(*) FROM kept")?;
     ensure!(found == "200", "{found}");
     fixture.cluster.ctl(&["restore", "confirm", "--yes"])?;
@@ -265,7 +265,7 @@ fn new_primary_archives_segments_the_failed_one_missed() -> Result<()> {
     let found = fixture.restore(&["--lsn", &lsn])?;
     ensure!(found == ["1 400 400"], "{found:?}");
     fixture.cluster.members[old].start()?;
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     fixture.cluster.finish()
 }
 
@@ -353,7 +353,7 @@ fn unavailable_repository_stops_neither_daemon_nor_commits() -> Result<()> {
     let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     fixture.cluster.members[primary].kill_daemon()?;
     fixture.cluster.members[primary].start()?;
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     fixture.fill(101, 200)?;
     fixture.run("SELECT pg_switch_wal()")?;
     let refused = fixture.cluster.ctl(&["backup", "create"]);
@@ -429,7 +429,7 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
         cluster,
         restored: 0,
     };
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     fixture.run("CREATE TABLE kept (number int PRIMARY KEY)")?;
     let refused = fixture.cluster.ctl(&["backup", "create"]);
     let message = format!("{:#}", refused.expect_err("there is no repository"));
@@ -438,7 +438,7 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
         write_private(&files[index], text)?;
         fixture.cluster.members[index].kill_daemon()?;
         fixture.cluster.members[index].start()?;
-        fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+        fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
         let name = fixture.cluster.members[index].name.clone();
         fixture.cluster.ctl(&["reload", &name, "--yes"])?;
     }
@@ -562,7 +562,7 @@ fn backup_is_verified_and_pruning_keeps_it_restorable() -> Result<()> {
 #[test]
 fn a_server_without_an_epoch_archives_nothing() -> Result<()> {
     let cluster = ClusterBuilder::new("no-epoch").repository().start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = &cluster.members[(primary + 1) % 3];
     let wal = std::fs::read_dir(standby.data_dir().join("pg_wal"))?;
     let mut names = wal.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -586,21 +586,21 @@ fn a_server_without_an_epoch_archives_nothing() -> Result<()> {
 fn standby_is_rebuilt_from_the_repository() -> Result<()> {
     let mut fixture = Fixture::new("from-backup")?;
     fixture.fill(1, 1000)?;
-    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = fixture.cluster.members[standby].name.clone();
     let reinit = ["reinit", &name, "--from-backup", "--yes"];
     let too_early = fixture.cluster.ctl(&reinit);
     let message = format!("{:#}", too_early.expect_err("there is no backup"));
     ensure!(message.contains("backup"), "{message}");
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     fixture.cluster.ctl(&["backup", "create"])?;
     fixture.kill_primary()?;
     fixture.fill(1001, 5000)?;
     fixture.cluster.wait_archived()?;
     fixture.fill(5001, 6000)?;
-    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (0..3).find(|it| *it != primary).context("a standby")?;
     let name = fixture.cluster.members[standby].name.clone();
     let before = fixture.cluster.members[standby]
@@ -611,7 +611,7 @@ fn standby_is_rebuilt_from_the_repository() -> Result<()> {
         .cluster
         .ctl(&["reinit", &name, "--from-backup", "--yes"])?;
     ensure!(
-        fixture.cluster.wait_healthy(2 * WAIT_TIMEOUT)? == primary,
+        fixture.cluster.wait_replicating(2 * WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     let after = fixture.cluster.members[standby]
@@ -641,14 +641,14 @@ fn empty_standby_clones_from_repository_first_when_configured() -> Result<()> {
         std::fs::write(file, text)?;
     }
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let fixture = Fixture {
         cluster,
         restored: 0,
     };
     fixture.run("CREATE TABLE kept (number int PRIMARY KEY)")?;
     fixture.fill(1, 1000)?;
-    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let log = |fixture: &Fixture| std::fs::read_to_string(fixture.cluster.members[standby].log());
     ensure!(
@@ -661,7 +661,7 @@ fn empty_standby_clones_from_repository_first_when_configured() -> Result<()> {
     let name = fixture.cluster.members[standby].name.clone();
     fixture.cluster.ctl(&["reinit", &name, "--yes"])?;
     ensure!(
-        fixture.cluster.wait_healthy(2 * WAIT_TIMEOUT)? == primary,
+        fixture.cluster.wait_replicating(2 * WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     ensure!(
@@ -682,7 +682,7 @@ fn backup_is_verified_against_a_running_standby() -> Result<()> {
     fixture
         .run("CREATE TABLE texts AS SELECT now() AS at, 1.5::float8 AS x, repeat('é', 9) AS t")?;
     let writers = fixture.cluster.start_writers(4)?;
-    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = &fixture.cluster.members[(primary + 1) % 3];
     let against = |member: &cluster_tests::cluster::member::Member| {
         let socket = member.state_dir().join("socket");

@@ -26,7 +26,7 @@ fn start_unconfigured(builder: ClusterBuilder) -> Result<(Cluster, usize)> {
         unconfigure(&cluster, member)?;
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     Ok((cluster, primary))
 }
 
@@ -127,7 +127,7 @@ fn one_command_enables_backups_that_a_replaced_host_continues() -> Result<()> {
 #[test]
 fn with_config_files_a_new_host_inherits_and_a_difference_is_reported() -> Result<()> {
     let mut cluster = ClusterBuilder::new("inherits").repository().start()?;
-    let standby = (cluster.wait_healthy(WAIT_TIMEOUT)? + 1) % 3;
+    let standby = (cluster.wait_replicating(WAIT_TIMEOUT)? + 1) % 3;
     cluster.ctl(&["backup", "create"])?;
     let reports = |text| eventually(text, || refused(&cluster, &["doctor"], text));
 

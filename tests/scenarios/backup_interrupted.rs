@@ -69,7 +69,7 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     let mut cluster = ClusterBuilder::new("interrupted")
         .repository_with(SLOW)
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(primary, ROWS)?;
     let source = (primary + 1) % 3;
     let name = cluster.members[source].name.clone();
@@ -104,10 +104,10 @@ fn backup_resumes_with_missing_chunks_after_a_daemon_crash() -> Result<()> {
     ensure!(listed(&cluster)?.is_empty(), "there is a manifest");
 
     cluster.members[source].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     // A primary is otherwise the last choice.
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let output = cluster.ctl(&create[..2])?;
     ensure!(output.contains("completed (full)"), "{output}");
     let all = pieces(&cluster, "pack.");
@@ -157,7 +157,7 @@ fn a_long_backup_releases_its_wal_and_survives_changes_of_the_server() -> Result
     let cluster = ClusterBuilder::new("long-backup")
         .repository_with(SLOW)
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(primary, &ROWS.replace("200000", "600000"))?;
     cluster.sql(primary, "CHECKPOINT")?;
     cluster.wait_replayed(primary, WAIT_TIMEOUT)?;
@@ -238,7 +238,7 @@ fn a_tablespace_created_during_a_backup_is_restored() -> Result<()> {
         .members(1, 0)
         .mode("async");
     let cluster = wanted.repository_with(SLOW).start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(0, ROWS)?;
     let mut backup = cluster.ctl_command(&["backup", "create"])?.spawn()?;
     wait_resumable(&cluster)?;

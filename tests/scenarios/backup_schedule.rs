@@ -21,7 +21,7 @@ fn slow_cluster() -> Result<Cluster> {
         write_private(&file, &format!("{before}{RATE}{after}"))?;
     }
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, ROWS)?;
     // Losing the leader must not also cause a failover.
@@ -141,7 +141,7 @@ fn scheduled_backup_survives_leader_loss_and_runs_once() -> Result<()> {
     ensure!(shown.contains(&text(&run["id"])?), "{shown}");
     let history = cluster.ctl(&["history"])?;
     println!("{shown}\n{history}");
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     // The daemon that runs the next backup dies; after a restart it reports the failure.
     cluster.ctl(&["settings", "set", "backup_schedule=* * * * *", "--yes"])?;
@@ -166,6 +166,6 @@ fn scheduled_backup_survives_leader_loss_and_runs_once() -> Result<()> {
     let message = text(&failed["backups"]["newest"]["failure"])?;
     ensure!(message.contains("stopped during the run"), "{message}");
     ensure!(failed["backups"]["newest_stored"] == *run, "{failed}");
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -153,7 +153,7 @@ fn changes_without_the_token_are_refused() -> Result<()> {
         );
     }
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     cluster.finish()
@@ -209,7 +209,7 @@ fn requests_for_unknown_or_unreachable_members_change_nothing() -> Result<()> {
     ensure!(after == before, "there was a promotion");
     cluster.members[gone].start()?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     cluster.finish()
@@ -232,11 +232,11 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
     other.finish()?;
     let mut cluster = ClusterBuilder::new("this-cluster").start()?;
     // m3 must be a standby, so that the others continue without it.
-    while cluster.wait_healthy(WAIT_TIMEOUT)? == 2 {
+    while cluster.wait_replicating(WAIT_TIMEOUT)? == 2 {
         cluster.ctl(&["switchover", "--to", "m1", "--yes"])?;
         cluster.wait_other_primary(2, WAIT_TIMEOUT)?;
     }
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[2].kill_host()?;
     let raft = cluster.members[2].state_dir().join("raft");
     std::fs::remove_dir_all(&raft)?;
@@ -319,11 +319,11 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
     // Without that directory the cluster forms; then it replaces the member's own.
     cluster.members[1].wipe_disk()?;
     cluster.members[1].start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     if primary == 1 {
         cluster.ctl(&["switchover", "--yes"])?;
         cluster.wait_other_primary(1, WAIT_TIMEOUT)?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     cluster.members[1].kill_host()?;
     std::fs::remove_dir_all(cluster.members[1].data_dir())?;

@@ -151,7 +151,7 @@ fn primary_that_can_call_nobody_is_replaced() -> Result<()> {
     old.cut(&Cut::Calls(cluster.peers_of(drill.primary), GRPC_PORT))?;
     drill.wait_takeover(&cluster)?;
     old.heal()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()

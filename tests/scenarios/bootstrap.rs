@@ -28,7 +28,7 @@ fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
         },
     )?;
     cluster.members[1].start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let identifier = "SELECT system_identifier FROM pg_control_system()";
     let wanted = cluster.sql(primary, identifier)?;
     for member in 0..3 {
@@ -59,7 +59,7 @@ fn second_start_keeps_cluster_and_data() -> Result<()> {
         member.kill_host()?;
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(
         cluster.sql(primary, identifier)? == before,
         "another database"
@@ -79,7 +79,7 @@ fn member_in_its_own_pid_namespace_joins() -> Result<()> {
     let words = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"];
     cluster.members[2].wrapper = words.map(str::to_owned).to_vec();
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     // The daemon is PID 1 there, so it inherits orphans and must reap them.
     let outside = cluster.members[2].daemon_pid()?;
     let children = fs::read_to_string(format!("/proc/{outside}/task/{outside}/children"))?;
@@ -190,7 +190,7 @@ fn clients_are_admitted_only_after_bootstrap_sql_and_hook() -> Result<()> {
         "the program ran once for each primary: {rows:?}"
     );
     cluster.members[first].start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--yes"])?;
     let third = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     let rows = cluster.sql(third, "SELECT count(*) FROM first")?;
@@ -231,13 +231,13 @@ fn custom_clone_command_is_used_and_falls_back_to_a_server() -> Result<()> {
     let text = fs::read_to_string(&file)?.replace("[postgres]\n", &lines);
     fs::write(file, text)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(primary != 2, "m3 bootstrapped the cluster");
     let called = || fs::read_to_string(here.join("called"));
     ensure!(called()?.lines().count() == 1, "{}", called()?);
     cluster.sql(primary, "CREATE TABLE t AS SELECT 42 AS answer")?;
     cluster.ctl(&["reinit", "m3", "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let last = called()?.lines().last().unwrap_or_default().to_owned();
     for word in [
         "--fast --scope=",

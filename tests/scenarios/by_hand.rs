@@ -44,7 +44,7 @@ fn retry_sql(cluster: &Cluster, member: usize, sql: &str) -> Result<Vec<String>>
 #[test]
 fn manually_promoted_standby_is_killed_and_recloned() -> Result<()> {
     let cluster = ClusterBuilder::new("by-hand").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let marker = mark(&cluster, standby)?;
     promote_by_hand(&cluster, standby)?;
@@ -57,7 +57,7 @@ fn manually_promoted_standby_is_killed_and_recloned() -> Result<()> {
         }
     })?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     cluster.finish()
@@ -68,7 +68,7 @@ fn manually_promoted_standby_is_killed_and_recloned() -> Result<()> {
 #[test]
 fn unobserved_manual_promotion_never_rejoins_with_diverged_rows() -> Result<()> {
     let mut cluster = ClusterBuilder::new("by-hand-unseen").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (standby, third) = ((primary + 1) % 3, (primary + 2) % 3);
     cluster.sql(primary, "CREATE TABLE who (name text)")?;
     let marker = mark(&cluster, standby)?;
@@ -91,7 +91,7 @@ fn unobserved_manual_promotion_never_rejoins_with_diverged_rows() -> Result<()> 
     cluster.members[standby].start()?;
     wait_logged(&cluster, standby, "strayed")?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == new,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == new,
         "the primary changed"
     );
     ensure!(!marker.exists(), "it was not cloned");

@@ -21,7 +21,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> 
 #[test]
 fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
     let mut cluster = ClusterBuilder::new("cascade").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (middle, last) = ((primary + 1) % 3, (primary + 2) % 3);
     let names: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
     let from = |member: usize| format!("replicatefrom={}", names[member]);
@@ -51,7 +51,7 @@ fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
     cluster.members[middle].kill_host()?;
     wait_streams(&cluster, last, primary)?;
     cluster.members[middle].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
 
     // Whichever standby is promoted, the other follows it and nothing is lost.
     cluster.members[primary].kill_host()?;
@@ -60,6 +60,6 @@ fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
     wait_streams(&cluster, other, new)?;
     has_row(&cluster)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -39,7 +39,7 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
 #[test]
 fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     let mut cluster = ClusterBuilder::new("collations").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (other, upgraded) = ((primary + 1) % 3, (primary + 2) % 3);
     let names: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
     cluster.sql(
@@ -90,12 +90,12 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     let new = cluster.wait_other_primary(primary, 2 * WAIT_TIMEOUT)?;
     ensure!(new == other, "{} was promoted", names[new]);
     cluster.members[primary].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
 
     cluster.ctl(&["settings", "set", "accept_other_collations=true", "--yes"])?;
     wait_mismatch(&cluster, (upgraded, "9.8 "), false)?;
     moved(&cluster)?;
-    let new = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    let new = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     ensure!(new == upgraded, "{} is the primary", names[new]);
     // Now the other members have the mismatch.
     cluster.ctl(&["settings", "set", "accept_other_collations=", "--yes"])?;

@@ -52,7 +52,7 @@ fn mirror_has_all_backups_and_wal_after_repository_loss() -> Result<()> {
     let cluster = ClusterBuilder::new("copies")
         .repository_with(&config)
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE t AS SELECT generate_series(1, 1000) i",
@@ -176,7 +176,7 @@ fn jobs_of_an_encrypted_repository_are_reported_across_restarts() -> Result<()> 
         cluster.edit_config(member, "[backup]", &table)?;
     }
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(
         cluster
             .ctl(&["status"])?
@@ -203,7 +203,7 @@ fn jobs_of_an_encrypted_repository_are_reported_across_restarts() -> Result<()> 
         member.kill_daemon()?;
     }
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(wait_job(&cluster, "copy", "failing")? == Some(copied));
     std::fs::set_permissions(far.path(), Permissions::from_mode(0o700))?;
     eventually("another copy", || {

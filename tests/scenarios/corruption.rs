@@ -34,7 +34,7 @@ fn set(cluster: &Cluster, settings: &[&str]) -> Result<()> {
 
 /// Creates a table that nothing writes to, and flushes it on every member. Returns the primary.
 fn create_cold_table(cluster: &Cluster) -> Result<usize> {
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE cold WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 1000) i",
@@ -107,12 +107,12 @@ fn a_standby_and_then_the_primary_are_repaired_under_load() -> Result<()> {
         ],
     )?;
     wait_event(&cluster, "corruption-cleared", standby)?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
 
     damage_page(&cluster, primary)?;
     cluster.ctl(&["scrub", "--no-wait"])?;
     wait_event(&cluster, "corruption-cleared", primary)?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? != primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? != primary);
 
     let history = cluster.ctl(&["history"])?;
     ensure!(
@@ -148,7 +148,7 @@ fn failed_query_marks_corruption_and_old_data_stays_until_verified() -> Result<(
     set(&cluster, &["scrub_rate=1MB"])?;
     cluster.members[standby].kill_host()?;
     cluster.members[standby].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let status = wait_text("corruption_policy is alert", || cluster.status())?;
     ensure!(status.contains("block 1 of file base/"), "{status}");
 

@@ -73,7 +73,7 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     // Step 4: one member restores.
     cluster.start_all()?;
     book.run(&cluster, "clusterctl wait --healthy --timeout 12h", &[])?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let count = "SELECT count(*) FROM kept";
     let rows = cluster.sql(primary, count)?;
     ensure!(rows == ["200"], "{rows:?}");
@@ -200,6 +200,6 @@ fn deleted_rows_are_recovered_into_the_running_cluster() -> Result<()> {
     let notes = "SELECT note FROM kept WHERE number IN (7, 101) ORDER BY number";
     let found = cluster.sql(primary, notes)?;
     ensure!(found == ["newer", "after"], "{found:?}");
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

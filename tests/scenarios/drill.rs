@@ -35,7 +35,7 @@ pub struct Drill {
 impl Drill {
     /// Starts the writers, including the pinned ones, and waits until they write.
     pub fn begin(cluster: &Cluster) -> Result<Self> {
-        let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
         Self::begin_on(cluster, primary)
     }
 
@@ -126,7 +126,7 @@ impl Drill {
             history.merge(group.stop());
         }
         require_no_overlap(&history)?;
-        let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
         let missing = cluster.missing(primary, &history)?;
         let newest = history.timelines().into_iter().max().unwrap_or_default();
         let lost = missing.iter().find(|row| row.timeline == newest);

@@ -60,7 +60,7 @@ fn last_standby_disk_stall_keeps_the_primary_and_commits_resume() -> Result<()> 
     cluster.members[primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(history.timelines().len() == 2, "{:?}", history.timelines());
     cluster.finish()
@@ -87,7 +87,7 @@ fn standby_with_stalled_disk_leaves_quorum_without_blocking() -> Result<()> {
     let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     drop(frozen);
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
     cluster.finish()

@@ -65,7 +65,7 @@ fn loses_nothing(name: &str, mode: &str, faults: &[Fault]) -> Result<()> {
         blow(&mut cluster, old)?;
         drill.wait_takeover(&cluster).context(*what)?;
         repair(&mut cluster, old)?;
-        cluster.wait_healthy(WAIT_TIMEOUT).context(*what)?;
+        cluster.wait_replicating(WAIT_TIMEOUT).context(*what)?;
         let (history, outage) = drill.end_complete(&cluster).context(*what)?;
         ensure!(outage < LONGEST_OUTAGE, "{what}: {outage:?}");
         let changes = history.changes_of_primary();
@@ -100,7 +100,7 @@ fn two_sync_standbys_tolerate_losing_primary_then_standby() -> Result<()> {
     cluster.members[other].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -149,7 +149,7 @@ fn losing_primary_and_only_sync_standby_prevents_promotion() -> Result<()> {
     cluster.members[lost].start()?;
     cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -175,7 +175,7 @@ fn sync_mode_loses_nothing_if_old_primary_returns_mid_election() -> Result<()> {
     cluster.members[old].start()?;
     let back = clock();
     drill.wait_writing(back)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -195,7 +195,7 @@ fn sync_mode_replaces_idle_primary_with_unsent_wal_at_once() -> Result<()> {
     ensure!(cluster.sql(new, "SELECT count(*)::text FROM kept")? == ["1"]);
     cluster.members[old].heal()?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -270,7 +270,7 @@ fn lagging_standby_that_left_sync_quorum_is_not_promoted_as_is() -> Result<()> {
     cluster.members[behind].continue_postgres();
     drill.wait_takeover(&cluster)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -311,7 +311,7 @@ fn x28_a_diverged_old_primary_never_counts_before_it_was_rewound() -> Result<()>
             }
             _ => {}
         }
-        match cluster.wait_healthy(Duration::ZERO) {
+        match cluster.wait_replicating(Duration::ZERO) {
             Ok(_) => Ok(Ok(())),
             Err(error) => Err(format!("{error:#}")),
         }

@@ -59,7 +59,7 @@ fn x2_sync_quorum_delayed_by_checkpointer_is_not_relied_on() -> Result<()> {
         }
     })?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -87,7 +87,7 @@ fn x10_stalled_standby_startup_processes_lose_nothing() -> Result<()> {
         "a standby was promoted while its position could advance"
     );
     cluster.members[old].heal()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -333,7 +333,7 @@ fn switchover_with_stalled_target_walreceiver_loses_nothing() -> Result<()> {
     // It may be refused, aborted, or completed after fetching all WAL, but nothing may be lost.
     let answer = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
     let _ = signal(receiver, Signal::SIGCONT);
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     ensure!(
         answer.is_err() || primary == target,
@@ -380,7 +380,7 @@ fn old_primary_returning_to_stalled_standbys_loses_nothing() -> Result<()> {
     for startup in stopped {
         let _ = signal(startup, Signal::SIGCONT);
     }
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

@@ -51,7 +51,7 @@ fn failover_with_paused_and_delayed_standbys_loses_no_row() -> Result<()> {
     let other = if new == paused { delayed } else { paused };
     resume_replay(&cluster, other)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     let (history, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.changes_of_primary() > 0, "no other primary");
@@ -89,7 +89,7 @@ fn x1_sync_standby_crashing_with_primary_is_not_seen_as_behind() -> Result<()> {
         resume_replay(&cluster, confirms)?;
     }
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     let (history, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.changes_of_primary() > 0, "no other primary");
@@ -157,7 +157,7 @@ fn paused_standby_forwards_its_wal_to_the_promoted_one() -> Result<()> {
     ensure!(is_paused == ["true"], "{is_paused:?}");
     resume_replay(&cluster, paused)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     let (_, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -167,7 +167,7 @@ fn paused_standby_forwards_its_wal_to_the_promoted_one() -> Result<()> {
 #[test]
 fn delayed_standby_keeps_deleted_rows_and_is_not_promoted() -> Result<()> {
     let mut cluster = ClusterBuilder::new("late-on-purpose").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (late, other) = ((primary + 1) % 3, (primary + 2) % 3);
     let name = cluster.members[late].name.clone();
     cluster.sql(
@@ -227,7 +227,7 @@ fn delayed_standby_keeps_deleted_rows_and_is_not_promoted() -> Result<()> {
         "--yes",
     ])?;
     wait_rows(&cluster, late, "0")?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }
 

@@ -46,7 +46,7 @@ fn x27_failover_with_frozen_walsender_as_k_shrinks_loses_nothing() -> Result<()>
     cluster.members[frozen].continue_postgres();
     drill.wait_takeover(&cluster)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -179,7 +179,7 @@ fn x27_row_acknowledged_by_mixed_sync_quorums_is_not_lost() -> Result<()> {
     let kept = format!("SELECT count(*)::text FROM kept WHERE x = {row}");
     ensure!(cluster.sql(new, &kept)? == ["1"], "the row is lost");
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

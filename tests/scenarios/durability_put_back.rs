@@ -71,7 +71,7 @@ fn a14_rolled_back_standby_is_not_promoted() -> Result<()> {
     let status = cluster.status()?;
     ensure!(status.contains("missing-members"), "{status}");
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.wait_writing(clock())?;
     drill.end_complete(&cluster)?;
     cluster.finish()

@@ -226,7 +226,7 @@ fn commits_degrade_to_async_until_the_last_standby_returns() -> Result<()> {
     cluster.members[primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(
         history.changes_of_primary() == 1,
@@ -263,7 +263,7 @@ fn degraded_cluster_waits_for_lost_primary_and_loses_nothing() -> Result<()> {
     let status = cluster.status()?;
     ensure!(status.contains("missing-members"), "{status}");
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -292,7 +292,7 @@ fn primary_cut_off_from_standbys_is_replaced_without_degrading() -> Result<()> {
     ensure!(new.is_ok(), "the primary degraded its sync quorum: {new:?}");
     drill.wait_takeover(&cluster)?;
     cluster.members[old].heal()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -324,7 +324,7 @@ fn primary_loss_at_each_flapping_standby_rejoin_loses_nothing() -> Result<()> {
         // the primary.
         std::thread::sleep(2 * LEASE);
         cluster.members[primary].start()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
         drill.end_complete(&cluster)?;
     }
     cluster.finish()
@@ -347,7 +347,7 @@ fn x22_sync_quorum_shrinks_and_grows_without_client_writes() -> Result<()> {
     })?;
     eprintln!("down after {:?}", clock() - began);
     cluster.members[standby].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let streaming = clock();
     cluster.wait_synchronous(1, 1, WAIT_TIMEOUT)?;
     eprintln!("up {:?} after it streamed", clock() - streaming);
@@ -357,7 +357,7 @@ fn x22_sync_quorum_shrinks_and_grows_without_client_writes() -> Result<()> {
     let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     ensure!(cluster.sql(new, "SELECT count(*)::text FROM kept")? == ["1"]);
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 

@@ -245,7 +245,7 @@ fn each_loses_nothing(name: &str, rounds: [(Step, Victim); 4]) -> Result<()> {
         drill.wait_takeover(&cluster)?;
         cluster.members[now].start()?;
     }
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, _) = drill.end_complete(&cluster)?;
     ensure!(
         history.changes_of_primary() >= 4,

@@ -97,7 +97,7 @@ fn a_strict_primary_lost_while_writes_wait_is_replaced_and_nothing_is_lost() -> 
         }
     })?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

@@ -67,7 +67,7 @@ fn up_to_pause(mut events: Vec<Value>) -> Option<Vec<Value>> {
 #[test]
 fn event_stream_survives_member_loss_without_gap_or_duplicate() -> Result<()> {
     let mut cluster = ClusterBuilder::new("events").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let others: Vec<usize> = (0..3).filter(|it| *it != primary).collect();
     // One follows the primary until it fails, the other a member that stays up.
     let moved = Follower::start(&cluster, &[primary, others[0], others[1]])?;
@@ -81,7 +81,7 @@ fn event_stream_survives_member_loss_without_gap_or_duplicate() -> Result<()> {
     cluster.members[primary].kill_host()?;
     cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes", "--reason", "the end"])?;
     wait_until("both have seen the end", WAIT_TIMEOUT, || {
         match [&moved, &stayed].map(|it| up_to_pause(it.events())) {
@@ -115,7 +115,7 @@ fn event_stream_survives_member_loss_without_gap_or_duplicate() -> Result<()> {
 #[test]
 fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
     let mut cluster = ClusterBuilder::new("explain").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let index = (primary + 1) % 3;
     let standby = cluster.members[index].name.clone();
     let primary_name = cluster.members[primary].name.clone();
@@ -167,7 +167,7 @@ fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
         &["(not-heard)", "is not a failover candidate: is unreachable"],
     )?;
     cluster.members[index].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -191,7 +191,7 @@ fn unpacked(file: &Path, into: &Path) -> Result<String> {
 #[test]
 fn bundle_covers_reachable_members_and_contains_no_secrets() -> Result<()> {
     let mut cluster = ClusterBuilder::new("bundle").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let lost = (primary + 1) % 3;
     let lost_name = cluster.members[lost].name.clone();
     // A secret that an operator types by mistake ends up in the history and in every member's log.
@@ -251,6 +251,6 @@ fn bundle_covers_reachable_members_and_contains_no_secrets() -> Result<()> {
     let message = again.err().map(|it| format!("{it:#}")).unwrap_or_default();
     ensure!(message.contains("already exists"), "{message}");
     cluster.members[lost].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -17,7 +17,7 @@ fn primary_host_loss_fails_over_and_rejoins_twice() -> Result<()> {
         cluster.members[old].kill_host()?;
         drill.wait_takeover(&cluster)?;
         cluster.members[old].start()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
         let (_, outage) = drill.end(&cluster)?;
         ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
         ensure!(
@@ -35,7 +35,7 @@ fn writes_resume_soon_after_postmaster_is_killed() -> Result<()> {
     let fault_at = clock();
     cluster.members[drill.primary].kill_postmaster()?;
     drill.wait_writing(fault_at + Duration::from_millis(300))?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -74,7 +74,7 @@ fn backup_setting_is_applied_only_after_a_failover() -> Result<()> {
         ensure!(line.ends_with("epoch=2"), "{line}");
     }
     cluster.members[drill.primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
     cluster.finish()
 }
@@ -114,7 +114,7 @@ fn killing_a_non_primary_member_does_not_interrupt_clients() -> Result<()> {
         let after = clock() + Duration::from_secs(4);
         drill.wait_writing(after)?;
         cluster.members[other].start()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     let (history, outage) = drill.end(&cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
@@ -131,7 +131,7 @@ fn primary_with_full_disk_is_replaced_and_rejoins_once_freed() -> Result<()> {
     cluster.expect_error("No space left");
     drill.wait_takeover(&cluster)?;
     std::fs::remove_file(ballast)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
     cluster.finish()
 }
@@ -153,7 +153,7 @@ fn stalled_primary_is_replaced_after_the_probe_limit() -> Result<()> {
         "{history}"
     );
     cluster.members[old].continue_postgres();
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

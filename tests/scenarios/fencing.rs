@@ -21,7 +21,7 @@ fn replaced(cluster: &mut Cluster, inject: Step, repair: Step) -> Result<()> {
     inject(cluster, drill.primary)?;
     drill.wait_takeover(cluster)?;
     repair(cluster, drill.primary)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     Ok(())
@@ -49,7 +49,7 @@ fn guard_killed_postgres_dies_with_it() -> Result<()> {
     cluster.members[drill.primary].kill_guard()?;
     cluster.members[drill.primary].restart_after_exit(WAIT_TIMEOUT)?;
     drill.wait_writing(fault_at + Duration::from_millis(500))?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -133,7 +133,7 @@ fn suspended_member_starts_no_election_on_resume() -> Result<()> {
         cluster.members[third].stop_daemon()?;
         std::thread::sleep(LEASE / 2);
         cluster.members[third].continue_daemon()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
         ensure!(
             terms(&cluster)? == before,
             "{before:?} {:?}",
@@ -188,7 +188,7 @@ fn external_start_of_an_old_primary_is_read_only() -> Result<()> {
         .args(["-m", "immediate", "stop"]);
     Host::run(stop)?;
     cluster.members[drill.primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
     cluster.finish()
 }

@@ -65,5 +65,5 @@ pub fn require_no_effect(
         .members
         .iter()
         .try_for_each(|member| member.heal())?;
-    cluster.wait_healthy(WAIT_TIMEOUT).map(drop)
+    cluster.wait_replicating(WAIT_TIMEOUT).map(drop)
 }

@@ -41,7 +41,7 @@ fn new_cluster_bootstraps_by_pitr_from_another_cluster() -> Result<()> {
         .repository()
         .config(&restore)
         .start()?;
-    let primary = new.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = new.wait_replicating(WAIT_TIMEOUT)?;
     for member in 0..3 {
         wait_until("the rows at the recovery target", WAIT_TIMEOUT, || {
             let found = new.sql(member, "SELECT count(*) || ' ' || max(number) FROM kept");

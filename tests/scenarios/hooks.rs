@@ -169,7 +169,7 @@ fn callbacks_run_on_role_changes_and_a_hung_one_blocks_nothing() -> Result<()> {
         !calls[from..].iter().any(|it| it.starts_with("on_st")),
         "a restart is neither stop nor start: {calls:?}"
     );
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     // The old primary's `on_stop` callback hangs.
     recorder.hang("on_stop-primary")?;
@@ -208,7 +208,7 @@ fn callbacks_run_on_role_changes_and_a_hung_one_blocks_nothing() -> Result<()> {
         ensure!(shown.contains(wanted), "{shown}");
     }
     recorder.heal("on_stop-primary")?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     // A blocking callback is awaited only until its time limit.
     recorder.hang("before_stop-primary")?;
@@ -216,7 +216,7 @@ fn callbacks_run_on_role_changes_and_a_hung_one_blocks_nothing() -> Result<()> {
     ensure!(cluster.wait_other_primary(second, WAIT_TIMEOUT)? == first);
     ensure!(metric(&cluster, second, "before_stop", "timed_out")? == 1.0);
     recorder.heal("before_stop-primary")?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     // A failed host runs no callbacks. The new primary's callback hangs, and it serves anyway.
     recorder.hang("on_role_change-primary")?;
@@ -227,7 +227,7 @@ fn callbacks_run_on_role_changes_and_a_hung_one_blocks_nothing() -> Result<()> {
     ensure!(recorder.calls(&cluster, first).len() == from[first]);
     cluster.members[first].start()?;
     recorder.wait(&cluster, first, from[first], &["on_start replica"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let missing = cluster.missing(new, &history)?;
@@ -259,7 +259,7 @@ fn member_rejected_by_pre_promote_hook_is_skipped() -> Result<()> {
     cluster.members[first].kill_host()?;
     ensure!(drill.wait_takeover(&cluster)? == right);
     cluster.members[first].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     refuse(first)?;
     cluster.members[right].kill_host()?;
@@ -288,7 +288,7 @@ fn slow_before_stop_hook_causes_no_failover() -> Result<()> {
     let cluster = ClusterBuilder::new("long-stop").config(config).start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let target = cluster.members[(primary + 1) % 3].name.clone();
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let begin = clock();
     cluster.ctl(&["switchover", "--to", &target, "--yes"])?;
     let took = clock() - begin;
@@ -296,7 +296,7 @@ fn slow_before_stop_hook_causes_no_failover() -> Result<()> {
         took > Duration::from_secs(7),
         "{took:?}: it was not prepared"
     );
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == (primary + 1) % 3);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == (primary + 1) % 3);
     let history = cluster.ctl(&["history"])?;
     ensure!(!history.contains("does not work"), "{history}");
     cluster.finish()

@@ -16,7 +16,7 @@ const HAS_BACKLOG: &str = "SELECT pg_last_wal_receive_lsn() - pg_last_wal_replay
 
 /// Returns the primary and its two synchronous standbys, which have a table `t` with 100 rows.
 pub fn with_rows(cluster: &Cluster) -> Result<[usize; 3]> {
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.wait_stable_quorum(1, 2, WAIT_TIMEOUT)?;
     cluster.sql(
         primary,

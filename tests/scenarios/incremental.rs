@@ -213,7 +213,7 @@ fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Res
     let cluster = ClusterBuilder::new("incremental-moves")
         .repository()
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (next, standby) = ((primary + 1) % 3, (primary + 2) % 3);
     change(&cluster, &[FILLER])?;
     let full = create(&cluster, primary, &[], &[])?;
@@ -222,7 +222,7 @@ fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Res
     let first = create(&cluster, standby, &["--incremental"], &[&full])?;
     drop(writers.stop());
     cluster.ctl(&["switchover", "--to", &cluster.members[next].name, "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     // Without a checkpoint, this one may start on the old timeline.
     cluster.sql(next, "DELETE FROM filler WHERE n % 11 = 0")?;
     let second = create(&cluster, standby, &["--incremental"], &[&full, &first])?;
@@ -243,7 +243,7 @@ fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Res
     )?;
     cluster.wait_archived()?;
     cluster.ctl(&["restore", "--lsn", &lsn, "--reason", "a mistake", "--yes"])?;
-    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     assert_eq!(cluster.sql(primary, DIGEST)?, expected);
     cluster.ctl(&["restore", "confirm", "--yes"])?;
     // Its pages are older than those of its parent.

@@ -9,7 +9,7 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 /// Isolates a standby until the primary has removed WAL that it needs. Returns the primary, the
 /// still isolated standby and a marker file in the standby's data directory.
 fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let keeps_little = [
         "parameters.max_slot_wal_keep_size=4MB",
@@ -73,7 +73,7 @@ fn standby_missing_removed_wal_is_recloned_automatically() -> Result<()> {
             Ok(())
         }
     })?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     ensure!(
         cluster.wait_primary(WAIT_TIMEOUT)? == primary,
         "the primary changed"
@@ -88,7 +88,7 @@ fn terminated_walsender_of_an_unreachable_standby_releases_its_slot() -> Result<
     let cluster = ClusterBuilder::new("blocked-sender")
         .mode("async")
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = &cluster.members[standby].name;
     let sender = format!("FROM pg_stat_replication WHERE application_name LIKE '{name}~%'");
@@ -114,7 +114,7 @@ fn terminated_walsender_of_an_unreachable_standby_releases_its_slot() -> Result<
     )?;
     wait_for_none("the WAL sender exits", format!("SELECT pid {sender}"))?;
     cluster.members[standby].heal()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -124,7 +124,7 @@ fn standby_fetches_removed_wal_from_the_archive() -> Result<()> {
     let (primary, standby, old_copy) = fall_behind(&cluster)?;
     cluster.members[standby].heal()?;
     wait_rows(&cluster, primary, standby)?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     ensure!(old_copy.exists(), "it was cloned");
     let asks = "SELECT current_setting('restore_command') = ''";
     wait_until("restore_command is cleared", WAIT_TIMEOUT, || {
@@ -144,6 +144,6 @@ fn standby_fetches_removed_wal_from_the_archive() -> Result<()> {
         cluster.wait_other_primary(primary, WAIT_TIMEOUT)? == standby,
         "a different member was promoted"
     );
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -58,7 +58,7 @@ fn a_lower_value_reaches_every_member_while_clients_write() -> Result<()> {
         ensure!(shown(&cluster, member).as_deref() == Ok(WANTED), "{output}");
     }
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "in place: {output}"
     );
     ensure!(
@@ -123,7 +123,7 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
     cluster.members[primary].kill_daemon()?;
     let logged_before_restart = std::fs::read(&log)?.len();
     cluster.members[primary].start()?;
-    let successor = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let successor = cluster.wait_replicating(WAIT_TIMEOUT)?;
     // The single-user run writes WAL that no standby receives. If the daemon died after that and a
     // standby was promoted, the old primary has diverged and needs a rewind, but never a clone.
     let after = incarnations(&cluster)?;

@@ -60,7 +60,7 @@ fn prune(cluster: &Cluster) -> Result<[usize; 2]> {
 }
 
 fn upgrade(cluster: &Cluster) -> Result<()> {
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     cluster.ctl(&["upgrade", "--to", "18", "--yes"])?;
     // The backup and its verification start without a schedule.
     eventually("a verified backup", || {
@@ -97,7 +97,7 @@ fn backups_and_a_logical_slot_continue_across_an_upgrade() -> Result<()> {
     let builder = ClusterBuilder::new("major-upgrade").major(17).repository();
     let logical = "parameters = { wal_level = \"logical\" }";
     let mut cluster = builder.setting(logical).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE t (i int)")?;
     cluster.ctl(&["backup", "create"])?;
     insert(&cluster, 1)?;
@@ -108,7 +108,7 @@ fn backups_and_a_logical_slot_continue_across_an_upgrade() -> Result<()> {
     insert(&cluster, 3)?;
     cluster.wait_archived()?;
     cluster.ctl(&["upgrade", "undo", "--yes"])?;
-    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     insert(&cluster, 4)?;
     cluster.wait_archived()?;
     assert_eq!(restored(&cluster, &["--latest"])?, "17:1,4");

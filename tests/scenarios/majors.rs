@@ -57,7 +57,7 @@ fn lifecycle(major: u32, rewinds: bool) -> Result<()> {
     drill.wait_takeover(&cluster)?;
     cluster.members[old].heal()?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let log = std::fs::read_to_string(cluster.members[old].log())?;
     ensure!(
         log.contains("reason=rewind ") || !rewinds,
@@ -67,7 +67,7 @@ fn lifecycle(major: u32, rewinds: bool) -> Result<()> {
     let name = cluster.members[old].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == old,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == old,
         "asked for {name}"
     );
     let (history, outage) = drill.end(&cluster)?;

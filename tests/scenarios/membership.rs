@@ -12,7 +12,7 @@ fn two_databases_and_a_witness_fail_over() -> Result<()> {
     cluster.members[drill.primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.members[drill.primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
@@ -32,7 +32,7 @@ fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
         asked.map(drop).map_err(|error| format!("{error:#}"))
     })?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     // It votes again: with the third member down, it and the primary are a majority.

@@ -65,7 +65,7 @@ fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<
         .members(2, 1)
         .repository()
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_open(&cluster, &[])?;
     refused(&cluster, &["cancel", "restore"], "clusterctl status")?;
     cluster.sql(primary, "CREATE TABLE t AS SELECT 1 i")?;
@@ -110,7 +110,7 @@ fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<
     refused(&cluster, &["cancel", "restore", "--yes"], remedy)?;
     refused(&cluster, &["dr", "drill", "failover", "--dry-run"], remedy)?;
     refused(&cluster, &["restore", "--name", "x", "--yes"], remedy)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["restore", "confirm", "--yes"])?;
     wait_open(&cluster, &[])?;
     cluster.finish()

@@ -170,7 +170,7 @@ fn pictures(browser: &mut Browser, name: &str) -> Result<()> {
 #[test]
 fn page_shows_the_cluster_and_a_failover_without_a_reload() -> Result<()> {
     let mut cluster = ClusterBuilder::new("page").members(3, 0).start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (watched, old_name) = ((old + 1) % 3, cluster.members[old].name.clone());
     let mut browser = Browser::start(&cluster)?;
     browser.resize(1100, 900)?;
@@ -195,7 +195,7 @@ fn page_shows_the_cluster_and_a_failover_without_a_reload() -> Result<()> {
     pictures(&mut browser, "page-failover")?;
     check_contrast(&mut browser)?;
     cluster.members[old].start()?;
-    let new = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let new = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let new_name = cluster.members[new].name.clone();
 
     // Operator input is always rendered as text.
@@ -219,7 +219,7 @@ fn page_shows_the_cluster_and_a_failover_without_a_reload() -> Result<()> {
 #[test]
 fn page_shows_when_its_member_is_partitioned_or_down() -> Result<()> {
     let mut cluster = ClusterBuilder::new("page-old").members(3, 0).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let watched = (primary + 1) % 3;
     let name = cluster.members[watched].name.clone();
     let mut browser = Browser::start(&cluster)?;

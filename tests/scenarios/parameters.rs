@@ -114,7 +114,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     wait_shown(&cluster, standby, "checkpoint_timeout", "9min")?;
     wait_shown(&cluster, standby, "max_standby_streaming_delay", "30s")?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_shown(&cluster, primary, "checkpoint_timeout", "5min")?;
     wait_shown(&cluster, primary, "max_standby_streaming_delay", "7s")?;
     // Roll back all changes at once.
@@ -137,7 +137,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
 #[test]
 fn a_change_names_each_member_on_which_it_has_no_effect() -> Result<()> {
     let mut cluster = ClusterBuilder::new("effect").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = cluster.members[standby].name.clone();
     let set = |cluster: &Cluster, assignment: &str, expected: &str| -> Result<()> {
@@ -224,7 +224,7 @@ fn pending_restart_is_applied_by_rolling_restart_under_writes() -> Result<()> {
     }
     let again = cluster.ctl(&["restart", "--pending", "--yes"])?;
     ensure!(again.contains("no member has a pending restart"), "{again}");
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     println!("longest outage {outage:?}");
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
@@ -242,7 +242,7 @@ fn pending_restart_is_applied_by_rolling_restart_under_writes() -> Result<()> {
 #[test]
 fn parameter_that_prevents_startup_ends_the_rolling_restart() -> Result<()> {
     let cluster = ClusterBuilder::new("too-much").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let started = "SELECT pg_postmaster_start_time()::text";
     let before = cluster.sql(primary, started)?;
     cluster.ctl(&[
@@ -270,7 +270,7 @@ fn parameter_that_prevents_startup_ends_the_rolling_restart() -> Result<()> {
     ensure!(output.contains("shared_buffers = 7TB"), "{output}");
     let output = cluster.ctl(&["settings", "set", "parameters.shared_buffers="])?;
     ensure!(output.contains("7TB"), "the setting was reverted: {output}");
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     for member in 0..3 {
         wait_shown(&cluster, member, "shared_buffers", "128MB")?;
         wait_shown(&cluster, member, "work_mem", "8MB")?;
@@ -291,7 +291,7 @@ fn parameter_that_prevents_startup_ends_the_rolling_restart() -> Result<()> {
 #[test]
 fn a_failed_fallback_ends_the_rolling_restart() -> Result<()> {
     let cluster = ClusterBuilder::new("no-fallback").start()?;
-    let standby = (cluster.wait_healthy(WAIT_TIMEOUT)? + 1) % 3;
+    let standby = (cluster.wait_replicating(WAIT_TIMEOUT)? + 1) % 3;
     cluster.ctl(&["settings", "set", "parameters.shared_buffers=144MB"])?;
     let auto_conf = cluster.members[standby]
         .data_dir()
@@ -302,7 +302,7 @@ fn a_failed_fallback_ends_the_rolling_restart() -> Result<()> {
     ensure!(output.contains("uninstalled"), "{output}");
     std::fs::write(&auto_conf, "")?;
     cluster.ctl(&["settings", "rollback", "0"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -311,7 +311,7 @@ fn a_failed_fallback_ends_the_rolling_restart() -> Result<()> {
 #[test]
 fn parameter_that_prevents_primary_startup_is_not_used() -> Result<()> {
     let cluster = ClusterBuilder::new("too-much-primary").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let changes = [
         "primary.parameters.checkpoint_timeout=9min",
         "standby.parameters.checkpoint_timeout=7min",
@@ -332,7 +332,7 @@ fn parameter_that_prevents_primary_startup_is_not_used() -> Result<()> {
         "{output}"
     );
     cluster.ctl(&["settings", "rollback", "0"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -381,23 +381,23 @@ fn rapid_settings_changes_leave_a_healthy_cluster() -> Result<()> {
 #[test]
 fn standbys_with_lower_limits_than_new_primary_restart() -> Result<()> {
     let cluster = ClusterBuilder::new("too-little").start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let [first, last] = [(old + 1) % 3, (old + 2) % 3];
     let name = |member: usize| cluster.members[member].name.clone();
     cluster.ctl(&["settings", "set", "parameters.max_connections=150"])?;
     cluster.ctl(&["restart", &name(first), "--yes"])?;
     wait_shown(&cluster, first, "max_connections", "150")?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--to", &name(first), "--yes"])?;
     for member in [old, last] {
         wait_shown(&cluster, member, "max_connections", "150")?;
     }
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["settings", "set", "parameters.max_connections="])?;
     // A standby cannot lower the value alone; the primary does so when it restarts.
     for (member, value) in [(last, "150"), (first, "100"), (last, "100")] {
         cluster.ctl(&["restart", &name(member), "--yes"])?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
         wait_shown(&cluster, member, "max_connections", value)?;
     }
     cluster.finish()

@@ -32,7 +32,7 @@ fn partitioned_primary_never_acknowledges_alongside_successor() -> Result<()> {
         cluster.members[old].cut(&cut(cluster.peers_of(old)))?;
         drill.wait_takeover(&cluster).context(what)?;
         cluster.members[old].heal()?;
-        cluster.wait_healthy(WAIT_TIMEOUT).context(what)?;
+        cluster.wait_replicating(WAIT_TIMEOUT).context(what)?;
         let (_, outage) = drill.end(&cluster).context(what)?;
         ensure!(outage < LONGEST_OUTAGE, "{what}: {outage:?}");
     }
@@ -59,7 +59,7 @@ fn partitioned_standby_does_not_interrupt_clients() -> Result<()> {
         };
         ensure!(outage < limit, "cut {cuts}: {outage:?}");
         cluster.members[other].heal()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     let (history, _) = drill.end(&cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
@@ -82,7 +82,7 @@ fn writes_stop_without_a_majority_and_resume_after_healing() -> Result<()> {
         }
     })?;
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
     cluster.finish()
 }

@@ -352,7 +352,7 @@ fn running_patroni_cluster_migrates_by_the_documented_steps() -> Result<()> {
         cluster.members[*index].start_with(&["--take-over", "--yes"])?;
     }
     ensure!(
-        cluster.wait_healthy(LONG)? == primary,
+        cluster.wait_replicating(LONG)? == primary,
         "the primary changed"
     );
     cluster.ctl(&["wait", "--healthy", "--timeout", "1min"])?;
@@ -431,7 +431,7 @@ fn running_patroni_cluster_migrates_by_the_documented_steps() -> Result<()> {
         shows(&cluster, index, slots, "of_reports")?;
     }
     cluster.ctl(&["switchover", "--to", "pg-1", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 0, "the primary changed");
+    ensure!(cluster.wait_replicating(LONG)? == 0, "the primary changed");
     ensure!(cluster.missing(0, &history)?.is_empty(), "rows are lost");
     for member in &mut cluster.members {
         member.terminate_daemon()?;

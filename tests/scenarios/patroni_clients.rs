@@ -38,7 +38,7 @@ fn send(cluster: &Cluster, member: usize, route: &str, body: &Value, status: u16
 #[test]
 fn check_patroni_is_right_in_both_directions_and_patch_takes_patronis_keys() -> Result<()> {
     let mut cluster = ClusterBuilder::new("check-patroni").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let other = (primary + 2) % 3;
     healthy_cluster(&cluster, primary, standby)?;

@@ -105,7 +105,7 @@ fn scheduled_switchover_runs_on_time_unless_cancelled() -> Result<()> {
         "{:?} late",
         *when - due
     );
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     let (due, at) = in_a_while(SOON)?;
     cluster.ctl(&["switchover", "--scheduled", &at, "--yes"])?;
@@ -162,7 +162,7 @@ fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
     let (when, text) = begun.last().context("a request")?;
     ensure!(text.contains("(scheduled for") && *when >= due, "{text}");
     cluster.members[leader].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, _) = drill.end(&cluster)?;
     let missing = cluster.missing(to, &history)?;
     ensure!(missing.is_empty(), "rows are lost: {missing:?}");
@@ -174,7 +174,7 @@ fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
 #[test]
 fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()> {
     let cluster = ClusterBuilder::new("schedrestart").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let [bound, free] = [(primary + 1) % 3, (primary + 2) % 3];
     let started = "SELECT pg_postmaster_start_time()::text";
     let before = [cluster.sql(bound, started)?, cluster.sql(free, started)?];
@@ -224,7 +224,7 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
         cluster.sql(bound, started)? == before[0],
         "the member was restarted"
     );
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }
 
@@ -294,7 +294,7 @@ fn member_in_maintenance_leaves_quorum_and_is_not_promoted() -> Result<()> {
         }
     })?;
     cluster.members[first].start()?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == second);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == second);
     // A standby that is not needed joins the sync quorum only after 30 seconds.
     wait_until("the standby is synchronous again", 2 * WAIT_TIMEOUT, || {
         let status = ctl_json(&cluster, &["status"]).map_err(|error| error.to_string())?;

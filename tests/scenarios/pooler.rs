@@ -215,7 +215,7 @@ fn log(cluster: &Cluster, member: usize) -> String {
 #[test]
 fn clients_of_a_paused_pgbouncer_notice_no_switchover() -> Result<()> {
     let cluster = wanted("pooled", "3s").start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let proxy = Proxy::start(&cluster)?;
     let pooler = Pooler::start(&cluster, "transaction")?;
     switch_over_under_load(&cluster, "127.0.0.1")?;
@@ -256,7 +256,7 @@ fn local_pgbouncer_follows_the_primary_and_hides_switchovers() -> Result<()> {
     let include = format!("%include {}\n", file.display());
     let pooler = Pooler::start_on(&cluster.members[0].host, folder, "transaction", &include)?;
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_until("PgBouncer leads to the primary", WAIT_TIMEOUT, || {
         psql_at(&cluster, host, "postgres", "SELECT 1")
             .map(drop)
@@ -265,7 +265,7 @@ fn local_pgbouncer_follows_the_primary_and_hides_switchovers() -> Result<()> {
     switch_over_under_load(&cluster, host)?;
 
     // After a failover, the surviving member repoints PgBouncer.
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     if old != 0 {
         cluster.members[old].kill_host()?;
         let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
@@ -279,7 +279,7 @@ fn local_pgbouncer_follows_the_primary_and_hides_switchovers() -> Result<()> {
             },
         )?;
         cluster.members[old].start()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     drop(pooler);
     cluster.finish()
@@ -291,7 +291,7 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
         .map_or(Ok(4), |it| it.parse())?;
     let load = Load::start(cluster, host)?;
     for round in 0..rounds {
-        let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
         let begin = clock();
         // The daemon pauses the poolers, whether or not the command waits.
         match round % 2 {
@@ -318,7 +318,7 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
         );
         ensure!(log(cluster, old).contains("PgBouncers are paused"));
     }
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     restart_under_load(cluster, primary, host, || {
         cluster.ctl(&["restart", &cluster.members[primary].name, "--yes"])
     })?;
@@ -344,7 +344,7 @@ fn restart_under_load<T>(
             other => Err(format!("{other:?}")),
         }
     })?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
     wait_for_marker(cluster, primary, false)?;
     let before = counted(cluster, host)?;
     wait_until(
@@ -412,7 +412,7 @@ impl OpenTransaction {
 fn clients_of_a_paused_pgbouncer_notice_no_restart_of_the_primary() -> Result<()> {
     let host = "127.0.0.1";
     let mut cluster = wanted("pooled-restart", "10s").members(1, 0).start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let name = cluster.members[0].name.clone();
     let folder = cluster.folder.join("pgbouncer");
     fs::create_dir(&folder)?;
@@ -484,7 +484,7 @@ fn clients_of_a_paused_pgbouncer_notice_no_restart_of_the_primary() -> Result<()
             other => Err(format!("{other:?}")),
         }
     })?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_for_marker(&cluster, 0, false)?;
     ensure!(psql(&cluster, "postgres", "SELECT 1")? == "1");
     drop(pooler);
@@ -496,7 +496,7 @@ fn clients_of_a_paused_pgbouncer_notice_no_restart_of_the_primary() -> Result<()
 #[test]
 fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
     let mut cluster = wanted("resumed", "2s").start()?;
-    let first = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let first = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let proxy = Proxy::start(&cluster)?;
     let pooler = Pooler::start(&cluster, "transaction")?;
     pooler.signal(Signal::SIGSTOP)?;
@@ -518,7 +518,7 @@ fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
     wait_for_marker(&cluster, first, false)?;
 
     // The daemon dies between PAUSE and RESUME, leaving its marker file.
-    let second = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let second = cluster.wait_replicating(WAIT_TIMEOUT)?;
     // A new primary sends one RESUME after a delay, which would undo the PAUSE below.
     wait_until("the new primary's RESUME", WAIT_TIMEOUT, || {
         let is_sent = log(&cluster, second).contains("pause left by the previous primary");
@@ -534,17 +534,17 @@ fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
     cluster.members[second].start()?;
     wait_resumed(&cluster)?;
     wait_for_marker(&cluster, second, false)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(!pooler.log().is_empty());
     // The old primary's host dies while PgBouncer is paused.
-    let third = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let third = cluster.wait_replicating(WAIT_TIMEOUT)?;
     psql(&cluster, "pgbouncer", "PAUSE")?;
     ensure!(is_paused(&cluster)?);
     cluster.members[third].kill_host()?;
     cluster.wait_other_primary(third, WAIT_TIMEOUT)?;
     wait_resumed(&cluster)?;
     cluster.members[third].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drop((pooler, proxy));
     cluster.finish()
 }
@@ -564,7 +564,7 @@ fn session_pooling_is_refused_whether_or_not_a_database_is_listed() -> Result<()
         wait_until("the admin console", WAIT_TIMEOUT, || {
             psql(&cluster, "pgbouncer", "SHOW DATABASES").map_err(|error| format!("{error:#}"))
         })?;
-        let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
         cluster.ctl(&["switchover", "--yes"])?;
         let refusal = format!("pool_mode is session {scope}");
         ensure!(

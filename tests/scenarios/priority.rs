@@ -48,7 +48,7 @@ fn priority_is_raised_only_while_a_switchover_makes_progress() -> Result<()> {
         dir.path().display()
     );
     let cluster = ClusterBuilder::new("priority").config(&config).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let target = (primary + 1) % 3;
     let wait_restored = || (0..3).try_for_each(|member| wait_raised(&cluster, member, &[]));
     wait_restored()?;
@@ -62,7 +62,7 @@ fn priority_is_raised_only_while_a_switchover_makes_progress() -> Result<()> {
 
     fs::remove_file(&hold)?;
     ensure!(switchover.wait()?.success(), "the switchover failed");
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == target);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == target);
     wait_restored()?;
     cluster.finish()
 }

@@ -73,7 +73,7 @@ const CHECKS_OF_PATRONI: [(u16, &str, bool); 6] = [
 #[test]
 fn haproxy_works_with_patroni_health_checks() -> Result<()> {
     let cluster = ClusterBuilder::new("haproxy-patroni").start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let mut text = "defaults\n    mode tcp\n    timeout connect 4s\n    timeout client 30m\n    timeout server 30m\n\
                     timeout check 5s\n"
         .to_owned();
@@ -104,7 +104,7 @@ fn haproxy_works_with_patroni_health_checks() -> Result<()> {
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--yes"])?;
     cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     all_lead_right()?;
     drop(proxy);
     cluster.finish()
@@ -157,17 +157,17 @@ fn virtual_ip_follows_primary_after_switchover_and_partition() -> Result<()> {
             seen => Err(format!("{seen:?}, not {name}")),
         })
     };
-    let first = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let first = cluster.wait_replicating(WAIT_TIMEOUT)?;
     leads_to(first)?;
     cluster.ctl(&["switchover", "--yes"])?;
     let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
     leads_to(second)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.isolate(second)?;
     let third = cluster.wait_other_primary(second, WAIT_TIMEOUT)?;
     leads_to(third)?;
     cluster.members[second].heal()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     leads_to(third)?;
     drop(addresses);
     cluster.finish()

@@ -160,7 +160,7 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
     let mut cluster = ClusterBuilder::new("recovery").repository().make()?;
     audit_often(&cluster)?;
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
@@ -319,7 +319,7 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
             ensure!(left == 0, "{left} in {}", scratch.display());
         }
     }
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -341,7 +341,7 @@ fn clusterctl_verifies_and_prunes_an_encrypted_repository() -> Result<()> {
     // Only one member has the private key.
     cluster.edit_config(2, "[backup]", &format!("[backup]\nidentity = \"{key}\""))?;
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let run = |line: &str, code: i32| -> Result<Value> {
         let words: Vec<&str> = line.split(' ').chain(["-o", "json"]).collect();
         let output = orphans::output(&mut cluster.ctl_command(&words)?)?;

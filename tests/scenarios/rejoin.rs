@@ -23,7 +23,7 @@ fn switch_to(cluster: &Cluster, member: usize) -> Result<()> {
 
 fn rejoins_intact(cluster: Cluster, member: usize, before: &Value) -> Result<()> {
     cluster.sql(
-        cluster.wait_healthy(WAIT_TIMEOUT)?,
+        cluster.wait_replicating(WAIT_TIMEOUT)?,
         "INSERT INTO t VALUES (0)",
     )?;
     wait_sql(&cluster, member, "SELECT min(i) FROM t", "0")?;

@@ -12,7 +12,7 @@ fn ambiguous_quotes_are_read_literally_with_a_warning() -> Result<()> {
         .members(2, 1)
         .setting(r#"parameters = { log_line_prefix = "'%m' %p", search_path = '"a,b"' }"#)
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let wait_value = |name: &str, value: &str| {
         wait_until(value, WAIT_TIMEOUT, || {
             match cluster.sql(primary, &format!("SHOW {name}")) {

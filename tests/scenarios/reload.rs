@@ -31,7 +31,7 @@ fn wait_site(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
 #[test]
 fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
     let mut cluster = ClusterBuilder::new("reload").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let name = cluster.members[primary].name.clone();
     let address = cluster.members[primary].host.address.clone();
     let login = cluster.login().config(&address, POSTGRES_PORT);
@@ -179,7 +179,7 @@ fn reload_reaches_a_witness_and_outlasts_its_own_token() -> Result<()> {
         .members(2, 1)
         .preset("wan")
         .start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (old, new) = ("the-old-secret-0123456789", "the-new-secret-0123456789");
     let run = |token: &str, arguments: &[&str]| -> Result<String> {
         let mut command = cluster.ctl_command(arguments)?;

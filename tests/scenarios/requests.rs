@@ -15,12 +15,12 @@ fn switchover_to_best_candidate_and_back_to_a_named_member() -> Result<()> {
     let first = drill.primary;
     cluster.ctl(&["switchover", "--yes"])?;
     let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let name = cluster.members[first].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     let third = cluster.wait_other_primary(second, WAIT_TIMEOUT)?;
     ensure!(third == first, "asked for {name}");
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 3, "{:?}", history.timelines());
@@ -46,7 +46,7 @@ fn restart_of_standby_and_primary() -> Result<()> {
                 seen => Err(format!("{seen:?}")),
             }
         })?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     cluster.finish()
 }
@@ -72,7 +72,7 @@ fn reinit_reclones_a_standby() -> Result<()> {
         replaced.join("old_copy").exists(),
         "the old copy is gone at once"
     );
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_until("the replaced copy to be removed", WAIT_TIMEOUT, || {
         if replaced.exists() {
             Err("it is there".to_owned())
@@ -102,7 +102,7 @@ fn running_clone_can_be_replaced_or_cancelled() -> Result<()> {
     };
     fast(&cluster, true)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     fast(&cluster, false)?;
     cluster.ctl(&["reload", "--yes"])?;
     let standby = (primary + 1) % 3;
@@ -138,7 +138,7 @@ fn running_clone_can_be_replaced_or_cancelled() -> Result<()> {
         none if none.is_empty() => Ok(()),
         some => Err(format!("{some:?}")),
     })?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
     ensure!(old.exists(), "the old data directory was not kept");
     cluster.finish()
 }
@@ -147,7 +147,7 @@ fn running_clone_can_be_replaced_or_cancelled() -> Result<()> {
 #[test]
 fn clone_uses_clonefrom_standby_and_falls_back_to_primary() -> Result<()> {
     let cluster = ClusterBuilder::new("donor").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let [standby, donor] = [(primary + 1) % 3, (primary + 2) % 3];
     let name = |member: usize| cluster.members[member].name.clone();
     let set = ["settings", "set", "clonefrom=true", "--yes", "--member"];
@@ -159,7 +159,7 @@ fn clone_uses_clonefrom_standby_and_falls_back_to_primary() -> Result<()> {
         cluster.ctl(&["reinit", &name(standby), "--yes"])?;
         let after = log(standby)?.matches(&pattern).count();
         ensure!(after > before, "no attempt to clone {pattern}");
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
         Ok(())
     };
     // A standby is used as the source only after the epoch's first checkpoint.
@@ -178,7 +178,7 @@ fn clone_uses_clonefrom_standby_and_falls_back_to_primary() -> Result<()> {
         "the donor was not tried"
     );
     cluster.members[standby].heal()?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }
 

@@ -96,7 +96,7 @@ fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
     let output = cluster.ctl(&[&restore[..], &reason].concat())?;
     println!("{output}");
     ensure!(output.contains("a DELETE too many"), "{output}");
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "200 200")?;
     let moved = restore_leftovers(&cluster);
     ensure!(moved.len() == 3, "{moved:?}");
@@ -123,7 +123,7 @@ fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
     let next = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     cluster.sql(next, "INSERT INTO kept VALUES (202)")?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_rows(&cluster, "202 202")?;
     cluster.wait_archived()?;
     audit(&cluster)?;
@@ -147,7 +147,7 @@ fn reverting_a_restore_recovers_all_previous_data() -> Result<()> {
     cluster.wait_archived()?;
 
     println!("{}", cluster.ctl(&["restore", "undo", "--yes"])?);
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "52 1000")?;
     cluster.sql(primary, "INSERT INTO kept VALUES (1001)")?;
     wait_rows(&cluster, "53 1001")?;
@@ -160,7 +160,7 @@ fn reverting_a_restore_recovers_all_previous_data() -> Result<()> {
 
     // Restore again: both earlier histories are in the archive, and neither interferes.
     cluster.ctl(&restore)?;
-    cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "200 200")?;
     cluster.finish()
 }
@@ -189,7 +189,7 @@ fn restore_continues_after_any_daemon_crash() -> Result<()> {
             other => Err(format!("{other:?}")),
         },
     )?;
-    cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     wait_rows(&cluster, "200 200")?;
     cluster.finish()
 }

@@ -43,7 +43,7 @@ fn reconfigure(cluster: &mut Cluster, from: &str, to: &str) -> Result<()> {
         write_private(&file, &text.replace(from, to))?;
         member.upgrade()?;
     }
-    cluster.wait_healthy(WAIT_TIMEOUT).map(drop)
+    cluster.wait_replicating(WAIT_TIMEOUT).map(drop)
 }
 
 fn path(path: &Path) -> Result<&str> {
@@ -54,7 +54,7 @@ fn path(path: &Path) -> Result<&str> {
 fn damage(cluster: &Cluster, member: usize) -> Result<()> {
     // Flush the page, so that the restart reads it from disk. A standby flushes only after
     // replaying a checkpoint.
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CHECKPOINT")?;
     let is_replayed =
         "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
@@ -74,7 +74,7 @@ fn damage(cluster: &Cluster, member: usize) -> Result<()> {
     file.sync_all()?;
     let name = cluster.members[member].name.clone();
     cluster.ctl(&["restart", &name, "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let read = cluster.sql(member, "SELECT sum(length(note)) FROM kept");
     let read = format!("{read:?}");
     ensure!(read.contains("invalid page"), "{read}");
@@ -98,7 +98,7 @@ fn wait_whole(cluster: &Cluster) -> Result<()> {
 #[test]
 fn corrupt_member_is_recloned_after_switchover_if_primary() -> Result<()> {
     let cluster = ClusterBuilder::new("damaged").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let fill = "CREATE TABLE kept AS SELECT it, repeat('x', 100) AS note FROM generate_series(1, 1000) AS it";
     cluster.sql(primary, fill)?;
     wait_whole(&cluster)?;
@@ -108,17 +108,17 @@ fn corrupt_member_is_recloned_after_switchover_if_primary() -> Result<()> {
     damage(&cluster, standby)?;
     cluster.ctl(&["reinit", &name(standby), "--yes"])?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
     wait_whole(&cluster)?;
 
     damage(&cluster, primary)?;
     cluster.ctl(&["switchover", "--to", &name(standby), "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["reinit", &name(primary), "--yes"])?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == standby,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == standby,
         "the primary changed"
     );
     wait_whole(&cluster)?;
@@ -227,7 +227,7 @@ fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>> {
 #[test]
 fn ransomed_repository_is_replaced_and_its_damage_reported() -> Result<()> {
     let mut cluster = ClusterBuilder::new("ransom").repository().start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS it",

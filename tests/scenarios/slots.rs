@@ -88,7 +88,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
         .major(major)
         .setting("parameters = { wal_level = \"logical\" }")
         .start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE TABLE t (i bigserial PRIMARY KEY)")?;
     cluster.ctl(&[
         "settings",
@@ -129,7 +129,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
                 "SELECT synced AND NOT temporary FROM pg_replication_slots WHERE slot_name = 'cdc'";
             ensure!(cluster.sql(old, kept)? == ["t"]);
         }
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
 
     insert(&cluster, old, 50)?;
@@ -149,7 +149,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
 
     // The old primary's leftover slots are replaced by copies.
     cluster.members[old].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     wait_ready(&cluster, new, &mut consumer)?;
     cluster.ctl(&["settings", "set", "slots.cdc=", "slots.receiver="])?;
     for member in 0..3 {
@@ -181,7 +181,7 @@ fn a_lost_logical_slot_is_not_recreated_by_a_member_that_never_saw_it() -> Resul
         .major(15)
         .setting("parameters = { wal_level = \"logical\" }")
         .start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let absent = (old + 1) % 3;
     let name = cluster.members[absent].name.clone();
     cluster.members[absent].kill_host()?;
@@ -264,7 +264,7 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported() -> Result<
         .mode("sync")
         .setting("parameters = { wal_level = \"logical\", max_logical_replication_workers = 0 }")
         .start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         old,
         "CREATE SUBSCRIPTION feed CONNECTION 'dbname=none' PUBLICATION p WITH (connect = false)",
@@ -289,7 +289,7 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported() -> Result<
     ensure!(cluster.sql(old, has_room)? == ["t"]);
     cluster.ctl(&["restart", "--pending", "--yes"])?;
     wait_status(&cluster, "HEALTHY", "slot own is inactive on this standby")?;
-    let new = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let new = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let declared = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^s'";
     ensure!(cluster.sql(new, declared)? == ["14"]);
     cluster.finish()

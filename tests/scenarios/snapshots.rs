@@ -323,7 +323,7 @@ fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
         write_private(&member.config_file(), &text)?;
     }
     new.start_all()?;
-    new.wait_healthy(2 * WAIT_TIMEOUT)?;
+    new.wait_replicating(2 * WAIT_TIMEOUT)?;
     let seen = wait_consistent(&new)?;
     println!("{}", new.ctl(&["overview"])?);
     ensure!(
@@ -570,7 +570,7 @@ fn snapshot_fails_with_a_reason_when_its_member_fails() -> Result<()> {
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     // The guard's child outlives the daemon; wait for it, so that the next `hold` does not pick it.
     wait_no_copy(&cluster, first)?;
 
@@ -588,7 +588,7 @@ fn snapshot_fails_with_a_reason_when_its_member_fails() -> Result<()> {
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_no_copy(&cluster, first)?;
 
     // Its host is lost for good.
@@ -607,7 +607,7 @@ fn snapshot_fails_with_a_reason_when_its_member_fails() -> Result<()> {
         "{found}"
     );
     cluster.members[first].start()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     // The next snapshot succeeds, and nothing remains of the failed ones.
     let uuid = wait_until("it can begin", Duration::from_secs(30), || {
         create(&cluster, &["--plain", "--member", &source]).map_err(|error| format!("{error:#}"))
@@ -674,7 +674,7 @@ fn encrypted_snapshot_with_witness_restores_only_with_its_key() -> Result<()> {
         restore
     })?;
     new.start_all()?;
-    new.wait_healthy(2 * WAIT_TIMEOUT)?;
+    new.wait_replicating(2 * WAIT_TIMEOUT)?;
     let seen = wait_consistent(&new)?;
     ensure!(seen.to_string().contains("Witness"), "{seen}");
     for index in 0..2 {

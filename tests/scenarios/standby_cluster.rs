@@ -40,7 +40,7 @@ fn wait_rows(cluster: &Cluster, members: &[usize], rows: &str) -> Result<()> {
 #[test]
 fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -> Result<()> {
     let mut active = ClusterBuilder::new("active").on_loopback(21).start()?;
-    let primary = active.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = active.wait_replicating(WAIT_TIMEOUT)?;
     active.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
     let lets_in = "hba.10=host replication replicator 10.2.0.0/16 scram-sha-256";
     active.ctl(&["settings", "set", lets_in, "slots.site_b=physical", "--yes"])?;
@@ -121,7 +121,7 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     let dry = passive.ctl(&["promote-cluster", "--dry-run"])?;
     ensure!(dry.contains("both will accept writes"), "{dry}");
     let promoted = passive.ctl(&["promote-cluster", "--yes", "--reason", "site A burns"])?;
-    let primary = passive.wait_healthy(WAIT_TIMEOUT).context(promoted)?;
+    let primary = passive.wait_replicating(WAIT_TIMEOUT).context(promoted)?;
     passive.sql(primary, "INSERT INTO t VALUES (4)")?;
     wait_rows(&passive, &all, "4")?;
     let again = passive.ctl(&["promote-cluster", "--yes"]);
@@ -132,7 +132,7 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     let last = passive.wait_other_primary(primary, WAIT_TIMEOUT)?;
     passive.sql(last, "INSERT INTO t VALUES (5)")?;
     passive.members[primary].start()?;
-    passive.wait_healthy(2 * WAIT_TIMEOUT)?;
+    passive.wait_replicating(2 * WAIT_TIMEOUT)?;
     wait_rows(&passive, &all, "5")?;
     passive.finish()?;
     drop(active);
@@ -155,7 +155,7 @@ fn clusters_swap_roles_and_reclone_only_after_divergence() -> Result<()> {
         format!("{}:5432", hosts.join(","))
     };
     let one = ClusterBuilder::new("one").on_loopback(41).start()?;
-    let primary = one.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = one.wait_replicating(WAIT_TIMEOUT)?;
     one.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
     let two = ClusterBuilder::new("two").on_loopback(51);
     let setting = format!("standby_cluster = \"{}\"", upstream(&one));
@@ -175,7 +175,7 @@ fn clusters_swap_roles_and_reclone_only_after_divergence() -> Result<()> {
     one.ctl(&["demote-cluster", "--to", &upstream(&two), "--yes"])?;
     let history = writers.stop();
     two.ctl(&["promote-cluster", "--yes"])?;
-    let primary = two.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = two.wait_replicating(WAIT_TIMEOUT)?;
     let missing = two.missing(primary, &history)?;
     ensure!(
         missing.is_empty(),
@@ -191,7 +191,7 @@ fn clusters_swap_roles_and_reclone_only_after_divergence() -> Result<()> {
     // Unplanned: the first cluster is promoted while the second still takes writes. The second then
     // sets its diverged rows aside.
     one.ctl(&["promote-cluster", "--yes"])?;
-    let own = one.wait_healthy(WAIT_TIMEOUT)?;
+    let own = one.wait_replicating(WAIT_TIMEOUT)?;
     one.sql(own, "INSERT INTO t VALUES (3), (4), (5)")?;
     two.sql(primary, "INSERT INTO t VALUES (666)")?;
     let dry = two.ctl(&["demote-cluster", "--to", &upstream(&one), "--dry-run"])?;
@@ -216,7 +216,7 @@ fn standby_cluster_bootstraps_and_follows_from_repository_alone() -> Result<()> 
         .on_loopback(61)
         .repository()
         .start()?;
-    let primary = active.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = active.wait_replicating(WAIT_TIMEOUT)?;
     active.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
     active.ctl(&["backup", "create"])?;
     let table = format!(
@@ -279,7 +279,7 @@ fn standby_cluster_bootstraps_and_follows_from_repository_alone() -> Result<()> 
     }
     wait_rows(&passive, &all, "5")?;
     passive.ctl(&["promote-cluster", "--reason", "lost", "--yes"])?;
-    let new = passive.wait_healthy(WAIT_TIMEOUT)?;
+    let new = passive.wait_replicating(WAIT_TIMEOUT)?;
     passive.sql(new, "INSERT INTO t VALUES (6)")?;
     wait_rows(&passive, &all, "6")?;
     let fetches = passive.sql(new, "SHOW restore_command")?;

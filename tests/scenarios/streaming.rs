@@ -22,7 +22,7 @@ fn wal_streaming_loses_under_a_second_when_all_hosts_fail() -> Result<()> {
     for round in 1..=ROUNDS {
         lost.push(lose_all(&mut cluster, round)?);
         cluster.start_all()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     println!("acknowledged before the loss, and not in the repository: {lost:?}");
     ensure!(lost.iter().all(|it| *it < LAG), "{lost:?}");

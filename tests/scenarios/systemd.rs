@@ -30,11 +30,11 @@ fn primary_under_systemd(name: &str) -> Result<Cluster> {
 }
 
 fn make_primary(cluster: &Cluster) -> Result<()> {
-    if cluster.wait_healthy(WAIT_TIMEOUT)? != BOOTED {
+    if cluster.wait_replicating(WAIT_TIMEOUT)? != BOOTED {
         cluster.ctl(&["switchover", "--to", &cluster.members[BOOTED].name, "--yes"])?;
     }
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == BOOTED,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == BOOTED,
         "it was not switched over"
     );
     Ok(())
@@ -224,12 +224,18 @@ fn daemon_unit_restart_or_crash_does_not_interrupt_clients() -> Result<()> {
     booted.run(&["systemctl", "restart", "clusterd"])?;
     let second = cluster.members[BOOTED].daemon_pid()?;
     ensure!(first != second, "it was not restarted");
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == BOOTED, "handed over");
+    ensure!(
+        cluster.wait_replicating(WAIT_TIMEOUT)? == BOOTED,
+        "handed over"
+    );
     session.require_the_same(&cluster)?;
 
     signal(second, Signal::SIGKILL)?;
     drill.wait_writing(clock() + LEASE_OF_WAN)?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == BOOTED, "failed over");
+    ensure!(
+        cluster.wait_replicating(WAIT_TIMEOUT)? == BOOTED,
+        "failed over"
+    );
     session.require_the_same(&cluster)?;
     ensure!(booted.property("clusterd", "NRestarts")? == "1");
 
@@ -257,7 +263,7 @@ fn crashed_guard_unit_takes_postgres_with_it_and_both_come_back() -> Result<()> 
         },
     )?;
     drill.wait_writing(fault_at + Duration::from_millis(500))?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 2, "{:?}", history.timelines());
@@ -276,7 +282,7 @@ fn crashed_guard_unit_takes_postgres_with_it_and_both_come_back() -> Result<()> 
     ensure!(added.contains("database system is shut down"), "{added}");
     ensure!(!added.contains("immediate shutdown"), "{added}");
     booted.run(&["systemctl", "start", "clusterd-guard"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -299,7 +305,7 @@ fn stopping_the_daemon_unit_or_host_triggers_a_switchover() -> Result<()> {
     cluster.wait_other_primary(BOOTED, WAIT_TIMEOUT)?;
     drill.wait_writing(before)?;
     cluster.members[BOOTED].start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let missing = cluster.missing(primary, &history)?;
@@ -323,6 +329,6 @@ fn witness_unit_starts_no_guard() -> Result<()> {
     ensure!(booted.property("clusterd-guard", "ActiveState")? == "inactive");
     ensure!(booted.property("clusterd-guard", "ConditionResult")? == "no");
     ensure!(cluster.members[witness].guard_pid().is_err());
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

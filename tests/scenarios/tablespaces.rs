@@ -62,7 +62,7 @@ impl Fixture {
             member.wrapper = words.map(str::to_owned).to_vec();
         }
         cluster.start_all()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
         Ok(Fixture { cluster, shared })
     }
 
@@ -168,7 +168,7 @@ fn restore_with_tablespaces_is_reverted_after_a_failover() -> Result<()> {
 
     let restore = ["restore", "--yes", "--to", &time, "--timeout", LONG];
     println!("{}", fixture.cluster.ctl(&restore)?);
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
 
     // An old primary returns with diverged WAL. pg_rewind would remove the pre-restore data in
@@ -182,7 +182,7 @@ fn restore_with_tablespaces_is_reverted_after_a_failover() -> Result<()> {
     fixture.cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     fixture.run("INSERT INTO in_fast VALUES (0)")?;
     fixture.cluster.members[primary].heal()?;
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1502")?;
 
     ensure!(fingerprint(&moved)? == kept, "the pre-restore data changed");
@@ -193,12 +193,12 @@ fn restore_with_tablespaces_is_reverted_after_a_failover() -> Result<()> {
     );
 
     println!("{}", fixture.cluster.ctl(&["restore", "undo", "--yes"])?);
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast", "late"], "10")?;
     ensure!(fixture.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
 
     fixture.cluster.ctl(&restore)?;
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
     fixture.cluster.ctl(&["restore", "confirm", "--yes"])?;
     wait_until(
@@ -234,7 +234,7 @@ fn pgbackrest_backup_restores_tablespaces() -> Result<()> {
     fixture
         .cluster
         .ctl(&["restore", "--yes", "--to", &time, "--timeout", LONG])?;
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
     fixture.cluster.finish()
 }
@@ -314,12 +314,12 @@ fn incremental_backups_rebuild_members_and_clusters_with_tablespaces() -> Result
     fixture.cluster.wait_archived()?;
 
     // Re-clone a standby over its existing data.
-    let primary = fixture.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = fixture.cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = fixture.cluster.members[standby].name.clone();
     fixture.cluster.ctl(&["reinit", &name, "--yes"])?;
     ensure!(
-        fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)? == primary,
+        fixture.cluster.wait_replicating(WAIT_TIMEOUT * 2)? == primary,
         "the primary changed"
     );
     let log = std::fs::read_to_string(fixture.cluster.members[standby].log())?;
@@ -365,7 +365,7 @@ fn incremental_backups_rebuild_members_and_clusters_with_tablespaces() -> Result
         fixture.cluster.edit_config(member, "[[members]]", &first)?;
     }
     fixture.cluster.start_all()?;
-    fixture.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    fixture.cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     fixture.wait_for(&["fast", "late"], "1501")?;
     ensure!(fixture.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
     ensure!(fixture.left().is_empty(), "{:?}", fixture.left());

@@ -261,7 +261,7 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
         }
     })?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    let primary = cluster.wait_healthy(LONG)?;
+    let primary = cluster.wait_replicating(LONG)?;
     ensure!(primary == 0, "{primary} is primary");
     let until = clock();
     wait_until("the writers resume", WAIT_TIMEOUT, || {
@@ -357,7 +357,7 @@ pub(crate) fn unmanage(member: &Member, flags: &[&str]) -> Result<String> {
 fn unmanage_restores_old_server_with_new_writes() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-back").make()?;
     take_over(&mut cluster)?;
-    cluster.wait_healthy(LONG)?;
+    cluster.wait_replicating(LONG)?;
     cluster.sql(0, "INSERT INTO kept VALUES (1001)")?;
     unmanage(&cluster.members[0], &[])?;
     for (sql, wanted) in [
@@ -382,7 +382,7 @@ fn unmanage_restores_old_server_with_new_writes() -> Result<()> {
 fn unmanage_refuses_on_the_adopted_host_after_a_failover() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-stale").make()?;
     take_over(&mut cluster)?;
-    cluster.wait_healthy(LONG)?;
+    cluster.wait_replicating(LONG)?;
     cluster.members[0].kill_host()?;
     let primary = cluster.wait_other_primary(0, LONG)?;
     cluster.sql(primary, "INSERT INTO kept VALUES (1001)")?;

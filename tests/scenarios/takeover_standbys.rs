@@ -116,7 +116,7 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     wait_logged(&cluster.members[1], "waiting for m1")?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    let primary = cluster.wait_healthy(LONG)?;
+    let primary = cluster.wait_replicating(LONG)?;
     ensure!(primary == 0, "{primary} is primary");
     let until = clock();
     wait_until("the writers resume", WAIT_TIMEOUT, || {
@@ -157,7 +157,7 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     }
     // It is an ordinary member now.
     cluster.ctl(&["switchover", "--to", "m2", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 1, "the primary changed");
+    ensure!(cluster.wait_replicating(LONG)? == 1, "the primary changed");
     ensure!(cluster.missing(1, &history)?.is_empty(), "rows are lost");
     has_everything(&cluster, 1)?;
     cluster.finish()
@@ -195,10 +195,10 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 0, "the primary changed");
+    ensure!(cluster.wait_replicating(LONG)? == 0, "the primary changed");
     cluster.sql(0, "INSERT INTO far VALUES (2)")?;
     cluster.ctl(&["switchover", "--to", "m2", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 1, "the primary changed");
+    ensure!(cluster.wait_replicating(LONG)? == 1, "the primary changed");
     for member in [0, 1] {
         wait_for_everything(&cluster, member)?;
         ensure!(cluster.sql(member, "SELECT count(*)::text FROM far")? == ["2"]);
@@ -216,7 +216,7 @@ fn unmanage_restores_the_old_standby() -> Result<()> {
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    cluster.wait_healthy(LONG)?;
+    cluster.wait_replicating(LONG)?;
     crate::takeover::unmanage(&cluster.members[0], &[])?;
     crate::takeover::unmanage(&cluster.members[1], &["--standby"])?;
     streams(&cluster, 1)?;
@@ -288,7 +288,7 @@ fn an_old_standby_that_has_followed_the_new_primary_by_itself_keeps_its_data() -
     );
     cluster.sql(0, "INSERT INTO kept VALUES (1001)")?;
     cluster.members[1].continue_daemon()?;
-    ensure!(cluster.wait_healthy(LONG)? == 0, "the primary changed");
+    ensure!(cluster.wait_replicating(LONG)? == 0, "the primary changed");
     let data = cluster.members[1].data_dir();
     ensure!(data.metadata()?.ino() == before, "another directory");
     ensure!(fs::read_to_string(data.join(MARK))? == "kept");

@@ -55,14 +55,14 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
 /// The longest time without a commit while the cluster is upgraded.
 fn managed(cluster: &Cluster, megabytes: u32) -> Result<Duration> {
-    let primary = &cluster.members[cluster.wait_healthy(TIMEOUT)?];
+    let primary = &cluster.members[cluster.wait_replicating(TIMEOUT)?];
     let mut load = cluster.clients.command(&primary.bin.join("pgbench"));
     let scale = megabytes.div_ceil(SCALE_MEGABYTES).to_string();
     load.env("PGPASSWORD", cluster_tests::cluster::config::PASSWORD);
     load.args(["-i", "-q", "-I", "dtGvp", "-s", &scale, "-U", "postgres"]);
     load.args(["-h", &primary.host.address, "postgres"]);
     Host::run(load)?;
-    let index = cluster.wait_healthy(TIMEOUT)?;
+    let index = cluster.wait_replicating(TIMEOUT)?;
     let lagging =
         "SELECT count(*) FROM pg_stat_replication WHERE pg_current_wal_lsn() - replay_lsn > 1e6";
     wait_until(

@@ -186,7 +186,7 @@ fn released_routes_keys_columns_exit_codes_and_metrics_remain() -> Result<()> {
         "rpo=1h",
     ])?;
     cluster.ctl(&["switchover", "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["backup", "create"])?;
     let mut survey = Survey {
         cluster: &cluster,

@@ -11,7 +11,7 @@ use crate::release::Release;
 /// Restarts a member's daemon on the current binary, and checks the cluster with both versions of `clusterctl`.
 fn upgrade(release: &Release, cluster: &mut Cluster, member: usize, drill: &Drill) -> Result<()> {
     cluster.members[member].upgrade()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let wait = ["wait", "--healthy", "--timeout", "90s"];
     cluster.ctl(&wait)?;
     release.ctl(cluster, &wait)?;
@@ -53,7 +53,7 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover(
     let name = cluster.members[first].name.clone();
     release.ctl(&cluster, &["switchover", "--to", &name, "--yes"])?;
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == first,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == first,
         "{name} is not the primary"
     );
     upgrade(release, &mut cluster, primary, &drill)?;
@@ -61,7 +61,7 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover(
     // The guard is replaced only when it restarts.
     cluster.members[primary].kill_host()?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.require_running(&cluster.members[primary], &[])?;
 
     let (history, _) = drill.end_complete(&cluster)?;
@@ -87,7 +87,7 @@ fn mixed_cluster_fails_over_in_both_directions_without_loss(release: &Release) -
         cluster.wait_other_primary(lost, WAIT_TIMEOUT)?;
         drill.wait_writing(clock())?;
         cluster.members[lost].start()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     release.require_running(&cluster.members[old], &["daemon", "guard"])?;
     release.require_running(&cluster.members[new], &[])?;

@@ -85,14 +85,14 @@ fn upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential(
         .preset("wan")
         .mode("sync");
     let mut cluster = wanted.programs(release.folder()).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let postmaster = cluster.members[primary].postmaster_pid()?;
     let writers = operator::start_load(&cluster, primary)?;
 
     for member in [1, 2, 0].map(|offset| (primary + offset) % 3) {
         release.require_running(&cluster.members[member], &["daemon", "guard"])?;
         cluster.members[member].upgrade()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
         cluster.ctl(&["wait", "--healthy", "--timeout", "90s"])?;
     }
     wait_until("every member reports its version", WAIT_TIMEOUT, || {

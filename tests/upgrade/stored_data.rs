@@ -109,7 +109,7 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade(
     let mut cluster = wanted.programs(release.folder()).make()?;
     let key = encrypt_repository(&cluster)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let settings = [
         "parameters.work_mem=7MB",
         "slots.feed=physical",
@@ -130,7 +130,7 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade(
         let postmaster = cluster.members[member].postmaster_pid()?;
         cluster.members[member].upgrade()?;
         ensure!(
-            cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+            cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
             "unexpected failover"
         );
         ensure!(
@@ -170,7 +170,7 @@ fn incremental_backups_from_0_1_0_restore_and_that_release_leaves_new_ones_alone
         .major(17)
         .members(2, 1);
     let mut cluster = wanted.repository().programs(release.folder()).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;
     create_objects(&cluster, primary)?;
     back_up(&cluster, primary, &[], "(full)")?;
@@ -180,11 +180,11 @@ fn incremental_backups_from_0_1_0_restore_and_that_release_leaves_new_ones_alone
     fs::copy(cluster.backup_program(), &old_tool)?;
     upgrade_backup_tool(&cluster)?;
     cluster.members[primary].upgrade()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     back_up(&cluster, primary, &[], "must be upgraded")?;
     for member in [2, 1 - primary] {
         cluster.members[member].upgrade()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     // The new versions take a moment to be reported.
     let blocks = wait_until("a block-level backup", 2 * WAIT_TIMEOUT, || {
@@ -246,7 +246,7 @@ fn released_snapshot_starts_a_current_cluster(release: &Release) -> Result<()> {
         ],
     )?;
     new.start_all()?;
-    let primary = new.wait_healthy(2 * WAIT_TIMEOUT)?;
+    let primary = new.wait_replicating(2 * WAIT_TIMEOUT)?;
     assert_eq!(new.sql(primary, ROWS)?, ["1"]);
     assert_eq!(new.sql(primary, DIGEST)?, expected);
     new.finish()
@@ -267,7 +267,7 @@ fn restores_and_extends_a_chain(release: &Release) -> Result<()> {
         .preset("wan")
         .members(2, 1);
     let mut cluster = wanted.repository().programs(release.folder()).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;
     create_objects(&cluster, primary)?;
     back_up(&cluster, primary, &[], "")?;
@@ -277,7 +277,7 @@ fn restores_and_extends_a_chain(release: &Release) -> Result<()> {
     // The primary is last, so that it has no report of an older version.
     for member in [2, 1 - primary, primary] {
         cluster.members[member].upgrade()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     let extended = back_up(&cluster, primary, &[], &format!("(since {released}"))?;
     cluster.wait_archived()?;

@@ -439,7 +439,7 @@ impl<'a> Nemesis<'a> {
         }
         let primary = wait_until("a healthy cluster", RECOVERY_TIMEOUT, || {
             let primary = match self.arguments.mode {
-                Mode::Async => cluster.wait_healthy(RECOVERY_TIMEOUT),
+                Mode::Async => cluster.wait_replicating(RECOVERY_TIMEOUT),
                 Mode::Sync | Mode::Strict => {
                     cluster.wait_stable_quorum(self.arguments.k, 1, RECOVERY_TIMEOUT)
                 }

@@ -98,7 +98,7 @@ fn wait_complete(cluster: &Cluster) -> Result<usize> {
         let is_complete = voters.as_u64() == Some(3);
         is_complete.then_some(()).ok_or(voters.to_string())
     })?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)
 }
 
 /// Waits until a member has this `work_mem` in the cluster settings and in PostgreSQL.

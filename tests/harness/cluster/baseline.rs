@@ -92,7 +92,7 @@ impl Baseline {
         cluster.members[0].start()?;
         cluster.wait_primary(BOOTSTRAP_TIMEOUT)?;
         cluster.start_all()?;
-        cluster.wait_healthy(BOOTSTRAP_TIMEOUT).map(drop)
+        cluster.wait_replicating(BOOTSTRAP_TIMEOUT).map(drop)
     }
 
     /// Starts the process that takes the daemon's place on a member.

@@ -122,7 +122,7 @@ impl Cluster {
 
     /// Fails unless all members are identical and have every acknowledged row.
     pub fn require_complete(&self, history: &History) -> Result<Comparison> {
-        let primary = self.wait_healthy(WAIT_TIMEOUT)?;
+        let primary = self.wait_replicating(WAIT_TIMEOUT)?;
         let found = self.compare(primary, history)?;
         ensure!(
             found.is_equal(),

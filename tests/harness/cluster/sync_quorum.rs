@@ -101,7 +101,7 @@ impl Cluster {
         let what = format!("a sync quorum of {num_sync} of {standbys}");
         wait_until(&what, limit, || {
             let primary = self
-                .wait_healthy(Duration::ZERO)
+                .wait_replicating(Duration::ZERO)
                 .map_err(|error| format!("{error:#}"))?;
             let quorum = self
                 .sync_standby_names(primary)

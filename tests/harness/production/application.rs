@@ -239,7 +239,7 @@ impl Application {
     /// The cluster is not healthy, or a member could not be read.
     pub fn audit(mut self, cluster: &Cluster) -> Result<Audit> {
         self.stop();
-        let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
         let shared = &self.shared;
         let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         let is_late = || std::time::Instant::now() > deadline;

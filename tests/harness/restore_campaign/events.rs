@@ -115,7 +115,7 @@ impl Recorder {
             })?;
         }
         self.cluster.ctl(&["restart", "--pending", "--yes"])?;
-        self.primary = self.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+        self.primary = self.cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
         ensure!(
             self.sql(&format!("SHOW {name}"))? == value,
             "{name} was not raised"
@@ -128,7 +128,7 @@ impl Recorder {
         self.cluster
             .wait_other_primary(self.primary, WAIT_TIMEOUT)?;
         self.cluster.start_all()?;
-        self.primary = self.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+        self.primary = self.cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
         Ok(())
     }
 
@@ -174,7 +174,7 @@ impl Recorder {
         }
         self.cluster
             .ctl(&["restore", &target, "--yes", "--timeout=180s"])?;
-        self.primary = self.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+        self.primary = self.cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
         self.cluster.ctl(&["restore", "confirm", "--yes"])?;
         self.return_to(index);
         self.points[index].require_complete(&self.content()?)

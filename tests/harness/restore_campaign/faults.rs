@@ -110,7 +110,7 @@ impl Recorder {
             "Repeating the command after {status}: {}",
             output().trim()
         ));
-        self.primary = self.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+        self.primary = self.cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
         Ok((true, Host::run(command).context("repeat the command")?))
     }
 

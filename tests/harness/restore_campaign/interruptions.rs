@@ -275,7 +275,7 @@ impl History {
             .interrupt(command, fault, &copy)
             .context(kind.clone())?;
         log(output.trim());
-        recorder.primary = recorder.cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+        recorder.primary = recorder.cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
         *self.hits.entry(kind).or_default() += usize::from(has_hit);
         Ok(output)
     }

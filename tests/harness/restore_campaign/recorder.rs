@@ -26,7 +26,7 @@ pub(super) struct Recorder {
 impl Recorder {
     pub fn new(cluster: Cluster, rng: StdRng) -> Result<Self> {
         let mut recorder = Self {
-            primary: cluster.wait_healthy(WAIT_TIMEOUT)?,
+            primary: cluster.wait_replicating(WAIT_TIMEOUT)?,
             cluster,
             rng,
             inventory: Inventory::default(),

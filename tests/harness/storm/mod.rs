@@ -62,7 +62,7 @@ type Rows = BTreeMap<String, String>;
 /// check.
 pub fn run(name: &str, storm: &Storm, progress: &dyn Fn(&str)) -> Result<Outcome> {
     let mut cluster = ClusterBuilder::new(name).preset("fast").start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let writers = cluster.start_writers(2)?;
     let members: Vec<String> = cluster
         .members
@@ -84,9 +84,9 @@ pub fn run(name: &str, storm: &Storm, progress: &dyn Fn(&str)) -> Result<Outcome
             rolling_restart(&cluster, &mut outcome)?;
         }
     }
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     rolling_restart(&cluster, &mut outcome)?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     verify_parameters(&cluster, primary)?;
     let history = writers.stop();
     outcome.rows = history.rows.len();
@@ -206,13 +206,13 @@ fn fail_over(
             .map_err(|error| format!("{error:#}"))
     })?;
     revert_oversized(cluster, outcome)?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     Ok(())
 }
 
 /// Applies pending restarts. If PostgreSQL cannot start with the oversized value, reverts it.
 fn rolling_restart(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     let arguments = ["restart", "--pending", "--yes", "--timeout", "10min"];
     let output = cluster.ctl_command(&arguments)?.output()?;
     if output.status.success() {
@@ -225,7 +225,7 @@ fn rolling_restart(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
         "rolling restart failed: {stderr}"
     );
     revert_oversized(cluster, outcome)?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT).map(drop)
+    cluster.wait_replicating(2 * WAIT_TIMEOUT).map(drop)
 }
 
 /// Checks that every member runs with its configured parameters.

@@ -45,10 +45,10 @@ fn failover_and_rewind_ignore_defaults_and_revoked_privileges() -> Result<()> {
     for standby in others(old) {
         cluster.members[standby].terminate_daemon()?;
         cluster.members[standby].start()?;
-        cluster.wait_healthy(WAIT_TIMEOUT)?;
+        cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     diverge_and_rewind(&mut cluster, old, &session)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -73,9 +73,9 @@ fn the_database_postgres_can_be_dropped() -> Result<()> {
     session.wait_true(&cluster, has_moved)?;
     session.run(&cluster, "CREATE DATABASE from_template1")?;
     session.run(&cluster, "ALTER DATABASE template1 ALLOW_CONNECTIONS false")?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == old);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == old);
     diverge_and_rewind(&mut cluster, old, &session)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }
 
@@ -85,13 +85,13 @@ fn slots_are_synchronized_when_the_database_postgres_is_closed() -> Result<()> {
     let cluster = wanted
         .setting("parameters.wal_level = \"logical\"")
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, primary, "template1")?;
     session.run(&cluster, "ALTER DATABASE postgres ALLOW_CONNECTIONS false")?;
     let workers = "SELECT count(*) = 2 FROM pg_stat_activity \
                    WHERE datname = 'clusterd' AND usename = 'replicator'";
     session.wait_true(&cluster, workers)?;
     session.run(&cluster, "DROP DATABASE postgres")?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }

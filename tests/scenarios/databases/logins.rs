@@ -47,6 +47,6 @@ fn passwords_rotate_on_reload_and_broken_logins_are_reported() -> Result<()> {
         "ALTER ROLE replicator NOREPLICATION PASSWORD NULL",
     )?;
     diverge_and_rewind(&mut cluster, old, &session)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

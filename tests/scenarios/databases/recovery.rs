@@ -43,7 +43,7 @@ fn standbys_without_hot_standby_are_promoted_and_rewound() -> Result<()> {
     let third = diverge_and_rewind(&mut cluster, second, &session)?;
     cluster.sql(third, "COMMIT PREPARED 'p'")?;
     cluster.sql(third, "CHECKPOINT")?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     for member in 0..3 {
         let session = Session::open(&cluster, member, "postgres")?;
         session.wait_true(

@@ -30,7 +30,7 @@ fn a_primary_that_locks_out_a_restarted_daemon_keeps_serving() -> Result<()> {
     let mut cluster = wanted
         .setting("parameters.max_connections = \"15\"")
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let session = Session::open(&cluster, primary, "postgres")?;
 
     let pool = exhaust_connections(&mut cluster, primary)?;
@@ -44,7 +44,7 @@ fn a_primary_that_locks_out_a_restarted_daemon_keeps_serving() -> Result<()> {
     wait_status(&cluster, "not permitted to log in", true)?;
     session.run(&cluster, "ALTER ROLE postgres LOGIN")?;
     wait_status(&cluster, "cannot run SQL", false)?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
     cluster.finish()
 }
 
@@ -80,11 +80,11 @@ fn a_primary_that_admits_no_new_connection_is_reported_and_replaced_if_it_hangs(
     wait_status(&cluster, "refuses new connections", true)?;
     drop(sessions);
     wait_status(&cluster, "refuses new connections", false)?;
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == old);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == old);
 
     signal(cluster.members[old].postmaster_pid()?, Signal::SIGSTOP)?;
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.sql(new, "CREATE TABLE t ()")?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }

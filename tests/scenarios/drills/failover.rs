@@ -84,7 +84,7 @@ fn every_fault_is_survived_without_a_lost_row() -> Result<()> {
         }
     }
     load.end_complete(&cluster).context("compare the rows")?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(
         cluster.sql(primary, relations)? == before,
         "a table was left"

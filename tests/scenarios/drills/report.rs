@@ -187,7 +187,7 @@ fn check_files(cluster: &Cluster) -> Result<()> {
 #[test]
 fn the_report_shows_a_failover_a_restore_test_and_a_drill() -> Result<()> {
     let mut cluster = ClusterBuilder::new("dr-report").repository().start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["settings", "set", "--yes", "rto=10min", "rpo=10min"])?;
     check_real_failover(&mut cluster).context("the real failover")?;
 

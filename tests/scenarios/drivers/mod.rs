@@ -37,7 +37,7 @@ fn libpq_and_jdbc_skip_a_closed_member_and_lose_no_row_in_a_switchover() -> Resu
         here.display()
     );
     let cluster = ClusterBuilder::new("drivers").config(&hook).start()?;
-    let closed = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let closed = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let primary = strand_old_primary(&cluster, closed, here)?;
 
     let address = |member: usize| cluster.members[member].host.address.clone();
@@ -62,7 +62,7 @@ fn libpq_and_jdbc_skip_a_closed_member_and_lose_no_row_in_a_switchover() -> Resu
     wait_until_refused(&cluster, closed)?;
 
     cluster.members[closed].heal()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_until("the rejoined member admits clients", WAIT_TIMEOUT, || {
         let rows = cluster.sql(closed, "SELECT 1");
         rows.map_err(|error| format!("{error:#}"))
@@ -151,7 +151,7 @@ fn write_through_switchovers(cluster: &Cluster, clients: Clients, targets: &[usi
         for &target in targets {
             let name = cluster.members[target].name.as_str();
             cluster.ctl(&["switchover", "--to", name, "--yes"])?;
-            ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == target);
+            ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == target);
             wait_for_writes(target)?;
         }
         Ok(())

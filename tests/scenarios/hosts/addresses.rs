@@ -40,7 +40,7 @@ fn dual_stack(name: &str, host: fn(usize) -> String) -> Result<Cluster> {
 fn an_ipv6_cluster_fails_over_and_rejoins() -> Result<()> {
     let mut cluster = dual_stack("ipv6", |index| format!("[{}]", ipv6(index)))?;
     cluster.start_all()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].start()?;
@@ -71,7 +71,7 @@ fn host_names_need_no_reverse_dns_and_may_fail_or_move() -> Result<()> {
             .into();
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let ipv4_rules = "SELECT count(*)::text FROM pg_hba_file_rules \
                       WHERE database = '{replication}' AND netmask = '255.255.255.255'";
 

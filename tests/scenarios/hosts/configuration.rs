@@ -8,7 +8,7 @@ use super::{set, shell, wait_sql, wait_status};
 #[test]
 fn initdb_choices_and_stock_timeouts_survive_a_failover() -> Result<()> {
     let mut cluster = ClusterBuilder::new("stock").start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     for (name, value) in [

@@ -40,7 +40,7 @@ fn resize(hosts: &Hosts, index: usize, volume: &str, size: &str) -> Result<()> {
 }
 
 fn wait_digest(hosts: &Hosts, digest: &str) -> Result<()> {
-    hosts.cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+    hosts.cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
     (0..3).try_for_each(|index| wait_sql(&hosts.cluster, index, DIGEST, digest))
 }
 

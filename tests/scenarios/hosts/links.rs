@@ -10,7 +10,7 @@ const RESTORE: [&str; 6] = ["restore", "--name", "point", "--yes", "--timeout", 
 
 /// Leaves 1000 rows in `t` at the restore point, and 5 after it.
 fn back_up_and_delete(cluster: &Cluster, tablespace: &str) -> Result<()> {
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         &format!("CREATE TABLE t TABLESPACE {tablespace} AS SELECT generate_series(1, 1000) i"),
@@ -27,7 +27,7 @@ fn linked_data_and_wal_directories_survive_clones_restore_and_undo() -> Result<(
         .members(2, 1)
         .repository()
         .start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster
         .members
         .iter_mut()
@@ -48,7 +48,7 @@ fn linked_data_and_wal_directories_survive_clones_restore_and_undo() -> Result<(
     }
     cluster.start_all()?;
     back_up_and_delete(&cluster, "pg_default")?;
-    let standby = &cluster.members[1 - cluster.wait_healthy(WAIT_TIMEOUT)?].name;
+    let standby = &cluster.members[1 - cluster.wait_replicating(WAIT_TIMEOUT)?].name;
     for (command, rows) in [
         (&["reinit", standby, "--yes"][..], "5"),
         (&["reinit", standby, "--from-backup", "--yes"], "5"),
@@ -56,7 +56,7 @@ fn linked_data_and_wal_directories_survive_clones_restore_and_undo() -> Result<(
         (&["restore", "undo", "--yes"], "5"),
     ] {
         cluster.ctl(command)?;
-        cluster.wait_healthy(WAIT_TIMEOUT * 2)?;
+        cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
         for (index, member) in cluster.members[..2].iter().enumerate() {
             wait_sql(&cluster, index, ROWS, rows)?;
             let found = shell(member, "realpath --relative-to=. data data/pg_wal")?;
@@ -74,7 +74,7 @@ fn linked_database_or_relation_is_never_left_out() -> Result<()> {
         .start()?;
     back_up_and_delete(&cluster, "pg_default")?;
     let file = cluster.sql(0, "SELECT pg_relation_filepath('t')")?.concat();
-    let member = &cluster.members[1 - cluster.wait_healthy(WAIT_TIMEOUT)?];
+    let member = &cluster.members[1 - cluster.wait_replicating(WAIT_TIMEOUT)?];
     let standby = &member.name;
     let on_both = |script: &str| {
         cluster.members[..2]
@@ -138,7 +138,7 @@ fn in_place_tablespace_is_cloned_and_restored() -> Result<()> {
         .major(17)
         .repository()
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     super::set(&cluster, &["parameters.allow_in_place_tablespaces=on"])?;
     (0..2)
         .try_for_each(|index| wait_sql(&cluster, index, "SHOW allow_in_place_tablespaces", "on"))?;

@@ -23,7 +23,7 @@ fn fresh_mounts_support_initdb_clone_rewind_and_backup() -> Result<()> {
         cluster.edit_config(index, "data_dir =", &wal)?;
     }
     cluster.start_all()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(old, "CREATE TABLE kept AS SELECT 1 AS n")?;
     wait_sql(&cluster, 1 - old, "SELECT n::text FROM kept", "1")?;
 
@@ -37,7 +37,7 @@ fn fresh_mounts_support_initdb_clone_rewind_and_backup() -> Result<()> {
         "mkdir -m 700 \"$PGDATA/lost+found\" wal/lost+found",
     )?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let rewind = std::fs::read_to_string(
         cluster.members[old]
             .state_dir()

@@ -40,7 +40,7 @@ fn start(name: &str) -> Result<Cluster> {
 #[test]
 fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
     let cluster = start("slow-disk")?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     cluster.sql(primary, "CREATE TABLE loaded (at timestamptz)")?;
 
@@ -53,7 +53,7 @@ fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
     let was_slow = "SELECT max(at) - min(at) > '12 s' FROM loaded";
     ensure!(cluster.sql(primary, was_slow)? == ["t"], "no delay");
     ensure!(
-        cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+        cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "failed over"
     );
     let history = cluster.ctl(&["history", "-o", "json"])?;
@@ -65,7 +65,7 @@ fn primary_keeps_its_role_while_its_writes_complete() -> Result<()> {
 #[test]
 fn stalled_wal_receivers_or_senders_cause_no_failover() -> Result<()> {
     let cluster = start("stalled-wal")?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     for kind in ["walreceiver", "walsender"] {
         let mut switches = Vec::new();
         for (index, member) in cluster.members.iter().enumerate() {
@@ -91,7 +91,7 @@ fn stalled_wal_receivers_or_senders_cause_no_failover() -> Result<()> {
         )?;
         switches.iter().try_for_each(fs::remove_file)?;
         cluster.sql(primary, &format!("DROP TABLE {kind}"))?;
-        ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary, "{kind}");
+        ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary, "{kind}");
     }
     cluster.finish()
 }

@@ -46,7 +46,7 @@ impl Hosts {
             hosts.cluster.edit_config(index, "data_dir =", &wal)?;
             hosts.boot(index, None)?;
         }
-        hosts.primary = hosts.cluster.wait_healthy(WAIT_TIMEOUT)?;
+        hosts.primary = hosts.cluster.wait_replicating(WAIT_TIMEOUT)?;
         hosts.standby = (hosts.primary + 1) % hosts.cluster.members.len();
         let location = hosts.mount_point(0, "space");
         hosts.run(&format!(
@@ -256,7 +256,7 @@ fn standby_waits_for_each_volume_and_writes_nothing_to_the_mount_point() -> Resu
 fn primary_that_loses_any_volume_is_replaced_and_rejoins() -> Result<()> {
     let hosts = Hosts::start(ClusterBuilder::new("volume-primary"))?;
     for (volume, rows) in VOLUMES.into_iter().zip(["2000", "3000", "4000"]) {
-        let old = hosts.cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let old = hosts.cluster.wait_replicating(WAIT_TIMEOUT)?;
         std::os::unix::fs::chown(hosts.mount_point(old, "wal"), Some(0), None)?;
         hosts.unmount(old, volume)?;
         hosts.cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
@@ -397,7 +397,7 @@ fn creating_and_dropping_tablespaces_raises_no_alarm() -> Result<()> {
     hosts.run("CREATE TABLE cold ()")?;
     hosts.wait_rows("0")?;
     hosts.cluster.ctl(&["switchover", "--yes"])?;
-    hosts.cluster.wait_healthy(WAIT_TIMEOUT)?;
+    hosts.cluster.wait_replicating(WAIT_TIMEOUT)?;
     for member in &hosts.cluster.members {
         let log = fs::read_to_string(member.log())?;
         ensure!(

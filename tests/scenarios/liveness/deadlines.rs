@@ -30,7 +30,7 @@ fn a_restart_is_clean_and_a_primary_that_cannot_start_gives_way() -> Result<()> 
     drill.wait_takeover(&cluster)?;
     wait_status(&cluster, "could not open directory \"pg_notify\"")?;
     fs::rename(&moved, &notify)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -54,7 +54,7 @@ fn a_crashed_primary_with_unsent_wal_gives_way_to_a_synchronous_standby() -> Res
     )?;
     primary.kill_postmaster()?;
     drill.wait_takeover(&cluster)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
@@ -106,7 +106,7 @@ fn a_standby_whose_daemon_hangs_stops_being_synchronous() -> Result<()> {
     ensure!(drill.wait_takeover(&cluster)? == other);
     cluster.members[hung].continue_daemon()?;
     cluster.members[primary].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

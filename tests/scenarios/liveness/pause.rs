@@ -47,6 +47,6 @@ fn a_pause_keeps_stopped_servers_stopped_and_survives_an_expired_lease() -> Resu
     ensure!(cluster.wait_primary(WAIT_TIMEOUT)? == primary);
     ensure!(is_stopped(&cluster, standby).is_ok());
     cluster.ctl(&["resume", "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

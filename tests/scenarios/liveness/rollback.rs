@@ -54,7 +54,7 @@ fn the_witness_exposes_a_rolled_back_primary() -> Result<()> {
     wait_status(&cluster, "missing-members")?;
     ensure!(cluster.primaries().is_empty());
     cluster.members[1 - old].start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     require_value(&cluster, primary, COUNT, "100")?;
     cluster.finish()
 }
@@ -71,7 +71,7 @@ fn after_an_undetected_rollback_the_standby_is_not_rewound_without_consent() -> 
     let name = &cluster.members[standby].name;
     wait_status(&cluster, &format!("clusterctl reinit {name}"))?;
     cluster.ctl(&["reinit", name, "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     require_value(&cluster, standby, COUNT, "0")?;
     cluster.finish()
 }

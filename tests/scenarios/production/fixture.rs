@@ -33,11 +33,11 @@ fn survives_failover_and_power_loss(major: u32) -> Result<()> {
     let application = Application::start(&cluster)?;
     application.wait_progress(&cluster)?;
 
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[old].kill_host()?;
     cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     let encrypted = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)";
     ensure!(
         cluster.sql(primary, encrypted)? == ["t"],
@@ -50,7 +50,7 @@ fn survives_failover_and_power_loss(major: u32) -> Result<()> {
     }
     cluster.cut_power()?;
     cluster.start_all()?;
-    cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     application.wait_progress(&cluster)?;
 
     let audit = application.audit(&cluster)?;

@@ -28,7 +28,7 @@ fn wait_status(cluster: &Cluster, cause: &str) -> Result<()> {
 
 /// Waits until the cluster is healthy and a new table reaches every member; returns the primary.
 fn require_replication(cluster: &Cluster, table: &str) -> Result<usize> {
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(primary, &format!("CREATE TABLE {table} AS SELECT 1 AS id"))?;
     for member in 0..cluster.members.len() {
         wait_value(cluster, member, &format!("TABLE {table}"), "1")?;

@@ -49,7 +49,7 @@ fn stale_lock_files_and_a_wrong_directory_mode_do_not_prevent_a_start() -> Resul
 #[test]
 fn leftovers_in_auto_conf_do_not_break_a_clone_or_a_rejoin() -> Result<()> {
     let mut cluster = ClusterBuilder::new("auto-conf").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let auto_conf = cluster.members[primary]
         .data_dir()
         .join("postgresql.auto.conf");

@@ -36,7 +36,7 @@ fn logical_slot_neither_blocks_a_switchover_nor_is_blocked_by_a_lost_standby() -
         .major(18)
         .setting(LOGICAL)
         .start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         old,
         "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)",
@@ -90,7 +90,7 @@ fn wait_synchronized(cluster: &Cluster, primary: usize) -> Result<()> {
 #[test]
 fn revoked_rewind_privileges_are_restored_before_they_are_needed() -> Result<()> {
     let mut cluster = ClusterBuilder::new("rewind-privileges").start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let function = "pg_ls_dir(text, boolean, boolean)";
     cluster.sql(
         old,
@@ -115,7 +115,7 @@ fn revoked_rewind_privileges_are_restored_before_they_are_needed() -> Result<()>
 #[test]
 fn exhausted_wal_senders_are_reported_and_cause_no_failover() -> Result<()> {
     let mut cluster = ClusterBuilder::new("wal-senders").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[(primary + 1) % 3].kill_host()?;
     let full = "SELECT count(*) = current_setting('max_wal_senders')::int - 1 \
                 FROM pg_stat_replication WHERE application_name = 'psql'";

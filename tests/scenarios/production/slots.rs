@@ -11,7 +11,7 @@ fn slot_creation_outlasts_a_long_transaction_and_is_retried_after_a_failure() ->
         .members(1, 0)
         .setting("parameters = { wal_level = \"logical\", max_prepared_transactions = 1 }")
         .start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "BEGIN; CREATE TABLE held (); PREPARE TRANSACTION 'held'",

@@ -47,7 +47,7 @@ fn the_first_status_shows_the_new_primary_and_the_lost_one() -> Result<()> {
     let mut cluster = ClusterBuilder::new("after-change").start()?;
     cluster.make_table()?;
     for round in 0..3 {
-        let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
         let lost = cluster.members[old].name.clone();
         let kill = |cluster: &mut Cluster| cluster.members[old].kill_host();
         for summary in summaries_after(&mut cluster, old, round, kill)? {
@@ -59,7 +59,7 @@ fn the_first_status_shows_the_new_primary_and_the_lost_one() -> Result<()> {
         cluster.members[old].start()?;
     }
     for round in 3..6 {
-        let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+        let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
         let switch = |cluster: &mut Cluster| cluster.ctl(&["switchover", "--yes"]).map(drop);
         for summary in summaries_after(&mut cluster, old, round, switch)? {
             let verdict = summary["verdict"].as_str();
@@ -69,6 +69,6 @@ fn the_first_status_shows_the_new_primary_and_the_lost_one() -> Result<()> {
             );
         }
     }
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

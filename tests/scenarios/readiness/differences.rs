@@ -14,7 +14,7 @@ const DEPENDENCIES: &str = "database-dependencies";
 #[test]
 fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
     let cluster = ClusterBuilder::new("differences").config(HOOK).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (limited, other) = ((primary + 1) % 3, (primary + 2) % 3);
     let name = cluster.members[limited].name.as_str();
     cluster.ctl(&[
@@ -77,13 +77,13 @@ fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
         "warning",
         "callbacks.on_start is missing",
     )?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let moved = ctl(&cluster, &["switchover", "--to", name, "--yes"])?;
     ensure!(
         moved.code == Some(0) && moved.stderr.contains("callbacks.on_start"),
         "{moved:?}"
     );
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_check(
         &cluster,
         name,
@@ -98,13 +98,13 @@ fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
 fn the_better_candidate_gets_the_commits_that_only_a_limited_standby_has() -> Result<()> {
     let builder = ClusterBuilder::new("better-behind").mode("sync");
     let mut cluster = builder.config(HOOK).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (limited, better) = ((primary + 1) % 3, (primary + 2) % 3);
     let name = cluster.members[limited].name.clone();
     cluster.edit_config(limited, HOOK, "")?;
     cluster.ctl(&["reload", &name])?;
     wait_check(&cluster, &name, "host-differences", "warning", "on_start")?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     let address = cluster.members[primary].host.address.clone();
     cluster.members[better].cut(&Cut::PeersPort(vec![address], POSTGRES_PORT))?;

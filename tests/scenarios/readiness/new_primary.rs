@@ -17,7 +17,7 @@ fn a_replay_backlog_is_reported_and_a_new_primary_analyzes_its_tables() -> Resul
         )?;
     }
     cluster.start_all()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let new = (old + 1) % 3;
     let name = cluster.members[new].name.clone();
     cluster.ctl(&["settings", "set", "--yes", "rto=1s"])?;

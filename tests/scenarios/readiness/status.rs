@@ -168,7 +168,7 @@ fn a_failing_archive_command_is_reported_until_it_succeeds() -> Result<()> {
         cluster.edit_config(member, "[postgres.parameters]", &command)?;
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let name = &cluster.members[primary].name;
     let switch = "SELECT pg_create_restore_point('x'), pg_switch_wal()";
     std::fs::write(&broken, "")?;

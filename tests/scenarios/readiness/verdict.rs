@@ -43,7 +43,7 @@ fn latent_faults_are_reported_until_they_are_repaired() -> Result<()> {
     }
     cluster.start_all()?;
     cluster.ctl(&["wait", "--healthy", "--timeout", "2min"])?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let paused = (primary + 1) % 3;
     let (first, second) = (
         &cluster.members[paused],
@@ -116,7 +116,7 @@ fn latent_faults_are_reported_until_they_are_repaired() -> Result<()> {
 #[test]
 fn a_delayed_standby_is_healthy_and_blocks_nothing() -> Result<()> {
     let cluster = ClusterBuilder::new("delay-expected").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let late = (primary + 1) % 3;
     let name = &cluster.members[late].name;
     let wait_value = |parameter: &str, value: &str| {

@@ -88,20 +88,20 @@ fn an_unreliable_endpoint_receives_every_event_in_order() -> Result<()> {
         cluster.edit_config(member, "ENDPOINT", &address)?;
     }
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["settings", "set", "--yes", "parameters.work_mem=7MB"])?;
 
     let first = wait_failing_leader(&cluster, None)?;
     cluster.members[first].kill_daemon()?;
     wait_failing_leader(&cluster, Some(first))?;
     cluster.members[first].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["settings", "set", "--yes", "parameters.work_mem=8MB"])?;
     let leader = wait_failing_leader(&cluster, None)?;
     // A changed file makes the daemon re-execute itself, which empties its queue.
     cluster.edit_config(leader, "/hook", "/other-hook")?;
     cluster.ctl(&["reload", &cluster.members[leader].name, "--yes"])?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     let history = cluster.ctl(&["events", "--limit", "0", "-o", "json"])?;
     let mut expected = Vec::new();
@@ -244,7 +244,7 @@ fn every_reader_gives_the_same_account_of_a_lost_primary() -> Result<()> {
     let listener = cluster.run(TcpListener::bind(address))?;
     cluster.start_task(serve(listener, Arc::clone(&accepted)));
     cluster.start_all()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["settings", "set", "--yes", "rto=10ms"])?;
     let wait_agreement = |cluster: &Cluster, count| {
         wait_until("the readers agree", WAIT_TIMEOUT, || {
@@ -254,15 +254,15 @@ fn every_reader_gives_the_same_account_of_a_lost_primary() -> Result<()> {
 
     // This must not count.
     cluster.ctl(&["switchover", "--yes"])?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[primary].kill_postmaster()?;
     wait_agreement(&cluster, 1)?;
 
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[primary].kill_host()?;
     cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     cluster.members[primary].start()?;
     wait_agreement(&cluster, 2)?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -59,7 +59,7 @@ fn verify_file(cluster: &Cluster, content: &str) -> Result<Option<i32>> {
 #[test]
 fn audit_log_survives_failover_and_refusals_and_detects_tampering() -> Result<()> {
     let mut cluster = ClusterBuilder::new("audit").repository().start()?;
-    let old = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes", "--dry-run"])?;
     cluster.ctl(&["pause", "--yes", "--reason", "ticket 17"])?;
     cluster.ctl(&["resume", "--yes"])?;
@@ -93,7 +93,7 @@ fn audit_log_survives_failover_and_refusals_and_detects_tampering() -> Result<()
     cluster.members[old].kill_host()?;
     cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     cluster.members[old].start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes", "--reason", "after failover"])?;
     let later = wait_listed(&cluster, &["--actor", "admin-token"], |records| {
         records.len() == 4

@@ -10,7 +10,7 @@ fn builtin_tls_is_enabled_required_and_rotated_without_a_failed_write() -> Resul
     // The long lease of `wan` keeps a busy machine from causing a failover.
     let wanted = ClusterBuilder::new("builtin-tls").preset("wan");
     let mut cluster = wanted.mode("sync").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let postmaster = cluster.members[primary].postmaster_pid()?;
     let writers = operator::start_load(&cluster, primary)?;

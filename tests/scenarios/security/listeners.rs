@@ -32,7 +32,7 @@ fn idle_connections_to_both_ports_do_not_depose_the_primary() -> Result<()> {
         member.wrapper.push(format!("--nofile={DESCRIPTORS}:"));
     }
     cluster.start_all()?;
-    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     let member = &cluster.members[primary];
     let postmaster = member.postmaster_pid()?;
     let epoch = metric(&cluster, primary, "clusterd_epoch", &[])?;
@@ -63,7 +63,7 @@ fn idle_connections_to_both_ports_do_not_depose_the_primary() -> Result<()> {
             )?;
         }
     }
-    ensure!(cluster.wait_healthy(WAIT_TIMEOUT)? == primary);
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
     ensure!(metric(&cluster, primary, "clusterd_epoch", &[])? == epoch);
     ensure!(member.postmaster_pid()? == postmaster);
     let log = std::fs::read_to_string(member.log())?;
@@ -94,7 +94,7 @@ fn issue_certificates(cluster: &Cluster, folder: &Path) -> Result<()> {
 #[test]
 fn external_tls_is_enabled_in_stages_without_a_failover() -> Result<()> {
     let cluster = ClusterBuilder::new("staged-tls").start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let folder = cluster.folder.join("tls");
     issue_certificates(&cluster, &folder)?;
     let authority = folder.join("ca.crt").display().to_string();

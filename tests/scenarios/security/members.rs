@@ -52,7 +52,7 @@ fn cluster_secret_is_rotated_under_load_without_a_failover() -> Result<()> {
             cluster.edit_config(member, &step[0], &step[1])?;
             signal(cluster.members[member].daemon_pid()?, Signal::SIGHUP)?;
             wait_logged(&cluster, READY, starts)?;
-            cluster.wait_healthy(WAIT_TIMEOUT)?;
+            cluster.wait_replicating(WAIT_TIMEOUT)?;
             cluster.ctl(&["wait", "--healthy", "--timeout", "90s"])?;
         }
     }
@@ -67,7 +67,7 @@ fn cluster_secret_is_rotated_under_load_without_a_failover() -> Result<()> {
 #[test]
 fn removed_member_is_refused() -> Result<()> {
     let mut cluster = ClusterBuilder::new("removed").members(2, 1).start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_logged(&cluster, PROTECTED, 0)?;
     let name = cluster.members[2].name.clone();
     cluster.members[2].kill_host()?;

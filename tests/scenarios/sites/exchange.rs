@@ -65,7 +65,7 @@ fn a_pair_follows_new_members_and_reports_differences_and_faults() -> Result<()>
         let added = active.ctl(&["members", "add", "m2", "--yes"]);
         added.map_err(|error| format!("{error:#}"))
     })?;
-    active.wait_healthy(WAIT_TIMEOUT)?;
+    active.wait_replicating(WAIT_TIMEOUT)?;
     active.ctl(&["switchover", "--to", "m2", "--yes"])?;
     active.sql(1, "CREATE TABLE t AS SELECT 1")?;
     wait_until("the row of the new primary", WAIT_TIMEOUT, || {

@@ -294,7 +294,7 @@ fn a_warm_site_replays_the_archive_before_its_promotion() -> Result<()> {
     );
     fs::write(&config, fs::read_to_string(&config)? + &table)?;
     first.start_all()?;
-    first.wait_healthy(WAIT_TIMEOUT)?;
+    first.wait_replicating(WAIT_TIMEOUT)?;
     first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
     first.ctl(&["backup", "create"])?;
     second.start_all()?;

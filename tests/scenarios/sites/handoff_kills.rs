@@ -189,7 +189,7 @@ fn a_killed_daemon_restarts_the_handoff_before_the_promotion_and_one_step_after_
     first.members[0].kill_host()?;
     after_the_promotion(second, hooks.path(), &away)?;
 
-    let primary = second.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = second.wait_replicating(WAIT_TIMEOUT)?;
     second.sql(primary, "INSERT INTO t VALUES (2)")?;
     for member in [CHOSEN, OTHER] {
         wait_rows(second, member, "t", 2)?;

@@ -146,7 +146,7 @@ fn an_archive_only_standby_follows_across_skipped_timeline_ids() -> Result<()> {
 #[test]
 fn a_shadowed_hba_line_is_reported() -> Result<()> {
     let cluster = one_member("shadowed").start()?;
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let wait_reported = |expected: &[&str]| {
         wait_until("the report of shadowed lines", WAIT_TIMEOUT, || {
             let screen = cluster.status().map_err(|error| format!("{error:#}"))?;

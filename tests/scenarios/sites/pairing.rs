@@ -40,7 +40,7 @@ fn paired_sites_report_their_lag_and_a_cut_link() -> Result<()> {
     let mut sites = Sites::make(builder("east"), builder("west"))?;
     sites.first.start_all()?;
     sites.second.start_all()?;
-    sites.first.wait_healthy(WAIT_TIMEOUT)?;
+    sites.first.wait_replicating(WAIT_TIMEOUT)?;
     sites.first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
     let own_rule = "hba.1=host all mallory all reject";
     sites.first.ctl(&["settings", "set", own_rule, "--yes"])?;

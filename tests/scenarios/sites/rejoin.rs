@@ -104,7 +104,7 @@ fn different_database_at_the_source_changes_nothing() -> Result<()> {
 
     sites.first.members[0].wipe_disk()?;
     sites.first.members[0].start()?;
-    let rebuilt = sites.first.wait_healthy(WAIT_TIMEOUT);
+    let rebuilt = sites.first.wait_replicating(WAIT_TIMEOUT);
     rebuilt.context("set up the first site again")?;
     let address = &sites.second.members[0].host.address;
     let rule = format!("hba.10=host replication replicator {address}/32 scram-sha-256");

@@ -20,7 +20,7 @@ fn the_rows_that_only_the_paired_site_has_are_never_discarded_silently() -> Resu
     let first = ClusterBuilder::new("ahead-first").members(2, 1);
     let mut sites = Sites::paired(first, one_member("ahead-second"))?;
     let Sites { first, second } = &mut sites;
-    let primary = first.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = first.wait_replicating(WAIT_TIMEOUT)?;
     let (survivor, witness) = (1 - primary, 2);
     first.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
     wait_rows(first, survivor, "t", 1)?;
@@ -87,7 +87,7 @@ fn the_rows_that_only_the_paired_site_has_are_never_discarded_silently() -> Resu
 fn a_promotion_does_not_overlook_a_survivor_without_a_quorum() -> Result<()> {
     let first = ClusterBuilder::new("minority-first").members(2, 1);
     let mut sites = Sites::paired(first, one_member("minority-second"))?;
-    let primary = sites.first.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = sites.first.wait_replicating(WAIT_TIMEOUT)?;
     sites.cut_link()?;
     sites
         .first

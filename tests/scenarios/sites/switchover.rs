@@ -72,7 +72,7 @@ fn sites_switch_there_and_back_without_loss_or_clone() -> Result<()> {
         .ctl(&["switchover", "--yes"])
         .context("local switchover")?;
     load.wait_for_write(0)?;
-    first.wait_healthy(WAIT_TIMEOUT)?;
+    first.wait_replicating(WAIT_TIMEOUT)?;
     Sites::wait_switchable(first, second)?;
     let before = sites.incarnations()?;
     let switch = ["site", "switchover", "--yes"];
@@ -106,7 +106,7 @@ fn sites_switch_there_and_back_without_loss_or_clone() -> Result<()> {
     )?;
     load.wait_for_write(0)?;
     first
-        .wait_healthy(WAIT_TIMEOUT)
+        .wait_replicating(WAIT_TIMEOUT)
         .context("the first site is active")?;
     Sites::wait_standby_leader(second, WAIT_TIMEOUT).context("the second site follows")?;
 

@@ -60,7 +60,7 @@ fn wait_quiet(sites: &Sites) -> Result<()> {
 fn clone_with_configured_ca(sites: &mut Sites) -> Result<()> {
     let first = &mut sites.first;
     first.start_all()?;
-    first.wait_healthy(WAIT_TIMEOUT)?;
+    first.wait_replicating(WAIT_TIMEOUT)?;
     first.sql(0, "CREATE TABLE t (n int)")?;
     let admission = "hba.10=host replication replicator all scram-sha-256";
     first.ctl(&["settings", "set", admission, "--yes"])?;

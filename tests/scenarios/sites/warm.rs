@@ -28,7 +28,7 @@ fn a_warm_site_is_healthy_while_it_replays_recent_commits() -> Result<()> {
     );
     fs::write(&config, fs::read_to_string(&config)? + &table)?;
     first.start_all()?;
-    first.wait_healthy(WAIT_TIMEOUT)?;
+    first.wait_replicating(WAIT_TIMEOUT)?;
     first.ctl(&["backup", "create"])?;
     first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
     first.wait_archived()?;

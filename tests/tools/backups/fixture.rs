@@ -116,7 +116,7 @@ impl Fixture {
             )?;
         }
         cluster.start_all()?;
-        cluster.wait_healthy(WAIT_TIMEOUT).map(drop)
+        cluster.wait_replicating(WAIT_TIMEOUT).map(drop)
     }
 
     fn fill(&self) -> Result<()> {
@@ -194,7 +194,7 @@ impl Fixture {
                 .iter()
                 .try_for_each(|bucket| server.remove_bucket(bucket))?;
         }
-        self.cluster.wait_healthy(WAIT_TIMEOUT)?;
+        self.cluster.wait_replicating(WAIT_TIMEOUT)?;
         self.sql("SELECT txid_current()")?;
         self.cluster.wait_archived()
     }

@@ -15,7 +15,7 @@ const WARM_UP: Duration = Duration::from_secs(20);
 
 /// Returns a summary line with each member's CPU share and memory, excluding PostgreSQL.
 pub fn measure(cluster: &Cluster, time: Duration) -> Result<String> {
-    cluster.wait_healthy(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     let before = costs(cluster)?;
     let from = clock();
     std::thread::sleep(time);
@@ -83,7 +83,7 @@ pub fn compare(builder: ClusterBuilder, other: &Path, time: Duration) -> Result<
     }
     for (mut cluster, primary) in clusters {
         ensure!(
-            cluster.wait_healthy(WAIT_TIMEOUT)? == primary,
+            cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
             "the primary changed during the measurement"
         );
         cluster.expect_error("");
@@ -96,7 +96,7 @@ pub fn compare(builder: ClusterBuilder, other: &Path, time: Duration) -> Result<
 fn start_comparable(builder: ClusterBuilder) -> Result<(Cluster, usize)> {
     let cluster = builder.start()?;
     cluster.ctl(&["backup", "create"])?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     Ok((cluster, primary))
 }
 

@@ -63,7 +63,7 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
     let from = clock();
     let cluster = deployment::start_matriarch(builder, Size::Small)?;
     cluster
-        .wait_healthy(WAIT_TIMEOUT)
+        .wait_replicating(WAIT_TIMEOUT)
         .context("start the cluster")?;
     let mut measured = Measured {
         bootstrap: clock() - from,
@@ -125,7 +125,7 @@ fn one_round(event: Event, deployment: &mut Deployment, client_program: &Path) -
     for group in pinned {
         history.merge(group.stop());
     }
-    let missing = cluster.missing(cluster.wait_healthy(WAIT_TIMEOUT)?, &history)?;
+    let missing = cluster.missing(cluster.wait_replicating(WAIT_TIMEOUT)?, &history)?;
     let (overlap, late) = history.overlap();
     Ok(Round {
         direct: trial.outage,

@@ -85,7 +85,7 @@ impl Arguments {
     /// Waits until a standby can replace the primary, and returns the primary.
     fn wait_failover_ready(&self, cluster: &Cluster) -> Result<usize> {
         match self.mode.as_str() {
-            "async" => cluster.wait_healthy(WAIT_TIMEOUT),
+            "async" => cluster.wait_replicating(WAIT_TIMEOUT),
             _ => cluster.wait_synchronous(1, 1, WAIT_TIMEOUT),
         }
     }

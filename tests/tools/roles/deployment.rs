@@ -119,7 +119,7 @@ impl Deployment {
     fn wait_ready(&self) -> Result<usize> {
         match self.system {
             System::Matriarch => match self.variant.sync_standbys {
-                0 => self.cluster.wait_healthy(TIMEOUT),
+                0 => self.cluster.wait_replicating(TIMEOUT),
                 1 => self.cluster.wait_synchronous(1, 2, TIMEOUT),
                 _ => self.cluster.wait_stable_quorum(2, 2, TIMEOUT),
             },
@@ -189,7 +189,7 @@ impl Deployment {
 /// primary's parameters and those of the WAL receiver.
 pub fn read_template(size: Size) -> Result<Template> {
     let cluster = start_matriarch(ClusterBuilder::new("roles-matriarch"), size)?;
-    let standby = (cluster.wait_healthy(TIMEOUT)? + 1) % cluster.members.len();
+    let standby = (cluster.wait_replicating(TIMEOUT)? + 1) % cluster.members.len();
     let template = Template::read(&cluster, standby)?;
     close(cluster, false)?;
     Ok(template)
@@ -211,7 +211,7 @@ pub fn start_matriarch(builder: ClusterBuilder, size: Size) -> Result<Cluster> {
 /// would promote neither.
 fn wait_for_patroni(cluster: &Cluster) -> Result<usize> {
     let observe = || -> Result<usize> {
-        let primary = cluster.wait_healthy(Duration::ZERO)?;
+        let primary = cluster.wait_replicating(Duration::ZERO)?;
         let status = cluster.get(primary, "/cluster")?.json();
         let members = members_of(&status);
         let is_recorded = members.iter().any(|entry| entry["role"] == "sync_standby");

@@ -83,7 +83,7 @@ pub fn run(
         std::thread::sleep(duration);
         let at = now();
         deployment.repair(event, old, primary(&clients)?)?;
-        deployment.cluster.wait_healthy(TIMEOUT)?;
+        deployment.cluster.wait_replicating(TIMEOUT)?;
         (repaired, rejoin_time) = (Some(at), Some(now().saturating_sub(at)));
     }
     // Sessions may outlive a fault with a duration, so a commit after its repair counts instead.

@@ -120,7 +120,7 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
 fn wait_ready(mode: Mode, arguments: &Arguments, ours: &Cluster) -> Result<usize> {
     let standbys = ours.database_count() - 1;
     match arguments.num_sync(mode) {
-        0 => ours.wait_healthy(WAIT_TIMEOUT),
+        0 => ours.wait_replicating(WAIT_TIMEOUT),
         k => ours.wait_synchronous(k, standbys, 2 * WAIT_TIMEOUT),
     }
 }

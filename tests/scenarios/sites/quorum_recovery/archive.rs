@@ -32,7 +32,7 @@ fn text(error: anyhow::Error) -> String {
 
 /// Creates 100 rows on every member, and returns the primary.
 fn fill(cluster: &Cluster) -> Result<usize> {
-    let primary = cluster.wait_healthy(2 * WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     let create = "CREATE TABLE kept AS SELECT generate_series(1, 100) AS id";
     cluster.sql(primary, create)?;
     for member in 0..3 {

@@ -68,7 +68,7 @@ fn wait_until_superseded(cluster: &Cluster, member: usize, times: usize) -> Resu
 fn one_survivor_keeps_settings_and_archived_rows_and_excludes_the_lost_hosts() -> Result<()> {
     let mut cluster = ClusterBuilder::new("recover").repository().start()?;
     cluster.expect_error(SUPERSEDED);
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let survivor = (primary + 1) % 3;
     let lost = [primary, (primary + 2) % 3];
     let mut book = runbook(&cluster, &lost)?;
@@ -187,7 +187,7 @@ fn one_survivor_keeps_settings_and_archived_rows_and_excludes_the_lost_hosts() -
 fn interrupted_recovery_of_two_survivors_is_resumed_and_keeps_strict_mode() -> Result<()> {
     let builder = ClusterBuilder::new("resume").members(2, 3).mode("strict");
     let mut cluster = builder.start()?;
-    let primary = cluster.wait_healthy(WAIT_TIMEOUT)?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         primary,
         "CREATE TABLE kept AS SELECT generate_series(1, 100) AS id",
