@@ -23,14 +23,14 @@ fn repository() -> PathBuf {
         .to_path_buf()
 }
 
-/// Returns the relative path of every file outside `target` and `.git`.
+/// Returns the relative path of every file outside the top-level `target` and `.git`.
 fn files() -> Vec<PathBuf> {
     fn walk(root: &Path, folder: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
             if path.is_dir() {
-                if name != "target" && name != ".git" {
+                if folder != root || name != "target" && name != ".git" {
                     walk(root, &path, found);
                 }
             } else if let Ok(relative) = path.strip_prefix(root)

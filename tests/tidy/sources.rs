@@ -30,12 +30,22 @@ pub fn is_product(file: &Path) -> bool {
         && !file.iter().any(|part| of_tests(&part.to_string_lossy()))
 }
 
-/// Counts the lines before the test module.
+/// Counts the lines before the inline test module. Product code can follow a `mod tests;`.
 pub fn lines_outside_tests(source: &str) -> usize {
     let lines: Vec<&str> = source.lines().collect();
-    let begins_tests = |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod ");
+    let begins_tests = |pair: &[&str]| {
+        pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod ") && pair[1].ends_with('{')
+    };
     let tests = lines.windows(2).position(begins_tests);
     tests.unwrap_or(lines.len())
+}
+
+#[test]
+fn the_checks_see_all_product_code() {
+    let source = "#[cfg(test)]\nmod tests;\nfn product() {}\n#[cfg(test)]\nmod inline {\n}\n";
+    assert_eq!(lines_outside_tests(source), 3);
+    let nested = |file: &PathBuf| file.starts_with("daemon/backup/src/restore/target");
+    assert!(rust_files().iter().any(nested));
 }
 
 #[test]
