@@ -15,6 +15,7 @@ use super::outcomes::{Outcome, WAITS};
 use crate::world::World;
 use crate::world::network::Micros;
 use crate::world::postgres::Data;
+use crate::world::site::MAX_REPORT_AGE;
 
 pub const LOST_COMMIT: &str = "a commit was lost";
 pub const LAST_COPY: &str = "the last copy of a commit was overwritten";
@@ -36,6 +37,8 @@ pub struct Checks {
     promised: BTreeMap<RequestId, WalEnd>,
     /// A site began a term without consent, and the other has not been fenced since.
     pub is_forced: bool,
+    /// For each site, when a member lost its disk, and the data on it.
+    pub lost_disks: [Vec<(Micros, Data)>; 2],
     term_changed_at: Micros,
     /// For each site, when the first daemon started after all were down.
     booted_at: [Micros; 2],
@@ -181,8 +184,11 @@ impl Deployment {
                     checks.promised.insert(id.clone(), last);
                     let mut copies = intact_data(&self.sites[1 - own].world);
                     let has_copy = copies.any(|data| data.contains(last));
-                    // The report may be older than the loss of a disk.
-                    let is_excused = checks.outcomes.contains(&Outcome::MemberReplaced);
+                    // The report may be older than the loss of the disk that had the commit.
+                    let oldest_report = self.now.saturating_sub(self.staleness + MAX_REPORT_AGE);
+                    let mut lost = checks.lost_disks[1 - own].iter();
+                    let is_excused =
+                        lost.any(|(at, data)| *at >= oldest_report && data.contains(last));
                     if !(has_copy || checks.is_forced || is_excused) {
                         checks.fail(format!("{LOST_COMMIT}: demoted without {last}"));
                     }

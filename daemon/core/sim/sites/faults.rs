@@ -97,6 +97,8 @@ impl Deployment {
             && world.nodes.iter().all(|host| !host.raft.is_wiped)
             && (0..databases).all(|other| world.intact_data(other).is_some());
         if may_lose_data && is_whole && databases > 2 && world.open_primary() != Some(node) {
+            let lost = world.intact_data(node).map(|data| (self.now, data.clone()));
+            self.checks.lost_disks[own].extend(lost);
             let (kind, lasts) = (FaultKind::Wiped(node), None);
             world.inject_fault(&Fault { kind, lasts });
             self.checks.reach(Outcome::MemberReplaced);

@@ -22,7 +22,7 @@ use crate::world::network::{MS, Micros, SECOND};
 use crate::world::postgres::{Data, Process};
 
 /// An older report of the other site is used for no decision.
-const MAX_REPORT_AGE: Micros = 3 * SECOND;
+pub const MAX_REPORT_AGE: Micros = 3 * SECOND;
 
 /// The surroundings of a site.
 #[derive(Clone, Debug, Default)]
