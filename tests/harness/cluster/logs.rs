@@ -6,10 +6,8 @@ use std::path::{Path, PathBuf};
 use crate::programs::target_folder;
 
 /// The ERROR and panic lines of a daemon's log that contain none of the `expected` texts.
-pub fn unexpected_errors(log: &Path, expected: &[String]) -> Vec<String> {
-    let text = fs::read(log).unwrap_or_default();
-    String::from_utf8_lossy(&text)
-        .lines()
+pub fn unexpected_errors(log: &str, expected: &[String]) -> Vec<String> {
+    log.lines()
         .filter(|line| line.contains(" ERROR ") || line.contains("panicked at"))
         .filter(|line| !line.contains(" ERROR openraft"))
         .filter(|line| !expected.iter().any(|text| line.contains(text.as_str())))

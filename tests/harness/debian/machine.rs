@@ -6,12 +6,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::{PACKAGE, package};
 use crate::cluster::WAIT_TIMEOUT;
 use crate::cluster::host::{Host, log_file};
-use crate::cluster::systemd;
+use crate::cluster::{logs, systemd};
 use crate::faults::network::{self, Cut};
 use crate::wait::wait_until;
 
@@ -228,12 +228,33 @@ impl Machine {
 
     /// The last lines that the daemon and the guard logged, or the reason why they are unavailable.
     pub(crate) fn journal(&self, lines: usize) -> String {
-        let mut read = Command::new("journalctl");
-        read.arg("--directory")
-            .arg(self.root.join("var/log/journal"))
-            .args(["--no-pager", "--quiet", "--output=cat"])
-            .arg(format!("--lines={lines}"))
-            .arg("--unit=clusterd*.service");
-        Host::run(read).unwrap_or_else(|error| format!("{error:#}"))
+        let journal = self.read_journal(&lines.to_string());
+        journal.unwrap_or_else(|error| format!("{error:#}"))
+    }
+
+    /// The panics and ERROR lines of every boot that contain none of the `expected` texts.
+    pub(super) fn unexpected_errors(&self, expected: &[String]) -> Result<Vec<String>> {
+        Ok(logs::unexpected_errors(
+            &self.read_journal("all")?,
+            expected,
+        ))
+    }
+
+    fn read_journal(&self, lines: &str) -> Result<String> {
+        let journal = self.root.join("var/log/journal");
+        let read = |selection: &str| {
+            let mut read = Command::new("journalctl");
+            read.arg("--directory").arg(&journal);
+            read.args(["--no-pager", "--quiet", "--output=cat"]);
+            read.args(selection.split(' '));
+            Host::run(read).with_context(|| format!("read the journal of {}", self.name()))
+        };
+        // A pattern that matches no unit is an error.
+        let units = read("--field=_SYSTEMD_UNIT")?;
+        ensure!(!units.is_empty(), "{} has no journal", self.name());
+        if !units.lines().any(|unit| unit.starts_with("clusterd")) {
+            return Ok(String::new());
+        }
+        read(&format!("--lines={lines} --unit=clusterd*"))
     }
 }

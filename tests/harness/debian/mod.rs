@@ -14,7 +14,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::host::Host;
 use crate::faults::network::Network;
@@ -48,6 +48,7 @@ pub struct Machines {
     /// The read-only layers of a new host's file system, topmost first.
     layers: Vec<PathBuf>,
     all: Mutex<Vec<Machine>>,
+    expected_errors: Mutex<Vec<String>>,
     // Must be dropped last: it kills the remaining processes and removes the directory.
     _reaper: Reaper,
 }
@@ -98,6 +99,7 @@ impl Machines {
             clients,
             layers: vec![prepared(image_variable)?],
             all: Mutex::default(),
+            expected_errors: Mutex::default(),
             _reaper: reaper,
         })
     }
@@ -119,7 +121,34 @@ impl Machines {
         Ok(self)
     }
 
-    /// Removes the hosts without printing their journals.
+    /// Allows ERROR lines that contain `text`, which would otherwise fail [`Self::finish`].
+    pub fn expect_error(&self, text: &str) {
+        lock(&self.expected_errors).push(text.to_owned());
+    }
+
+    /// Fails if any host has logged a panic or an ERROR that [`Self::expect_error`] did not allow.
+    pub fn require_no_errors(&self) -> Result<()> {
+        let mut errors = Vec::new();
+        for machine in self.list().iter() {
+            let lines = machine.unexpected_errors(&lock(&self.expected_errors))?;
+            errors.extend(
+                lines
+                    .iter()
+                    .map(|line| format!("{}: {line}", machine.name())),
+            );
+        }
+        ensure!(errors.is_empty(), "unexpected ERROR lines: {errors:#?}");
+        Ok(())
+    }
+
+    /// Ends a successful test with [`Self::require_no_errors`].
+    pub fn finish(self) -> Result<()> {
+        self.require_no_errors()?;
+        self.remove();
+        Ok(())
+    }
+
+    /// Removes the hosts without checking or printing their journals.
     pub fn remove(self) {
         self.list().clear();
     }
@@ -164,8 +193,12 @@ impl Machines {
     }
 
     fn list(&self) -> MutexGuard<'_, Vec<Machine>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.all)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for Machines {

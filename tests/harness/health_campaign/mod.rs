@@ -55,7 +55,9 @@ pub fn run(steps: &[Step], keep_going: bool) -> Result<Outcome> {
         run.outcome.steps += 1;
         run.log.clear();
         let (number, time, started) = (run.outcome.steps, jiff::Timestamp::now(), Instant::now());
-        let result = run.step(step);
+        let result = run
+            .step(step)
+            .and_then(|()| run.site.machines.require_no_errors());
         let (line, seconds) = (run.log.join("; "), started.elapsed().as_secs_f64());
         println!("{number:3} {} {seconds:4.1} s  {line}", time.strftime("%T"));
         let Err(error) = result else { continue };
@@ -65,7 +67,8 @@ pub fn run(steps: &[Step], keep_going: bool) -> Result<Outcome> {
         if !keep_going {
             break;
         }
-        if let Err(error) = run.step(&Step::Remove) {
+        let recovered = run.site.machines.require_no_errors();
+        if let Err(error) = recovered.and_then(|()| run.step(&Step::Remove)) {
             println!("Installing a new cluster, because this one did not recover: {error:#}");
             run = Run::start(run.finish())?;
         }

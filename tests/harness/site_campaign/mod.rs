@@ -70,7 +70,10 @@ pub fn run(sizes: [usize; 2], steps: &[Step]) -> Result<Outcome> {
         outcome: Outcome::default(),
     };
     let mut steps = [None].into_iter().chain(steps.iter().copied().map(Some));
-    let result = steps.try_for_each(|step| run.step(step));
+    let result = steps.try_for_each(|step| {
+        run.step(step)?;
+        run.pair.machines.require_no_errors()
+    });
     drop(run.load);
     if let Err(error) = result {
         return Err(finding(run.pair, run.number, &error));

@@ -80,8 +80,7 @@ fn hosts_keep_their_cluster_when_one_or_all_change_address() -> Result<()> {
         ctl(host, "local move db1=10.77.1.2 db2=10.77.1.1")?;
     }
     expect_service(&hosts, "10.77.1.100", 4)?;
-    machines.remove();
-    Ok(())
+    machines.finish()
 }
 
 /// Commits row `count` through the VIP, and reads every row from each server with `verify-full`.

@@ -104,7 +104,7 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     })?;
     sql(&db2, "INSERT INTO orders VALUES (0)")?;
     assert_eq!(sql(&db2, ORDERS)?, "1002|500500");
-    Ok(())
+    machines.finish()
 }
 
 /// Runs a statement through Debian's `psql` wrapper. Any warning is part of the result.

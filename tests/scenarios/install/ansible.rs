@@ -290,5 +290,5 @@ fn ansible_builds_extends_upgrades_and_rebuilds_a_cluster() -> Result<()> {
     assert_eq!(clusterctl(&cold1, "status")?["voters_up"], 3);
     let backups = clusterctl(&cold1, "backup list")?;
     assert!(backups[0]["id"].is_string(), "{backups}");
-    Ok(())
+    machines.finish()
 }

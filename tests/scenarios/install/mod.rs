@@ -5,6 +5,7 @@ mod adopt;
 mod ansible;
 mod endpoint;
 mod health;
+mod journals;
 mod package;
 mod patroni;
 mod readme;

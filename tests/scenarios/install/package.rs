@@ -24,17 +24,17 @@ fn lintian_finds_no_error() -> Result<()> {
 
 #[test]
 fn an_upgrade_keeps_sessions_and_a_purge_keeps_data() -> Result<()> {
-    install_upgrade_and_purge(&Machines::boot(&HOSTS)?)
+    install_upgrade_and_purge(Machines::boot(&HOSTS)?)
 }
 
 #[test]
 fn debian_13_keeps_sessions_in_an_upgrade_and_data_in_a_purge() -> Result<()> {
-    install_upgrade_and_purge(&Machines::boot_debian_13(&HOSTS)?)
+    install_upgrade_and_purge(Machines::boot_debian_13(&HOSTS)?)
 }
 
 // Uses preset `wan`, so that the test checks what the package does, not how fast a busy machine
 // reloads the daemon.
-fn install_upgrade_and_purge(machines: &Machines) -> Result<()> {
+fn install_upgrade_and_purge(machines: Machines) -> Result<()> {
     let (db1, db2) = (machines.get("db1")?, machines.get("db2")?);
     let witness = machines.get("witness")?;
     db1.sh(&format!("{INSTALL} {PACKAGE}"))?;
@@ -80,7 +80,7 @@ fn install_upgrade_and_purge(machines: &Machines) -> Result<()> {
     db2.sh(WAIT_HEALTHY)?;
     let rows = query(&db1, "SELECT answer FROM kept ORDER BY 1")?;
     ensure!(rows == "42\n43", "{rows}");
-    Ok(())
+    machines.finish()
 }
 
 pub(super) fn query(machine: &Machine, sql: &str) -> Result<String> {

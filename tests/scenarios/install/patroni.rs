@@ -216,5 +216,6 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
         "clusterctl import-patroni",
         "clusterctl doctor",
         "clusterctl join STRING --witness",
-    ])
+    ])?;
+    machines.finish()
 }

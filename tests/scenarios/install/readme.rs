@@ -67,7 +67,7 @@ fn three_fresh_hosts_form_a_cluster_that_survives_a_host_loss() -> Result<()> {
         "cd /; sudo -u postgres psql -At app -c '{standby}' 2>&1"
     ))?;
     assert_eq!(answer.trim(), "t|1001");
-    Ok(())
+    machines.finish()
 }
 
 /// A client on another machine of the hosts' network.

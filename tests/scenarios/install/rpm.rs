@@ -68,7 +68,7 @@ fn a_new_cluster_keeps_sessions_in_an_upgrade_and_data_in_a_removal() -> Result<
     db1.sh("systemctl enable --now clusterd-guard clusterd")?;
     db2.sh(WAIT_HEALTHY)?;
     assert_eq!(query(&db1, "TABLE kept")?, "42");
-    Ok(())
+    machines.finish()
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_database_is_adopted_given_back_and_upgraded() -> Result<()> {
         assert_eq!(query(host, sql)?, "18|42");
         assert_eq!(service(host)?, "inactive disabled");
     }
-    Ok(())
+    machines.finish()
 }
 
 /// Whether PGDG's service runs, and whether it starts at boot.

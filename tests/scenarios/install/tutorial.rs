@@ -50,8 +50,7 @@ fn three_empty_hosts_go_through_a_failover_a_restore_and_a_major_upgrade() -> Re
 
     let left = &page.examples;
     ensure!(left.is_empty(), "commands were not run: {left:#?}");
-    machines.remove();
-    Ok(())
+    machines.finish()
 }
 
 /// Stands in for apt, because the hosts cannot reach the PostgreSQL project's repository.

@@ -80,7 +80,7 @@ fn init_sizes_the_database_and_package_updates_wait_for_a_rolling_restart() -> R
          DEBIAN_FRONTEND=noninteractive apt-get purge --yes postgresql-99
          test -s $data/global/pg_control; test -s /etc/postgresql/*/other/postgresql.conf",
     )?;
-    Ok(())
+    machines.finish()
 }
 
 fn init_sizes_and_join_warns(db1: &Machine, db2: &Machine) -> Result<()> {

@@ -174,7 +174,8 @@ fn logins_survive_rotations_and_old_settings_until_the_endpoint_is_disabled() ->
     })?;
     ctl(&site.application, "endpoint detach")?;
     assert_eq!(site.application.sh("ss -Hltn sport = :6432")?, "");
-    site.ctl("wait --healthy").map(drop)
+    site.ctl("wait --healthy")?;
+    site.machines.finish()
 }
 
 #[test]
@@ -189,7 +190,8 @@ fn an_old_or_missing_pgbouncer_is_refused_with_a_remedy() -> Result<()> {
         ctl(&host, "settings set endpoint=on"),
         "1.24.1 or later is required, but this host has PgBouncer 1.24.0",
     )?;
-    fails_with(ctl(&host, "dsn --pooled"), "not enabled")
+    fails_with(ctl(&host, "dsn --pooled"), "not enabled")?;
+    machines.finish()
 }
 
 /// Runs the Ansible role against the hosts, and returns its output.
@@ -223,5 +225,5 @@ fn the_ansible_role_enables_the_endpoint_once() -> Result<()> {
     let second = play(&site)?;
     let recap = second.split_once("PLAY RECAP").context("no recap")?.1;
     assert_eq!(recap.matches("changed=0 ").count(), 3, "{second}");
-    Ok(())
+    site.machines.finish()
 }

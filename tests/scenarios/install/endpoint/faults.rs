@@ -119,5 +119,6 @@ fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Resul
     let holder = site.vip_holder()?;
     holder.power_off_silently()?;
     applications.wait_for_commits()?;
-    applications.finish()
+    applications.finish()?;
+    site.machines.finish()
 }

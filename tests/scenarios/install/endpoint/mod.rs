@@ -191,5 +191,6 @@ fn applications_see_no_error_in_planned_work_and_recover_from_a_silent_host() ->
     planned::switch_over(&site, &paths)?;
     planned::stop_vip_holder(&site, &paths)?;
     faults::silence_primary(&site, &paths)?;
-    paths.iter().try_for_each(Applications::finish)
+    paths.iter().try_for_each(Applications::finish)?;
+    site.machines.finish()
 }

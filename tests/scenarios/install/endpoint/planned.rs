@@ -132,5 +132,6 @@ fn restarts_reloads_and_reboots_cause_no_error_and_a_stuck_transaction_is_not_ki
         site.vip_holder()?.name() != holder.name(),
         "the address moved back"
     );
-    paths.iter().try_for_each(Applications::finish)
+    paths.iter().try_for_each(Applications::finish)?;
+    site.machines.finish()
 }

@@ -149,8 +149,7 @@ fn a_failure_or_an_early_undo_loses_no_row() -> Result<()> {
     let writer = Writer::start(&site)?;
     site.ctl("upgrade --to 18 --copy")?;
     ensure!(settle(&site, writer, &contents)? == "unconfirmed");
-    site.machines.remove();
-    Ok(())
+    site.machines.finish()
 }
 
 fn lose_in_each_phase(role: usize) -> Result<()> {
@@ -167,8 +166,7 @@ fn lose_in_each_phase(role: usize) -> Result<()> {
         let stage = settle(&site, writer, &contents).context(phase)?;
         eprintln!("{} was lost while {phase}: {stage}", victim.name());
     }
-    site.machines.remove();
-    Ok(())
+    site.machines.finish()
 }
 
 #[test]

@@ -140,6 +140,5 @@ fn clients_of_the_endpoint_see_no_error_and_the_upgrade_can_be_undone() -> Resul
     expect_everywhere(&site, 18, &contents)?;
     let late = refusal(&site, "upgrade undo")?;
     ensure!(late.contains("it was confirmed"), "{late}");
-    site.machines.remove();
-    Ok(())
+    site.machines.finish()
 }
