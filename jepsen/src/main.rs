@@ -210,7 +210,7 @@ fn run(arguments: &Arguments) -> Result<Report> {
     results::write(&folder, &page)?;
     if report.is_good() {
         cluster.expect_error("");
-        cluster.finish()?;
+        cluster.remove()?;
     }
     Ok(report)
 }

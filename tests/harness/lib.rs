@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod debian;
 pub mod faults;
 pub mod health_campaign;
+pub mod journey;
 pub mod measure;
 pub mod native;
 pub mod orphans;
@@ -22,6 +23,7 @@ pub mod runbook;
 pub mod services;
 pub mod site_campaign;
 pub mod sites;
+pub mod status;
 pub mod storm;
 pub mod wait;
 

@@ -177,13 +177,26 @@ impl Sites {
         Ok(())
     }
 
-    /// Ends a successful test; fails if a member of either site logged an unexpected ERROR.
+    /// Ends a successful test; see [`Cluster::finish`].
     pub fn finish(self) -> Result<()> {
+        self.first.require_good_end()?;
+        self.second.require_good_end()?;
+        self.remove()
+    }
+
+    /// Like [`Self::finish`], for a test that leaves problems with these codes at either site.
+    pub fn finish_with(mut self, problems: &[&'static str]) -> Result<()> {
+        self.first.expect_problems(problems);
+        self.second.expect_problems(problems);
+        self.finish()
+    }
+
+    /// See [`Cluster::remove`].
+    pub fn remove(self) -> Result<()> {
         // Both sites keep their logs if either fails.
-        let errors = self.first.unexpected_errors();
-        ensure!(errors.is_empty(), "ERROR at the first site: {errors:#?}");
-        self.second.finish()?;
-        self.first.finish()
+        self.first.require_no_errors()?;
+        self.second.remove()?;
+        self.first.remove()
     }
 }
 

@@ -46,7 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 "| {size} MB | {ours:.1} s | {bare:.1} s | {:.2} |",
                 ours / bare
             );
-            cluster.finish()?;
+            cluster.remove()?;
         }
     }
     println!("\n{}", benchmarks::machine("three members", Some(TO)));

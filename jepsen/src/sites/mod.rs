@@ -119,7 +119,7 @@ fn tear_down(mut cluster: Cluster) -> Result<()> {
         println!("ERROR line: {line}");
     }
     cluster.expect_error("");
-    cluster.finish()
+    cluster.remove()
 }
 
 /// Runs rounds until enough have completed, and returns the number of each outcome. Every fault

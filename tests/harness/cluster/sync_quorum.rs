@@ -72,6 +72,15 @@ impl Cluster {
         SyncStandbyNames::parse(&found.concat()).with_context(|| format!("parse {found:?}"))
     }
 
+    /// Changes the durability mode, and waits until the primary applies it.
+    pub fn set_mode(&self, mode: &str) -> Result<()> {
+        self.ctl(&["settings", "set", &format!("mode={mode}"), "--yes"])?;
+        let primary = self.wait_primary(crate::WAIT_TIMEOUT)?;
+        let is_applied = |quorum: &SyncStandbyNames| quorum.is_degraded() == (mode == "async");
+        self.wait_sync_quorum(primary, mode, crate::WAIT_TIMEOUT, is_applied)
+            .map(drop)
+    }
+
     /// Waits until a member's `synchronous_standby_names` satisfies `predicate`.
     pub fn wait_sync_quorum(
         &self,

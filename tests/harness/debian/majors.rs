@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use super::admin::{self, ctl, install_package};
-use super::status::Status;
 use super::{Machine, Machines};
 use crate::cluster::host::Host;
 use crate::programs::postgres_bin;
+use crate::status::Status;
 use crate::wait_until;
 
 /// The members.

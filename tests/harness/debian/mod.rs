@@ -5,7 +5,6 @@ pub mod admin;
 mod machine;
 pub mod majors;
 pub mod pgdg;
-pub mod status;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

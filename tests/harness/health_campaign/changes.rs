@@ -11,7 +11,7 @@ use super::verdict::{LIMIT, watch};
 use crate::Cut;
 use crate::cluster::member::{GRPC_PORT, POSTGRES_PORT};
 use crate::debian::admin::psql;
-use crate::debian::status::Status;
+use crate::status::Status;
 
 const DROP_INS: &str = "/etc/clusterd/clusterd.toml.d";
 /// Extensions with a type of the same name, which accepts the value `1`.

@@ -18,7 +18,7 @@ use self::site::{MEMBERS, Site};
 use self::verdict::{LIMIT, Watched, watch};
 use crate::clients::sql::SWITCH_WAL;
 use crate::debian::admin;
-use crate::debian::status::Status;
+use crate::status::Status;
 
 pub use self::plan::{Kind, Role, Step, plan};
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::site::{MEMBERS, Site};
-use crate::debian::status::Status;
+use crate::status::Status;
 
 /// The time within which a difference must show, and a problem must clear.
 pub const LIMIT: Duration = Duration::from_secs(30);

@@ -3,12 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
 
 use super::{dns_name, mounts};
 use crate::cluster::host::Host;
@@ -43,16 +39,9 @@ impl Authority {
         chown_to_postgres(&directory.join("host.key"))
     }
 
-    /// A client configuration that trusts only this authority.
-    pub(crate) fn client_config(&self) -> Result<Arc<ClientConfig>> {
-        let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(self.0.join("ca.crt"))?)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(Arc::new(config))
+    /// The file of its own certificate.
+    pub(crate) fn certificate(&self) -> PathBuf {
+        self.0.join("ca.crt")
     }
 }
 

@@ -6,7 +6,7 @@ use super::load::{Rows, SLOT, WRITERS};
 use super::pair::{READ_ROWS, Site, parse_rows};
 use super::{Run, eventually};
 use crate::debian::admin::{archive_wal, psql, read_restored};
-use crate::debian::status::Status;
+use crate::status::Status;
 
 /// A site needs no more rolling restarts to load the copies of one slot.
 const MAX_RESTARTS: usize = 3;

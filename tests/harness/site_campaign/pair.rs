@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::load::{CONSUMER, Rows, SLOT};
 use crate::debian::admin::{self, ctl, psql};
-use crate::debian::status::Status;
 use crate::debian::{Machine, Machines};
+use crate::status::Status;
 
 /// The names of the members of each site.
 const MEMBERS: [[&str; 3]; 2] = [["east1", "east2", "east3"], ["west1", "west2", "west3"]];

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::debian::admin::{self, ctl, install_package, psql};
-use cluster_tests::debian::status::Status;
 use cluster_tests::debian::{Machine, Machines};
+use cluster_tests::status::Status;
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
 const NAMES: [&str; 3] = ["db1", "db2", "vote"];

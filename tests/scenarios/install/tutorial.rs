@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::debian::majors::share_postgres;
-use cluster_tests::debian::status::Status;
 use cluster_tests::debian::{Machine, Machines, PACKAGE};
 use cluster_tests::runbook::Example;
+use cluster_tests::status::Status;
 use cluster_tests::{Runbook, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::applications::{Target, quote};
 use cluster_tests::debian::admin::{self, ctl};
-use cluster_tests::debian::status::Status;
+use cluster_tests::status::Status;
 use serde_json::Value;
 
 use super::deployment::{Deployment, Hosts, MEMBERS, Route, eventually, local_target};

@@ -105,7 +105,7 @@ pub fn run(mut arguments: Arguments) -> Result<()> {
         }
         report.print();
         println!("Machine: {}.\n", benchmarks::machine(&machine, None));
-        fixture.cluster.finish()?;
+        fixture.cluster.remove()?;
     }
     Ok(())
 }

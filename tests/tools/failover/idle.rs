@@ -87,7 +87,7 @@ pub fn compare(builder: ClusterBuilder, other: &Path, time: Duration) -> Result<
             "the primary changed during the measurement"
         );
         cluster.expect_error("");
-        cluster.finish()?;
+        cluster.remove()?;
     }
     Ok(table)
 }

@@ -40,7 +40,7 @@ pub fn measure(arguments: &Arguments, time: Duration) -> Result<String> {
         history.outage(from, to).as_millis()
     );
     cluster.expect_error("");
-    cluster.finish()?;
+    cluster.remove()?;
     Ok(line)
 }
 

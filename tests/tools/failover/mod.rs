@@ -172,6 +172,6 @@ fn watch_idle(arguments: &Arguments, time: Duration) -> Result<String> {
     let mut cluster = arguments.builder("bench-idle").start()?;
     let line = idle::measure(&cluster, time)?;
     cluster.expect_error("");
-    cluster.finish()?;
+    cluster.remove()?;
     Ok(line)
 }

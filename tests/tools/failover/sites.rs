@@ -32,7 +32,7 @@ pub fn measure(arguments: &Arguments) -> Result<String> {
     if !arguments.keep_logs {
         sites.first.expect_error("");
         sites.second.expect_error("");
-        sites.finish()?;
+        sites.remove()?;
     }
     section(arguments, local, site)
 }

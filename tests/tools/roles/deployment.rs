@@ -270,7 +270,7 @@ fn close(mut cluster: Cluster, keep_logs: bool) -> Result<()> {
         return Ok(());
     }
     cluster.expect_error("");
-    cluster.finish().context("remove the cluster")
+    cluster.remove().context("remove the cluster")
 }
 
 /// Unlinks the POSIX shared memory of a server that is about to be killed, which would leak it.

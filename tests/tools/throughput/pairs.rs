@@ -110,8 +110,8 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
     }
     campaign.idle_share = sides.idle.0.as_secs_f64() / sides.idle.1.as_secs_f64();
     sides.ours.expect_error("");
-    sides.ours.finish()?;
-    sides.plain.hosts.finish()?;
+    sides.ours.remove()?;
+    sides.plain.hosts.remove()?;
     Ok(campaign)
 }
 

@@ -3,8 +3,8 @@
 use anyhow::{Result, bail};
 use cluster_tests::applications::Applications;
 use cluster_tests::debian::Machine;
-use cluster_tests::debian::status::Status;
 use cluster_tests::faults::network::Cut;
+use cluster_tests::status::Status;
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
 use super::{Site, VIP, expect_errors};

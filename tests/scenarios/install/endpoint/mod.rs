@@ -7,8 +7,8 @@ mod planned;
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::applications::{Applications, Mark, Target};
 use cluster_tests::debian::admin::{self, ctl, install_package};
-use cluster_tests::debian::status::Status;
 use cluster_tests::debian::{Machine, Machines};
+use cluster_tests::status::Status;
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! The output of `clusterctl status` on an installed host.
+//! The output of `clusterctl status`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,8 +6,8 @@ use std::fmt;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::Machine;
-use super::admin::ctl;
+use crate::debian::Machine;
+use crate::debian::admin::ctl;
 
 /// One member's view of its cluster.
 pub struct Status(Value);
@@ -15,7 +15,17 @@ pub struct Status(Value);
 impl Status {
     /// Asks the member on `host`.
     pub fn read(host: &Machine) -> Result<Self> {
-        Ok(Self(serde_json::from_str(&ctl(host, "status -o json")?)?))
+        Self::parse(&ctl(host, "status -o json")?)
+    }
+
+    pub(crate) fn parse(json: &str) -> Result<Self> {
+        Ok(Self(serde_json::from_str(json)?))
+    }
+
+    /// The code, member and cause of each problem. The member is empty for one of the whole cluster.
+    pub fn problems(&self) -> impl Iterator<Item = [&str; 3]> {
+        let problems = items(&self.0["summary"]["problems"]);
+        problems.map(|problem| ["code", "member", "cause"].map(|key| text(&problem[key])))
     }
 
     /// Whether the verdict is HEALTHY.
