@@ -22,7 +22,7 @@ const SHOW_SETTINGS: [&str; 4] = ["settings", "show", "-o", "yaml"];
 /// database `postgres`. It must undo any other change that would disturb a later step.
 #[derive(Clone, Copy)]
 pub struct Step {
-    /// The path of its function.
+    /// The name of its function.
     pub name: &'static str,
     /// The test.
     pub run: fn(&mut Cluster) -> Result<()>,
@@ -113,7 +113,7 @@ impl Journey {
         self.stop_application(application)?;
         self.cluster.require_no_errors()?;
         // A later step must not find this one's messages.
-        self.cluster.rotate_logs(&step.name.replace("::", "."))
+        self.cluster.rotate_logs(step.name)
     }
 
     fn reset(&self) -> Result<()> {

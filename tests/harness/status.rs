@@ -18,7 +18,8 @@ impl Status {
         Self::parse(&ctl(host, "status -o json")?)
     }
 
-    pub(crate) fn parse(json: &str) -> Result<Self> {
+    /// Reads the output of `status -o json`.
+    pub fn parse(json: &str) -> Result<Self> {
         Ok(Self(serde_json::from_str(json)?))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cluster_tests::clients::sql;
 use cluster_tests::cluster::member::POSTGRES_PORT;
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
 /// Tries to connect to a member's PostgreSQL as `reader`.
 fn connect_as_reader(cluster: &Cluster, member: usize) -> Result<(), String> {
@@ -38,13 +38,17 @@ fn wait_rejected(cluster: &Cluster, member: usize) -> Result<()> {
     )
 }
 
-#[test]
-fn access_rules_follow_the_role_and_never_lock_out_members() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("access").start()?;
+fn access_rules_follow_the_role_and_never_lock_out_members(cluster: &mut Cluster) -> Result<()> {
     let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
-    cluster.sql(old, "CREATE ROLE reader LOGIN")?;
+    cluster.sql(
+        old,
+        &format!(
+            "CREATE ROLE reader LOGIN PASSWORD '{}'",
+            cluster.login().password
+        ),
+    )?;
     let standby = (old + 1) % 3;
-    wait_accepted(&cluster, standby)?;
+    wait_accepted(cluster, standby)?;
     cluster.ctl(&[
         "settings",
         "set",
@@ -53,8 +57,8 @@ fn access_rules_follow_the_role_and_never_lock_out_members() -> Result<()> {
         "hba.10=local all all reject",
         "hba.20=host replication all all reject",
     ])?;
-    wait_rejected(&cluster, old)?;
-    wait_accepted(&cluster, standby)?;
+    wait_rejected(cluster, old)?;
+    wait_accepted(cluster, standby)?;
 
     let before = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let bad = [
@@ -79,11 +83,12 @@ fn access_rules_follow_the_role_and_never_lock_out_members() -> Result<()> {
     // The next primary rejects `reader` too, and the old one rejoins as a standby.
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
-    wait_rejected(&cluster, new)?;
+    wait_rejected(cluster, new)?;
     cluster.members[old].start()?;
     cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
-    wait_accepted(&cluster, old)?;
+    wait_accepted(cluster, old)?;
     cluster.ctl(&["settings", "set", "primary.hba="])?;
-    wait_accepted(&cluster, new)?;
-    cluster.finish()
+    wait_accepted(cluster, new)?;
+    Ok(())
 }
+step!(access_rules_follow_the_role_and_never_lock_out_members);

@@ -1,7 +1,7 @@
 //! A standby tagged `nostream` replays from the archive only.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
 /// Writes a row, switches the segment, and waits until the standby has it from the archive.
 fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
@@ -39,9 +39,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, wanted: bool) -> Result<()> {
     })
 }
 
-#[test]
-fn archive_only_standby_follows_a_failover_until_untagged() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("archive-only").repository().start()?;
+fn archive_only_standby_follows_a_failover_until_untagged(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (other, standby) = ((primary + 1) % 3, (primary + 2) % 3);
     let name = cluster.members[standby].name.clone();
@@ -49,9 +47,9 @@ fn archive_only_standby_follows_a_failover_until_untagged() -> Result<()> {
         cluster.ctl(&["settings", "set", "--member", &name, what, "--yes"])
     };
     cluster.sql(primary, "CREATE TABLE t (i serial)")?;
-    set(&cluster, "nostream=true")?;
-    wait_streams(&cluster, standby, false)?;
-    wait_rows(&cluster, primary, standby)?;
+    set(cluster, "nostream=true")?;
+    wait_streams(cluster, standby, false)?;
+    wait_rows(cluster, primary, standby)?;
     let refused = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
     let refused = refused.expect_err("a nostream standby never catches up");
     ensure!(format!("{refused:#}").contains("nostream"), "{refused:#}");
@@ -61,12 +59,13 @@ fn archive_only_standby_follows_a_failover_until_untagged() -> Result<()> {
         cluster.wait_other_primary(primary, WAIT_TIMEOUT)? == other,
         "the lagging standby was promoted"
     );
-    wait_rows(&cluster, other, standby)?;
-    wait_streams(&cluster, standby, false)?;
+    wait_rows(cluster, other, standby)?;
+    wait_streams(cluster, standby, false)?;
 
-    set(&cluster, "nostream=")?;
-    wait_streams(&cluster, standby, true)?;
+    set(cluster, "nostream=")?;
+    wait_streams(cluster, standby, true)?;
     cluster.members[primary].start()?;
     cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
-    cluster.finish()
+    Ok(())
 }
+step!(archive_only_standby_follows_a_failover_until_untagged);

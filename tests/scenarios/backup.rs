@@ -1,5 +1,6 @@
 //! Backups, WAL archiving and point-in-time recovery across failovers.
 
+use std::borrow::BorrowMut;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,8 +14,8 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
 use serde_json::Value;
 
 /// A cluster with a repository and a test table.
-struct Fixture {
-    cluster: Cluster,
+struct Fixture<C = Cluster> {
+    cluster: C,
     restored: u32,
 }
 
@@ -24,7 +25,12 @@ impl Fixture {
     }
 
     fn of(wanted: ClusterBuilder) -> Result<Fixture> {
-        let cluster = wanted.start()?;
+        Fixture::on(wanted.start()?)
+    }
+}
+
+impl<C: BorrowMut<Cluster>> Fixture<C> {
+    fn on(cluster: C) -> Result<Self> {
         let fixture = Fixture {
             cluster,
             restored: 0,
@@ -33,9 +39,13 @@ impl Fixture {
         Ok(fixture)
     }
 
+    fn cluster(&self) -> &Cluster {
+        self.cluster.borrow()
+    }
+
     fn run(&self, sql: &str) -> Result<Vec<String>> {
-        let primary = self.cluster.wait_primary(WAIT_TIMEOUT)?;
-        self.cluster.sql(primary, sql)
+        let primary = self.cluster().wait_primary(WAIT_TIMEOUT)?;
+        self.cluster().sql(primary, sql)
     }
 
     fn one(&self, sql: &str) -> Result<String> {
@@ -55,26 +65,26 @@ impl Fixture {
 
     /// A metric of the primary.
     fn metric(&self, name: &str) -> Result<Option<f64>> {
-        let primary = self.cluster.wait_primary(WAIT_TIMEOUT)?;
-        let text = self.cluster.get(primary, "/metrics")?.body;
+        let primary = self.cluster().wait_primary(WAIT_TIMEOUT)?;
+        let text = self.cluster().get(primary, "/metrics")?.body;
         let line = text.lines().find(|line| line.starts_with(name));
         let value = line.and_then(|line| line.rsplit(' ').next());
         Ok(value.map(str::parse).transpose()?)
     }
 
     fn kill_primary(&mut self) -> Result<()> {
-        let old = self.cluster.wait_primary(WAIT_TIMEOUT)?;
-        self.cluster.members[old].kill_host()?;
-        self.cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
-        self.cluster.members[old].start()?;
-        self.cluster.wait_replicating(WAIT_TIMEOUT)?;
+        let old = self.cluster().wait_primary(WAIT_TIMEOUT)?;
+        self.cluster.borrow_mut().members[old].kill_host()?;
+        self.cluster().wait_other_primary(old, WAIT_TIMEOUT)?;
+        self.cluster.borrow_mut().members[old].start()?;
+        self.cluster().wait_replicating(WAIT_TIMEOUT)?;
         Ok(())
     }
 
     fn wait_everything(&self, primary: usize, standby: usize) -> Result<()> {
         let count = "SELECT count(*) || ' ' || sum(number) FROM kept";
         wait_until("the standby has all rows", WAIT_TIMEOUT, || {
-            let all = [primary, standby].map(|member| self.cluster.sql(member, count));
+            let all = [primary, standby].map(|member| self.cluster().sql(member, count));
             let [of_primary, own] = all.map(|result| result.map_err(|error| format!("{error:#}")));
             match (of_primary?, own?) {
                 (of_primary, own) if own == of_primary => Ok(()),
@@ -85,7 +95,7 @@ impl Fixture {
 
     /// The parent directory of restored copies, owned by the PostgreSQL user.
     fn restore_root(&self) -> Result<PathBuf> {
-        let home = self.cluster.folder.join("restored");
+        let home = self.cluster().folder.join("restored");
         if !home.exists() {
             std::fs::create_dir(&home)?;
             chown_to_postgres(&home)?;
@@ -95,9 +105,11 @@ impl Fixture {
 
     /// A `clusterd-backup` subcommand for this repository.
     fn tool(&self, verb: &str, arguments: &[&str]) -> Command {
-        let clients = &self.cluster.clients;
-        let mut command = clients.command_as_postgres(&self.cluster.backup_program());
-        command.arg(verb).args(self.cluster.repository_arguments());
+        let clients = &self.cluster().clients;
+        let mut command = clients.command_as_postgres(&self.cluster().backup_program());
+        command
+            .arg(verb)
+            .args(self.cluster().repository_arguments());
         command.args(arguments);
         command
     }
@@ -106,14 +118,14 @@ impl Fixture {
     fn verify(&self, arguments: &[&str]) -> Result<Command> {
         let mut command = self.tool("verify", arguments);
         command.arg("--scratch").arg(self.restore_root()?);
-        command.arg("--bin-dir").arg(&self.cluster.members[0].bin);
+        command.arg("--bin-dir").arg(&self.cluster().members[0].bin);
         Ok(command)
     }
 
     /// Runs a standalone restore and returns its minimum, maximum and row count.
     fn restore(&mut self, target: &[&str]) -> Result<Vec<String>> {
         self.restored += 1;
-        let copy = self.cluster.restore(&self.restored.to_string(), target)?;
+        let copy = self.cluster().restore(&self.restored.to_string(), target)?;
         let found =
             copy.sql("SELECT min(number) || ' ' || max(number) || ' ' || count(*) FROM kept")?;
         copy.remove()?;
@@ -122,15 +134,17 @@ impl Fixture {
 }
 
 /// Backup, inserts, failover, inserts, DELETE: every point in between can be restored.
-#[test]
-fn pitr_undoes_an_accidental_delete_across_a_failover() -> Result<()> {
-    undo_a_mistaken_delete(Fixture::new("backup")?)
+fn pitr_undoes_an_accidental_delete_across_a_failover(cluster: &mut Cluster) -> Result<()> {
+    undo_a_mistaken_delete(cluster)
 }
+step!(pitr_undoes_an_accidental_delete_across_a_failover);
 
 /// The same with pgBackRest instead of the built-in repository.
 #[test]
 fn pgbackrest_pitr_undoes_an_accidental_delete() -> Result<()> {
-    undo_a_mistaken_delete(Fixture::of(ClusterBuilder::new("pgbackrest").pgbackrest())?)
+    let mut cluster = ClusterBuilder::new("pgbackrest").pgbackrest().start()?;
+    undo_a_mistaken_delete(&mut cluster)?;
+    cluster.finish()
 }
 
 /// The remaining commands on a stanza: incremental backup, verification, gap audit, expiry and
@@ -194,7 +208,8 @@ fn corrupt_largest_file(folder: &Path) -> Result<()> {
     Ok(std::fs::write(path, content)?)
 }
 
-fn undo_a_mistaken_delete(mut fixture: Fixture) -> Result<()> {
+fn undo_a_mistaken_delete(cluster: &mut Cluster) -> Result<()> {
+    let mut fixture = Fixture::on(cluster)?;
     fixture.fill(1, 100)?;
     let output = fixture.cluster.ctl(&["backup", "create"])?;
     ensure!(output.contains(" completed ("), "{output}");
@@ -233,7 +248,7 @@ fn undo_a_mistaken_delete(mut fixture: Fixture) -> Result<()> {
     let asked = fixture.restore(&["--to", "2020-01-01 00:00:00+00"]);
     let refused = format!("{:#}", asked.expect_err("long before the backup"));
     ensure!(refused.contains("first recoverable"), "{refused}");
-    fixture.cluster.finish()
+    Ok(())
 }
 
 /// The primary dies with unarchived segments. Its successor archives them, so there is no WAL gap.

@@ -21,12 +21,8 @@ fn unconfigure(cluster: &Cluster, member: usize) -> Result<()> {
 }
 
 fn start_unconfigured(builder: ClusterBuilder) -> Result<(Cluster, usize)> {
-    let mut cluster = builder.make()?;
-    for member in 0..cluster.members.len() {
-        unconfigure(&cluster, member)?;
-    }
-    cluster.start_all()?;
-    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let cluster = builder.start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     Ok((cluster, primary))
 }
 
@@ -52,14 +48,6 @@ fn replace(cluster: &mut Cluster, member: usize) -> Result<()> {
     wait_archiving(cluster, member, true)
 }
 
-fn wait_verified(cluster: &Cluster) -> Result<()> {
-    eventually("the test restore", || {
-        let status = cluster.ctl(&["dr", "status", "-o", "json"])?;
-        ensure!(status.contains("SUCCESSFUL"), "{status}");
-        Ok(())
-    })
-}
-
 fn wait_archiving(cluster: &Cluster, member: usize, archives: bool) -> Result<()> {
     eventually("archive_command", || {
         let command = cluster.sql(member, "SHOW archive_command")?.concat();
@@ -81,7 +69,7 @@ fn require_restorable_from(cluster: &Cluster, member: usize) -> Result<()> {
 
 #[test]
 fn one_command_enables_backups_that_a_replaced_host_continues() -> Result<()> {
-    let (mut cluster, primary) = start_unconfigured(ClusterBuilder::new("enable").repository())?;
+    let (mut cluster, primary) = start_unconfigured(ClusterBuilder::standard("enable"))?;
     let location = cluster.repository().display().to_string();
     let enable = ["backup", "enable", &location];
     cluster.close_repository()?;
@@ -103,7 +91,7 @@ fn one_command_enables_backups_that_a_replaced_host_continues() -> Result<()> {
         settings.contains("weekly sat 03:00") && settings.contains("verify_schedule"),
         "{settings}"
     );
-    wait_verified(&cluster)?;
+    cluster.wait_test_restore()?;
     let rollback = cluster.ctl(&["settings", "rollback", "0", "--dry-run"])?;
     ensure!(rollback.contains("backup_repository is kept"), "{rollback}");
 
@@ -158,7 +146,7 @@ fn with_config_files_a_new_host_inherits_and_a_difference_is_reported() -> Resul
 #[test]
 fn credentials_reach_the_members_but_not_the_settings() -> Result<()> {
     let (mut cluster, primary) =
-        start_unconfigured(ClusterBuilder::new("enable-s3").object_store())?;
+        start_unconfigured(ClusterBuilder::standard("enable-s3").object_store())?;
     let store = cluster.repository_arguments();
     let enable = [
         "backup",
@@ -178,7 +166,7 @@ fn credentials_reach_the_members_but_not_the_settings() -> Result<()> {
     ] {
         ensure!(!text.contains("only-for-tests"), "{text}");
     }
-    wait_verified(&cluster)?;
+    cluster.wait_test_restore()?;
 
     let standby = (primary + 1) % 3;
     replace(&mut cluster, standby)?;

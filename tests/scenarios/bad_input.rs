@@ -134,9 +134,7 @@ fn port_in_use_is_reported_and_changes_nothing() -> Result<()> {
     cluster.finish()
 }
 
-#[test]
-fn changes_without_the_token_are_refused() -> Result<()> {
-    let cluster = ClusterBuilder::new("no-token").start()?;
+fn changes_without_the_token_are_refused(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     for token in [None, Some("wrong-token-0123456789")] {
         let mut command = cluster.ctl_command(&["switchover", "--yes"])?;
@@ -156,8 +154,9 @@ fn changes_without_the_token_are_refused() -> Result<()> {
         cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
-    cluster.finish()
+    Ok(())
 }
+step!(changes_without_the_token_are_refused);
 
 #[test]
 fn requests_for_unknown_or_unreachable_members_change_nothing() -> Result<()> {

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 
 #[test]
 fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
@@ -40,9 +40,7 @@ fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
     cluster.finish()
 }
 
-#[test]
-fn second_start_keeps_cluster_and_data() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("second-start").start()?;
+fn second_start_keeps_cluster_and_data(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 42 AS answer")?;
     let identifier = "SELECT system_identifier FROM pg_control_system()";
@@ -68,8 +66,9 @@ fn second_start_keeps_cluster_and_data() -> Result<()> {
         cluster.sql(primary, "SELECT answer FROM kept")? == ["42"],
         "the row is gone"
     );
-    cluster.finish()
+    Ok(())
 }
+step!(second_start_keeps_cluster_and_data);
 
 /// As with `exec` into a container: the session leader is outside the namespace, so the session ID
 /// is 0.

@@ -41,14 +41,12 @@ fn retry_sql(cluster: &Cluster, member: usize, sql: &str) -> Result<Vec<String>>
     })
 }
 
-#[test]
-fn manually_promoted_standby_is_killed_and_recloned() -> Result<()> {
-    let cluster = ClusterBuilder::new("by-hand").start()?;
+fn manually_promoted_standby_is_killed_and_recloned(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
-    let marker = mark(&cluster, standby)?;
-    promote_by_hand(&cluster, standby)?;
-    wait_logged(&cluster, standby, "primary-without-grant")?;
+    let marker = mark(cluster, standby)?;
+    promote_by_hand(cluster, standby)?;
+    wait_logged(cluster, standby, "primary-without-grant")?;
     wait_until("a new copy", WAIT_TIMEOUT, || {
         if marker.exists() {
             Err(cluster.describe())
@@ -60,8 +58,9 @@ fn manually_promoted_standby_is_killed_and_recloned() -> Result<()> {
         cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
-    cluster.finish()
+    Ok(())
 }
+step!(manually_promoted_standby_is_killed_and_recloned);
 
 /// The promotion goes unobserved: the daemon is down, and the host fails before it returns. A
 /// switchover then picks the same timeline ID as the manual promotion.

@@ -1,7 +1,7 @@
 //! Cascading replication with the `replicatefrom` tag.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
 /// Waits until `standby` streams from `member`.
 fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> {
@@ -18,9 +18,7 @@ fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> 
     })
 }
 
-#[test]
-fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("cascade").start()?;
+fn cascading_standby_uses_tagged_upstream_or_falls_back(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (middle, last) = ((primary + 1) % 3, (primary + 2) % 3);
     let names: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
@@ -29,7 +27,7 @@ fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
         cluster.ctl(&["settings", "set", "--member", &names[member], what, "--yes"])
     };
     set(last, &from(middle))?;
-    wait_streams(&cluster, last, middle)?;
+    wait_streams(cluster, last, middle)?;
     let looped = set(middle, &from(last)).expect_err("neither would get any WAL");
     ensure!(
         format!("{looped:#}").contains("replication cycle"),
@@ -46,10 +44,10 @@ fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
             },
         )
     };
-    has_row(&cluster)?;
+    has_row(cluster)?;
 
     cluster.members[middle].kill_host()?;
-    wait_streams(&cluster, last, primary)?;
+    wait_streams(cluster, last, primary)?;
     cluster.members[middle].start()?;
     cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
 
@@ -57,9 +55,10 @@ fn cascading_standby_uses_tagged_upstream_or_falls_back() -> Result<()> {
     cluster.members[primary].kill_host()?;
     let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     let other = if new == middle { last } else { middle };
-    wait_streams(&cluster, other, new)?;
-    has_row(&cluster)?;
+    wait_streams(cluster, other, new)?;
+    has_row(cluster)?;
     cluster.members[primary].start()?;
     cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
-    cluster.finish()
+    Ok(())
 }
+step!(cascading_standby_uses_tagged_upstream_or_falls_back);

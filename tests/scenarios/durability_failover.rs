@@ -52,37 +52,42 @@ const WITHOUT_PEERS: Fault = Fault {
 
 /// For each fault in turn: breaks the primary under load, waits for the failover, repairs and
 /// compares.
-fn loses_nothing(name: &str, mode: &str, faults: &[Fault]) -> Result<()> {
-    let mut cluster = ClusterBuilder::new(name).mode(mode).start()?;
+fn loses_nothing(cluster: &mut Cluster, faults: &[Fault]) -> Result<()> {
     for Fault {
         what,
         inject: blow,
         repair,
     } in faults
     {
-        let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
+        let drill = Drill::begin_confirmed(cluster, 1, 1)?;
         let old = drill.primary;
-        blow(&mut cluster, old)?;
-        drill.wait_takeover(&cluster).context(*what)?;
-        repair(&mut cluster, old)?;
+        blow(cluster, old)?;
+        drill.wait_takeover(cluster).context(*what)?;
+        repair(cluster, old)?;
         cluster.wait_replicating(WAIT_TIMEOUT).context(*what)?;
-        let (history, outage) = drill.end_complete(&cluster).context(*what)?;
+        let (history, outage) = drill.end_complete(cluster).context(*what)?;
         ensure!(outage < LONGEST_OUTAGE, "{what}: {outage:?}");
         let changes = history.changes_of_primary();
         ensure!(changes > 0, "{what}: no other primary");
     }
-    cluster.finish()
+    Ok(())
 }
 
-#[test]
-fn sync_mode_loses_no_row_on_primary_crash_freeze_or_partition() -> Result<()> {
+fn sync_mode_loses_no_row_on_primary_crash_freeze_or_partition(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let faults = [HOST_LOST, FROZEN, CUT_OFF, WITHOUT_PEERS];
-    loses_nothing("sync-blows", "sync", &faults)
+    loses_nothing(cluster, &faults)
 }
+step!(sync_mode_loses_no_row_on_primary_crash_freeze_or_partition);
 
 #[test]
 fn strict_mode_loses_no_row_on_primary_host_loss() -> Result<()> {
-    loses_nothing("strict-host-lost", "strict", &[HOST_LOST])
+    let mut cluster = ClusterBuilder::new("strict-host-lost")
+        .mode("strict")
+        .start()?;
+    loses_nothing(&mut cluster, &[HOST_LOST])?;
+    cluster.finish()
 }
 
 /// Every commit waits for both standbys, so either one has all acknowledged rows.

@@ -133,13 +133,9 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
 
 /// Any client can use a standby's `application_name`, so the client network may not replicate at
 /// all.
-#[test]
-fn x7_client_using_a_standby_name_cannot_replicate() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("stranger")
-        .members(2, 1)
-        .mode("strict")
-        .start()?;
-    let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
+fn x7_client_using_a_standby_name_cannot_replicate(cluster: &mut Cluster) -> Result<()> {
+    cluster.set_mode("strict")?;
+    let drill = Drill::begin_confirmed(cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     let ask = "SELECT application_name FROM pg_stat_replication WHERE sync_priority > 0";
     let name = cluster.sql(primary, ask)?.concat();
@@ -164,9 +160,10 @@ fn x7_client_using_a_standby_name_cannot_replicate() -> Result<()> {
     );
     cluster.members[standby].start()?;
     drill.wait_writing(clock())?;
-    drill.end_complete(&cluster)?;
-    cluster.finish()
+    drill.end_complete(cluster)?;
+    Ok(())
 }
+step!(x7_client_using_a_standby_name_cannot_replicate);
 
 /// The same from a member's host, which `pg_hba.conf` admits: the client has the name but not the
 /// member's slot.

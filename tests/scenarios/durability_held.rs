@@ -32,13 +32,11 @@ fn resume_replay(cluster: &Cluster, index: usize) -> Result<()> {
 
 /// One standby is paused and the other is delayed by an hour. With no alternative, one of them
 /// replays everything and is promoted.
-#[test]
-fn failover_with_paused_and_delayed_standbys_loses_no_row() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("held-both").mode("sync").start()?;
-    let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
+fn failover_with_paused_and_delayed_standbys_loses_no_row(cluster: &mut Cluster) -> Result<()> {
+    let drill = Drill::begin_confirmed(cluster, 1, 1)?;
     let old = drill.primary;
     let (paused, delayed) = ((old + 1) % 3, (old + 2) % 3);
-    pause(&cluster, paused)?;
+    pause(cluster, paused)?;
     cluster.sql(delayed, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'")?;
     cluster.sql(delayed, "SELECT pg_reload_conf()::text")?;
     // Commits are acknowledged although no standby has replayed them.
@@ -46,17 +44,20 @@ fn failover_with_paused_and_delayed_standbys_loses_no_row() -> Result<()> {
     let replayed = "SELECT pg_last_wal_replay_lsn()::text";
     ensure!(cluster.sql(delayed, replayed)? == cluster.sql(delayed, replayed)?);
     cluster.members[old].kill_host()?;
-    let new = drill.wait_takeover(&cluster)?;
+    let new = drill.wait_takeover(cluster)?;
     ensure!(new == paused || new == delayed, "{new}");
     let other = if new == paused { delayed } else { paused };
-    resume_replay(&cluster, other)?;
+    resume_replay(cluster, other)?;
     cluster.members[old].start()?;
     cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
-    let (history, outage) = drill.end_complete(&cluster)?;
+    let (history, outage) = drill.end_complete(cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.changes_of_primary() > 0, "no other primary");
-    cluster.finish()
+    cluster
+        .sql(new, "ALTER SYSTEM RESET recovery_min_apply_delay")
+        .map(drop)
 }
+step!(failover_with_paused_and_delayed_standbys_loses_no_row);
 
 /// The only acknowledging standby crashes with the primary. After its restart it reports less than
 /// it acknowledged, and less than the other standby, until it has read its own WAL. With the apply

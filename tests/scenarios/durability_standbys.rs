@@ -362,10 +362,8 @@ fn x22_sync_quorum_shrinks_and_grows_without_client_writes() -> Result<()> {
 }
 
 /// Settings changes use the same protocol as the loss of a standby, here under write load.
-#[test]
-fn settings_change_the_sync_quorum_of_a_running_cluster() -> Result<()> {
-    let cluster = ClusterBuilder::new("who-confirms").mode("sync").start()?;
-    let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
+fn settings_change_the_sync_quorum_of_a_running_cluster(cluster: &mut Cluster) -> Result<()> {
+    let drill = Drill::begin_confirmed(cluster, 1, 2)?;
     let primary = drill.primary;
     let [own, near, far] = [0, 1, 2].map(|step| cluster.members[(primary + step) % 3].name.clone());
     let mut both = vec![near.clone(), far.clone()];
@@ -395,8 +393,9 @@ fn settings_change_the_sync_quorum_of_a_running_cluster() -> Result<()> {
         })?;
         drill.wait_writing(clock())?;
     }
-    let (history, outage) = drill.end_complete(&cluster)?;
+    let (history, outage) = drill.end_complete(cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 1, "there was a failover");
-    cluster.finish()
+    Ok(())
 }
+step!(settings_change_the_sync_quorum_of_a_running_cluster);

@@ -45,19 +45,21 @@ fn writes_wait(cluster: &Cluster, drill: &Drill, time: Duration) -> Result<()> {
     })
 }
 
-#[test]
-fn strict_primary_blocks_writes_until_its_standby_returns() -> Result<()> {
-    let (mut cluster, drill, standby) = pair("strict-waits")?;
+fn strict_primary_blocks_writes_until_its_standby_returns(cluster: &mut Cluster) -> Result<()> {
+    cluster.set_mode("strict")?;
+    let drill = Drill::begin_confirmed(cluster, 1, 1)?;
+    let standby = 1 - drill.primary;
     cluster.members[standby].kill_host()?;
-    writes_wait(&cluster, &drill, 3 * LEASE)?;
+    writes_wait(cluster, &drill, 3 * LEASE)?;
     let status = cluster.status()?;
     ensure!(status.contains("WRITES ARE BLOCKED"), "{status}");
     cluster.members[standby].start()?;
     drill.wait_writing(clock())?;
-    let (history, _) = drill.end_complete(&cluster)?;
+    let (history, _) = drill.end_complete(cluster)?;
     ensure!(history.timelines().len() == 1, "there was a failover");
-    cluster.finish()
+    Ok(())
 }
+step!(strict_primary_blocks_writes_until_its_standby_returns);
 
 /// The primary answers only reads, but is healthy and remains primary.
 #[test]

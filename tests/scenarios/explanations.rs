@@ -188,9 +188,7 @@ fn unpacked(file: &Path, into: &Path) -> Result<String> {
     })
 }
 
-#[test]
-fn bundle_covers_reachable_members_and_contains_no_secrets() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("bundle").start()?;
+fn bundle_covers_reachable_members_and_contains_no_secrets(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let lost = (primary + 1) % 3;
     let lost_name = cluster.members[lost].name.clone();
@@ -252,5 +250,6 @@ fn bundle_covers_reachable_members_and_contains_no_secrets() -> Result<()> {
     ensure!(message.contains("already exists"), "{message}");
     cluster.members[lost].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    cluster.finish()
+    Ok(())
 }
+step!(bundle_covers_reachable_members_and_contains_no_secrets);

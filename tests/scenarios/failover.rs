@@ -8,25 +8,24 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
-#[test]
-fn primary_host_loss_fails_over_and_rejoins_twice() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("host-killed").start()?;
+fn primary_host_loss_fails_over_and_rejoins_twice(cluster: &mut Cluster) -> Result<()> {
     for _ in 0..2 {
-        let drill = Drill::begin(&cluster)?;
+        let drill = Drill::begin(cluster)?;
         let old = drill.primary;
         cluster.members[old].kill_host()?;
-        drill.wait_takeover(&cluster)?;
+        drill.wait_takeover(cluster)?;
         cluster.members[old].start()?;
         cluster.wait_replicating(WAIT_TIMEOUT)?;
-        let (_, outage) = drill.end(&cluster)?;
+        let (_, outage) = drill.end(cluster)?;
         ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
         ensure!(
             cluster.sql(old, "SELECT pg_is_in_recovery()")? == ["t"],
             "the old one is no standby"
         );
     }
-    cluster.finish()
+    Ok(())
 }
+step!(primary_host_loss_fails_over_and_rejoins_twice);
 
 #[test]
 fn writes_resume_soon_after_postmaster_is_killed() -> Result<()> {

@@ -55,9 +55,8 @@ fn guard_killed_postgres_dies_with_it() -> Result<()> {
     cluster.finish()
 }
 
-#[test]
-fn failed_primary_never_acknowledges_alongside_its_successor() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("old-primaries").mode("async").start()?;
+fn failed_primary_never_acknowledges_alongside_its_successor(cluster: &mut Cluster) -> Result<()> {
+    cluster.set_mode("async")?;
     let faults: [(&str, Step, Step); 3] = [
         (
             "its daemon is killed for good, and the guard ends the epoch",
@@ -83,10 +82,11 @@ fn failed_primary_never_acknowledges_alongside_its_successor() -> Result<()> {
         ),
     ];
     for (what, inject, repair) in faults {
-        replaced(&mut cluster, inject, repair).context(what)?;
+        replaced(cluster, inject, repair).context(what)?;
     }
-    cluster.finish()
+    Ok(())
 }
+step!(failed_primary_never_acknowledges_alongside_its_successor);
 
 /// When it resumes, all its timeouts have expired and the leader's heartbeats are still unread.
 #[test]

@@ -7,8 +7,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cluster_tests::clients::writer::{TABLE, clock};
 use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::signal;
+use cluster_tests::journey::{self, Step};
 use cluster_tests::reaper::cgroup_root;
 use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT, wait_until};
+use nix::sys::signal::Signal;
 
 fn reaches(from: &Host, to: &Host) -> bool {
     let script = format!("timeout 0.5 bash -c 'exec 3<>/dev/tcp/{}/7'", to.address);
@@ -180,4 +183,39 @@ fn writers_measure_the_outage_of_a_plain_server_and_lose_nothing() -> Result<()>
         "missing rows were not seen"
     );
     cluster.finish()
+}
+
+#[test]
+fn a_journey_names_the_step_that_lost_a_row_and_continues() {
+    let step = |name, run| Step {
+        name,
+        run,
+        has_load: false,
+    };
+    let steps = [
+        step("deletes", |cluster| {
+            cluster.sql_in(0, "app", "DELETE FROM written").map(drop)
+        }),
+        step("harmless", |_| Ok(())),
+        step("panics", |_| panic!("on purpose")),
+    ];
+    let result = journey::run(&ClusterBuilder::standard("checked").members(1, 0), &steps);
+    let message = result.expect_err("two steps fail").to_string();
+    assert_eq!(
+        steps.map(|step| message.contains(step.name)),
+        [true, false, true]
+    );
+}
+
+#[test]
+fn a_daemon_that_died_by_itself_fails_the_test() -> Result<()> {
+    let cluster = ClusterBuilder::new("unnoticed").members(2, 1).start()?;
+    signal(cluster.members[2].daemon_pid()?, Signal::SIGKILL)?;
+    wait_until("the verdict", WAIT_TIMEOUT, || match cluster.status() {
+        Ok(status) if status.contains("m3 is unreachable") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })?;
+    let error = cluster.finish().expect_err("it is degraded");
+    assert!(error.to_string().contains("daemon(m3)"), "{error}");
+    Ok(())
 }

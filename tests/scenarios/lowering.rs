@@ -43,26 +43,24 @@ fn incarnations(cluster: &Cluster) -> Result<Vec<String>> {
         .collect())
 }
 
-#[test]
-fn a_lower_value_reaches_every_member_while_clients_write() -> Result<()> {
-    let cluster = ClusterBuilder::new("lowering").mode("sync").start()?;
-    let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
-    let (primary, before) = (drill.primary, incarnations(&cluster)?);
+fn a_lower_value_reaches_every_member_while_clients_write(cluster: &mut Cluster) -> Result<()> {
+    let drill = Drill::begin_confirmed(cluster, 1, 2)?;
+    let (primary, before) = (drill.primary, incarnations(cluster)?);
     let lower = format!("parameters.max_connections={WANTED}");
     cluster.ctl(&["settings", "set", &lower])?;
-    wait_pending(&cluster)?;
+    wait_pending(cluster)?;
     let would = cluster.ctl(&["restart", "--pending", "--dry-run"])?;
     ensure!(would.contains("max_connections 100 -> 60"), "{would}");
     let output = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE])?;
     for member in 0..3 {
-        ensure!(shown(&cluster, member).as_deref() == Ok(WANTED), "{output}");
+        ensure!(shown(cluster, member).as_deref() == Ok(WANTED), "{output}");
     }
     ensure!(
         cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "in place: {output}"
     );
     ensure!(
-        incarnations(&cluster)? == before,
+        incarnations(cluster)? == before,
         "a member was cloned or rewound"
     );
     let history = cluster.ctl(&["history", "-o", "json"])?;
@@ -72,11 +70,12 @@ fn a_lower_value_reaches_every_member_while_clients_write() -> Result<()> {
     );
     let again = cluster.ctl(&["restart", "--pending", "--yes"])?;
     ensure!(again.contains("no member has a pending restart"), "{again}");
-    let (_, outage) = drill.end_complete(&cluster)?;
+    let (_, outage) = drill.end_complete(cluster)?;
     println!("longest outage {outage:?}");
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
-    cluster.finish()
+    Ok(())
 }
+step!(a_lower_value_reaches_every_member_while_clients_write);
 
 /// Whether the process that records lowered values runs in this data directory.
 fn recording(data_dir: &Path) -> bool {

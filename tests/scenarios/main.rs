@@ -1,5 +1,8 @@
 //! Whole clusters, one situation per test, with real binaries, PostgreSQL and network namespaces.
 
+#[macro_use]
+mod journeys;
+
 mod access;
 mod archive_faults;
 mod archive_only;

@@ -5,22 +5,19 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
-#[test]
-fn two_databases_and_a_witness_fail_over() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("witness").members(2, 1).start()?;
-    let drill = Drill::begin(&cluster)?;
+fn two_databases_and_a_witness_fail_over(cluster: &mut Cluster) -> Result<()> {
+    let drill = Drill::begin(cluster)?;
     cluster.members[drill.primary].kill_host()?;
-    drill.wait_takeover(&cluster)?;
+    drill.wait_takeover(cluster)?;
     cluster.members[drill.primary].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    let (_, outage) = drill.end(&cluster)?;
+    let (_, outage) = drill.end(cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
-    cluster.finish()
+    Ok(())
 }
+step!(two_databases_and_a_witness_fail_over);
 
-#[test]
-fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("replace").start()?;
+fn member_with_an_empty_disk_is_replaced_under_its_name(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let lost = (primary + 1) % 3;
     let name = cluster.members[lost].name.clone();
@@ -45,8 +42,9 @@ fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
             Err(cluster.describe())
         }
     })?;
-    cluster.finish()
+    Ok(())
 }
+step!(member_with_an_empty_disk_is_replaced_under_its_name);
 
 /// Retries a membership change, because a sync quorum may depend on the member for a few more
 /// seconds.

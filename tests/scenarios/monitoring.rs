@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, programs, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, programs, wait_until};
 use serde_json::{Value, json};
 
 /// Metrics that are served only in some states, with the reason.
@@ -410,12 +410,9 @@ fn docs_match_metrics_alerts_and_runbooks_exactly() -> Result<()> {
 
 /// Compares the metrics served by two databases and a witness, with a repository, against the names
 /// in use.
-#[test]
-fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> Result<()> {
-    let cluster = ClusterBuilder::new("monitoring")
-        .members(2, 1)
-        .repository()
-        .start()?;
+fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let (used, documented) = (used()?, documented()?);
     let promised = ["settings", "set", "--yes", "rto=10min", "rpo=10min"];
@@ -426,7 +423,7 @@ fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> 
         ended.map_err(|error| format!("{error:#}"))?;
         let (mut all, mut kinds) = (Series::new(), BTreeMap::new());
         for index in 0..cluster.members.len() {
-            let (series, kind) = served(&cluster, index).map_err(|error| format!("{error:#}"))?;
+            let (series, kind) = served(cluster, index).map_err(|error| format!("{error:#}"))?;
             for (name, labels) in series {
                 all.entry(name).or_default().extend(labels);
             }
@@ -461,7 +458,7 @@ fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> 
         );
     }
     // The alert for a stopped database excludes witnesses by a metric that they do not serve.
-    let (of_witness, _) = served(&cluster, 2)?;
+    let (of_witness, _) = served(cluster, 2)?;
     ensure!(
         of_witness.contains_key("clusterd_raft_voters"),
         "{of_witness:?}"
@@ -470,5 +467,6 @@ fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> 
         !of_witness.contains_key("clusterd_probe_age_seconds"),
         "{of_witness:?}"
     );
-    cluster.finish()
+    Ok(())
 }
+step!(members_serve_every_metric_that_alerts_dashboard_and_documentation_name);

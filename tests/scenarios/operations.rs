@@ -1,7 +1,7 @@
 //! `status` lists open operations, and `cancel` ends them or names the remedy.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
+use cluster_tests::{Cluster, WAIT_TIMEOUT};
 use serde_json::Value;
 
 use crate::hosts::{eventually, wait_sql};
@@ -59,24 +59,21 @@ fn list_manual_jobs(cluster: &Cluster, primary: usize) -> Result<()> {
     wait_open(cluster, &[]).map(drop)
 }
 
-#[test]
-fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<()> {
-    let cluster = ClusterBuilder::new("operations")
-        .members(2, 1)
-        .repository()
-        .start()?;
+fn open_operations_are_listed_until_they_are_cancelled_or_confirmed(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
-    wait_open(&cluster, &[])?;
-    refused(&cluster, &["cancel", "restore"], "clusterctl status")?;
+    wait_open(cluster, &[])?;
+    refused(cluster, &["cancel", "restore"], "clusterctl status")?;
     cluster.sql(primary, "CREATE TABLE t AS SELECT 1 i")?;
     eventually("a backup", || cluster.ctl(&["backup", "create"]))?;
-    list_manual_jobs(&cluster, primary)?;
+    list_manual_jobs(cluster, primary)?;
     cluster.sql(primary, "SELECT pg_create_restore_point('x')::text")?;
     cluster.sql(primary, "UPDATE t SET i = 2")?;
     cluster.wait_archived()?;
 
     cluster.ctl(&["switchover", "--scheduled", "2099-01-01T00:00:00Z", "--yes"])?;
-    let open = wait_open(&cluster, &["schedule"])?;
+    let open = wait_open(cluster, &["schedule"])?;
     cluster.ctl(&["cancel", "schedule", "--dry-run"])?;
     cluster.ctl(&["cancel", open[0]["id"].as_str().context("no id")?])?;
 
@@ -89,12 +86,12 @@ fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<
         cluster.ctl(&start.split(' ').chain(["--yes"]).collect::<Vec<_>>())?;
         let output = eventually(kind, || cluster.ctl(&["cancel", kind, "--yes"]))?;
         ensure!(output.contains("Cancelled: "), "{output}");
-        wait_open(&cluster, &[])?;
+        wait_open(cluster, &[])?;
     }
-    wait_sql(&cluster, primary, "SELECT i::text FROM t", "2")?;
+    wait_sql(cluster, primary, "SELECT i::text FROM t", "2")?;
 
     cluster.ctl(&["restore", "--name", "x", "--yes"])?;
-    let open = wait_open(&cluster, &["restore"])?;
+    let open = wait_open(cluster, &["restore"])?;
     ensure!(open[0]["needs_operator"] == true, "{open:?}");
     let remedy = "clusterctl restore confirm";
     let status = cluster.ctl(&["status"])?;
@@ -107,11 +104,12 @@ fn open_operations_are_listed_until_they_are_cancelled_or_confirmed() -> Result<
             .any(|line| line.starts_with(series) && line.ends_with(" 1")),
         "{metrics}"
     );
-    refused(&cluster, &["cancel", "restore", "--yes"], remedy)?;
-    refused(&cluster, &["dr", "drill", "failover", "--dry-run"], remedy)?;
-    refused(&cluster, &["restore", "--name", "x", "--yes"], remedy)?;
+    refused(cluster, &["cancel", "restore", "--yes"], remedy)?;
+    refused(cluster, &["dr", "drill", "failover", "--dry-run"], remedy)?;
+    refused(cluster, &["restore", "--name", "x", "--yes"], remedy)?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["restore", "confirm", "--yes"])?;
-    wait_open(&cluster, &[])?;
-    cluster.finish()
+    wait_open(cluster, &[])?;
+    Ok(())
 }
+step!(open_operations_are_listed_until_they_are_cancelled_or_confirmed);

@@ -108,7 +108,7 @@ fn check_healthy_page(browser: &mut Browser, primary: &str) -> Result<()> {
     let role = format!("#members [data-member={primary}] [data-column=Role]");
     wait_text(browser, &role, "primary")?;
     wait_text(browser, "#history", "No failover or switchover")?;
-    wait_text(browser, "#recovery", "no member reports WAL archiving")?;
+    wait_text(browser, "#recovery", "working")?;
     wait_value(browser, DRAWN_LAG_LINES, "2")?;
     let expanded = browser.evaluate("document.querySelectorAll('details[open]').length")?;
     ensure!(expanded == 0, "{expanded} detail sections start expanded");
@@ -167,25 +167,23 @@ fn pictures(browser: &mut Browser, name: &str) -> Result<()> {
     browser.resize(1100, 900)
 }
 
-#[test]
-fn page_shows_the_cluster_and_a_failover_without_a_reload() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("page").members(3, 0).start()?;
+fn page_shows_the_cluster_and_a_failover_without_a_reload(cluster: &mut Cluster) -> Result<()> {
     let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (watched, old_name) = ((old + 1) % 3, cluster.members[old].name.clone());
-    let mut browser = Browser::start(&cluster)?;
+    let mut browser = Browser::start(cluster)?;
     browser.resize(1100, 900)?;
-    browser.open(&address(&cluster, watched))?;
+    browser.open(&address(cluster, watched))?;
     wait_text(&mut browser, "#facts", &format!("Primary: {old_name}"))?;
     check_healthy_page(&mut browser, &old_name)?;
     pictures(&mut browser, "page-calm")?;
 
-    let epoch = state(&cluster, watched)["epoch"].as_u64().unwrap_or(0);
+    let epoch = state(cluster, watched)["epoch"].as_u64().unwrap_or(0);
     cluster.members[old].kill_host()?;
     let shows_new_epoch =
         format!("String(parseInt(document.querySelector('#protocol dd').textContent) > {epoch})");
     wait_value(&mut browser, &shows_new_epoch, "true")?;
     let successor = wait_until("a new primary", WAIT_TIMEOUT, || {
-        match state(&cluster, watched)["primary"].as_str() {
+        match state(cluster, watched)["primary"].as_str() {
             Some(name) if !name.is_empty() && name != old_name => Ok(name.to_owned()),
             other => Err(format!("{other:?}")),
         }
@@ -213,8 +211,9 @@ fn page_shows_the_cluster_and_a_failover_without_a_reload() -> Result<()> {
     let errors = browser.errors()?;
     ensure!(errors.is_empty(), "console errors: {errors:#?}");
     drop(browser);
-    cluster.finish()
+    Ok(())
 }
+step!(page_shows_the_cluster_and_a_failover_without_a_reload);
 
 #[test]
 fn page_shows_when_its_member_is_partitioned_or_down() -> Result<()> {
@@ -225,6 +224,7 @@ fn page_shows_when_its_member_is_partitioned_or_down() -> Result<()> {
     let mut browser = Browser::start(&cluster)?;
     browser.open(&address(&cluster, watched))?;
     wait_text(&mut browser, "#verdict", "Healthy")?;
+    wait_text(&mut browser, "#recovery", "no member reports WAL archiving")?;
     ensure!(browser.text("#banner")?.is_empty(), "nothing is wrong yet");
     let wait_banner = |browser: &mut Browser, cluster: &Cluster, wanted: &str| {
         wait_until(&format!("banner `{wanted}`"), WAIT_TIMEOUT, || {

@@ -41,9 +41,12 @@ fn refused(cluster: &Cluster, words: &[&str]) -> Result<String> {
     }
 }
 
-#[test]
-fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
-    let cluster = ClusterBuilder::new("parameters").start()?;
+fn parameters_follow_the_settings_and_bad_ones_change_nothing(cluster: &mut Cluster) -> Result<()> {
+    let versions = || -> Result<usize> {
+        let history = cluster.ctl(&["settings", "history", "-o", "json"])?;
+        Ok(serde_json::from_str::<Vec<Value>>(&history)?.len())
+    };
+    let earlier = versions()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = cluster.members[standby].name.clone();
@@ -67,22 +70,22 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
             it if it == standby => ("16MB", "7s", "5min"),
             _ => ("8MB", "7s", "5min"),
         };
-        wait_shown(&cluster, member, "work_mem", work_mem)?;
-        wait_shown(&cluster, member, "max_standby_streaming_delay", delay)?;
-        wait_shown(&cluster, member, "checkpoint_timeout", timeout)?;
+        wait_shown(cluster, member, "work_mem", work_mem)?;
+        wait_shown(cluster, member, "max_standby_streaming_delay", delay)?;
+        wait_shown(cluster, member, "checkpoint_timeout", timeout)?;
     }
     // A file for PostgreSQL adds to the settings, and our own output changes nothing.
     let file = cluster.folder.join("pasted").display().to_string();
     std::fs::write(&file, "Search_Path = '\"$user\", app'\t# pasted\r\n")?;
     cluster.ctl(&["settings", "apply", &file])?;
-    wait_shown(&cluster, primary, "search_path", "\"$user\", app")?;
+    wait_shown(cluster, primary, "search_path", "\"$user\", app")?;
     ensure!(cluster.sql(primary, "SHOW work_mem")? == ["8MB"]);
     std::fs::write(&file, cluster.ctl(&["settings", "show", "-o", "yaml"])?)?;
     let output = cluster.ctl(&["settings", "apply", &file])?;
     ensure!(output.contains("already have these values"), "{output}");
     let before = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let output = refused(
-        &cluster,
+        cluster,
         &["parameters.work_mem=lots", "parameters.no_such=1", "k=2"],
     )?;
     ensure!(
@@ -96,7 +99,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
         );
     }
     let output = refused(
-        &cluster,
+        cluster,
         &[
             "parameters.fsync=off",
             "parameters.shared_preload_libraries=x",
@@ -112,31 +115,28 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
     );
     // Per-role parameters follow the role.
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
-    wait_shown(&cluster, standby, "checkpoint_timeout", "9min")?;
-    wait_shown(&cluster, standby, "max_standby_streaming_delay", "30s")?;
+    wait_shown(cluster, standby, "checkpoint_timeout", "9min")?;
+    wait_shown(cluster, standby, "max_standby_streaming_delay", "30s")?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    wait_shown(&cluster, primary, "checkpoint_timeout", "5min")?;
-    wait_shown(&cluster, primary, "max_standby_streaming_delay", "7s")?;
+    wait_shown(cluster, primary, "checkpoint_timeout", "5min")?;
+    wait_shown(cluster, primary, "max_standby_streaming_delay", "7s")?;
     // Roll back all changes at once.
-    let history = cluster.ctl(&["settings", "history", "-o", "json"])?;
-    let history: Value = serde_json::from_str(&history)?;
-    ensure!(history.as_array().map(Vec::len) == Some(4), "{history}");
-    cluster.ctl(&["settings", "rollback", "0"])?;
-    wait_shown(&cluster, standby, "work_mem", "4MB")?;
-    wait_shown(&cluster, primary, "checkpoint_timeout", "5min")?;
+    assert_eq!(versions()?, earlier + 3);
+    cluster.ctl(&["settings", "rollback", &(earlier - 1).to_string()])?;
+    wait_shown(cluster, standby, "work_mem", "4MB")?;
+    wait_shown(cluster, primary, "checkpoint_timeout", "5min")?;
     // A value is validated even if every member overrides it, because it may apply later.
     for member in &cluster.members {
         let own = ["--member", &member.name, "parameters.work_mem=1MB"];
         cluster.ctl(&[&["settings", "set"], &own[..]].concat())?;
     }
-    let output = refused(&cluster, &["parameters.work_mem=lots"])?;
+    let output = refused(cluster, &["parameters.work_mem=lots"])?;
     ensure!(output.contains("work_mem"), "{output}");
-    cluster.finish()
+    Ok(())
 }
+step!(parameters_follow_the_settings_and_bad_ones_change_nothing);
 
-#[test]
-fn a_change_names_each_member_on_which_it_has_no_effect() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("effect").start()?;
+fn a_change_names_each_member_on_which_it_has_no_effect(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = cluster.members[standby].name.clone();
@@ -154,10 +154,10 @@ fn a_change_names_each_member_on_which_it_has_no_effect() -> Result<()> {
                 .ok_or(output)
         })
     };
-    set(&cluster, "work_mem=7MB", "- in effect on")?;
+    set(cluster, "work_mem=7MB", "- in effect on")?;
     ensure!(cluster.sql(standby, "SHOW work_mem")? == ["7MB"]);
     set(
-        &cluster,
+        cluster,
         "hba.10=host all nobody all reject",
         "- in effect on",
     )?;
@@ -169,26 +169,28 @@ fn a_change_names_each_member_on_which_it_has_no_effect() -> Result<()> {
     wait_doctor("work_mem is overridden", true)?;
     wait_doctor("in jit, work_mem", true)?;
     let overridden = format!("NOT in effect on {name}: work_mem: ALTER SYSTEM sets it to 8MB");
-    set(&cluster, "work_mem=31MB", "Stored, but not in effect")?;
-    set(&cluster, "work_mem=32MB", &overridden)?;
-    set(&cluster, "parameters.work_mem=", &overridden)?;
+    set(cluster, "work_mem=31MB", "Stored, but not in effect")?;
+    set(cluster, "work_mem=32MB", &overridden)?;
+    set(cluster, "parameters.work_mem=", &overridden)?;
     std::fs::write(&auto_conf, "")?;
     cluster.ctl(&["reload", &name])?;
     wait_doctor("parameter-overrides", false)?;
 
     cluster.sql(primary, "ALTER DATABASE postgres SET work_mem = '9MB'")?;
-    set(&cluster, "work_mem=6MB", "ALTER DATABASE postgres")?;
-    set(&cluster, "shared_buffers=136MB", "Changed:")?;
-    set(&cluster, "shared_buffers=144MB", "restart --pending")?;
+    set(cluster, "work_mem=6MB", "ALTER DATABASE postgres")?;
+    cluster.sql(primary, "ALTER DATABASE postgres RESET work_mem")?;
+    set(cluster, "shared_buffers=136MB", "Changed:")?;
+    set(cluster, "shared_buffers=144MB", "restart --pending")?;
     cluster.members[standby].kill_host()?;
     wait_until("a change without the standby", WAIT_TIMEOUT, || {
-        set(&cluster, "jit=off", &format!("not confirmed on {name}"))
+        set(cluster, "jit=off", &format!("not confirmed on {name}"))
             .map_err(|error| format!("{error:#}"))
     })?;
     cluster.members[standby].start()?;
-    wait_shown(&cluster, standby, "jit", "off")?;
-    cluster.finish()
+    wait_shown(cluster, standby, "jit", "off")?;
+    Ok(())
 }
+step!(a_change_names_each_member_on_which_it_has_no_effect);
 
 #[test]
 fn pending_restart_is_applied_by_rolling_restart_under_writes() -> Result<()> {

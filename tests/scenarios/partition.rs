@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::clients::writer::clock;
 use cluster_tests::cluster::member::GRPC_PORT;
-use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT};
+use cluster_tests::{Cluster, ClusterBuilder, Cut, WAIT_TIMEOUT};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
@@ -15,9 +15,8 @@ type MakeCut = fn(Vec<String>) -> Cut;
 
 /// Each cut costs the primary its quorum: there is a successor, and never two primaries at once.
 /// Uses mode `async`, where only the lease stops an old primary.
-#[test]
-fn partitioned_primary_never_acknowledges_alongside_successor() -> Result<()> {
-    let cluster = ClusterBuilder::new("cuts").mode("async").start()?;
+fn partitioned_primary_never_acknowledges_alongside_successor(cluster: &mut Cluster) -> Result<()> {
+    cluster.set_mode("async")?;
     let cuts: [(&str, MakeCut); 4] = [
         ("cut off both ways", Cut::Peers),
         ("cannot send to the others", Cut::To),
@@ -27,17 +26,18 @@ fn partitioned_primary_never_acknowledges_alongside_successor() -> Result<()> {
         }),
     ];
     for (what, cut) in cuts {
-        let drill = Drill::begin(&cluster)?;
+        let drill = Drill::begin(cluster)?;
         let old = drill.primary;
         cluster.members[old].cut(&cut(cluster.peers_of(old)))?;
-        drill.wait_takeover(&cluster).context(what)?;
+        drill.wait_takeover(cluster).context(what)?;
         cluster.members[old].heal()?;
         cluster.wait_replicating(WAIT_TIMEOUT).context(what)?;
-        let (_, outage) = drill.end(&cluster).context(what)?;
+        let (_, outage) = drill.end(cluster).context(what)?;
         ensure!(outage < LONGEST_OUTAGE, "{what}: {outage:?}");
     }
-    cluster.finish()
+    Ok(())
 }
+step!(partitioned_primary_never_acknowledges_alongside_successor);
 
 #[test]
 fn partitioned_standby_does_not_interrupt_clients() -> Result<()> {

@@ -1,7 +1,7 @@
 //! Patroni's clients against a real cluster: every check of `check_patroni`, and `/config`.
 
-use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, programs, wait_until};
+use anyhow::{Context, Result, ensure};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, orphans, programs, wait_until};
 use serde_json::{Value, json};
 
 /// Exit codes of a Nagios plugin.
@@ -12,13 +12,16 @@ const UNKNOWN: i32 = 3;
 /// Waits until a check against `member` exits with `expected`.
 fn check(cluster: &Cluster, member: usize, arguments: &str, expected: i32) -> Result<()> {
     let program = programs::check_patroni()?;
-    let endpoint = format!("http://{}", cluster.members[member].http());
+    let endpoint = format!("https://{}", cluster.members[member].http());
+    let authority = cluster.authority().context("the cluster has no CA")?;
     let what = format!("exit code {expected} from {arguments} on member {member}");
     wait_until(&what, WAIT_TIMEOUT, || {
         let mut command = cluster.clients.command(&program);
         command
             .env("no_proxy", "*")
             .args(["--timeout", "20", "-e", endpoint.as_str()])
+            .arg("--ca_file")
+            .arg(authority)
             .args(arguments.split(' '));
         match orphans::output(&mut command) {
             Ok(output) if output.status.code() == Some(expected) => Ok(()),
@@ -35,40 +38,41 @@ fn send(cluster: &Cluster, member: usize, route: &str, body: &Value, status: u16
     Ok(reply.json())
 }
 
-#[test]
-fn check_patroni_is_right_in_both_directions_and_patch_takes_patronis_keys() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("check-patroni").start()?;
+fn check_patroni_is_right_in_both_directions_and_patch_takes_patronis_keys(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let other = (primary + 2) % 3;
-    healthy_cluster(&cluster, primary, standby)?;
-    changes(&cluster, primary)?;
+    healthy_cluster(cluster, primary, standby)?;
+    changes(cluster, primary)?;
     let first = cluster.get(primary, "/patroni")?.json()["timeline"].clone();
     let timeline = format!("node_tl_has_changed --timeline {first}");
-    check(&cluster, standby, &timeline, OK)?;
+    check(cluster, standby, &timeline, OK)?;
 
     // The pause prevents a failover, so the cluster stays without a leader.
-    let paused = send(&cluster, standby, "/config", &json!({"pause": true}), 200)?;
+    let paused = send(cluster, standby, "/config", &json!({"pause": true}), 200)?;
     ensure!(paused["pause"] == true, "{paused}");
-    check(&cluster, standby, "cluster_is_in_maintenance", CRITICAL)?;
+    check(cluster, standby, "cluster_is_in_maintenance", CRITICAL)?;
     cluster.members[primary].kill_host()?;
-    check(&cluster, primary, "node_is_alive", UNKNOWN)?;
-    check(&cluster, standby, "cluster_has_leader", CRITICAL)?;
+    check(cluster, primary, "node_is_alive", UNKNOWN)?;
+    check(cluster, standby, "cluster_has_leader", CRITICAL)?;
     let count = "cluster_node_count --healthy-critical 3:";
-    check(&cluster, standby, count, CRITICAL)?;
+    check(cluster, standby, count, CRITICAL)?;
 
     // This is how patronictl resumes. The lost member may have been the Raft leader.
     wait_until("the resume", WAIT_TIMEOUT, || {
-        send(&cluster, other, "/config", &json!({"pause": null}), 200)
+        send(cluster, other, "/config", &json!({"pause": null}), 200)
             .map_err(|error| format!("{error:#}"))
     })?;
     let promoted = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
-    check(&cluster, promoted, "cluster_has_leader", OK)?;
-    check(&cluster, promoted, "cluster_has_replica -c 1:", OK)?;
-    check(&cluster, promoted, "cluster_has_replica -c 2:", CRITICAL)?;
-    check(&cluster, promoted, &timeline, CRITICAL)?;
-    cluster.finish()
+    check(cluster, promoted, "cluster_has_leader", OK)?;
+    check(cluster, promoted, "cluster_has_replica -c 1:", OK)?;
+    check(cluster, promoted, "cluster_has_replica -c 2:", CRITICAL)?;
+    check(cluster, promoted, &timeline, CRITICAL)?;
+    Ok(())
 }
+step!(check_patroni_is_right_in_both_directions_and_patch_takes_patronis_keys);
 
 fn healthy_cluster(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
     let real = cluster.sql(primary, "SHOW server_version_num")?.concat();

@@ -136,13 +136,13 @@ fn scheduled_switchover_runs_on_time_unless_cancelled() -> Result<()> {
 
 /// The leader that recorded the schedule fails before it is due. The schedule is cluster state and
 /// survives.
-#[test]
-fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("schedlead").start()?;
-    let drill = Drill::begin(&cluster)?;
+fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let drill = Drill::begin(cluster)?;
     let first = drill.primary;
     let leader = wait_until("a leader that is not the primary", WAIT_TIMEOUT, || {
-        let status = ctl_json(&cluster, &["status"]).map_err(|message| format!("{message:#}"))?;
+        let status = ctl_json(cluster, &["status"]).map_err(|message| format!("{message:#}"))?;
         let leader = status["raft_leader"]
             .as_str()
             .unwrap_or_default()
@@ -156,18 +156,19 @@ fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
     let (due, at) = in_a_while(SOON)?;
     cluster.ctl(&["switchover", "--scheduled", &at, "--yes"])?;
     cluster.members[leader].kill_host()?;
-    let new = drill.wait_takeover(&cluster)?;
+    let new = drill.wait_takeover(cluster)?;
     ensure!(new == to, "the only standby that is left");
-    let begun = events(&cluster, "request")?;
+    let begun = events(cluster, "request")?;
     let (when, text) = begun.last().context("a request")?;
     ensure!(text.contains("(scheduled for") && *when >= due, "{text}");
     cluster.members[leader].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    let (history, _) = drill.end(&cluster)?;
+    let (history, _) = drill.end(cluster)?;
     let missing = cluster.missing(to, &history)?;
     ensure!(missing.is_empty(), "rows are lost: {missing:?}");
-    cluster.finish()
+    Ok(())
 }
+step!(a_scheduled_switchover_survives_the_loss_of_the_raft_leader);
 
 /// Over HTTP, as Patroni scripts do: one scheduled restart runs, one fails its conditions, and one
 /// is deleted.

@@ -146,7 +146,7 @@ impl Load {
         fs::create_dir(&folder)?;
         fs::write(folder.join("script"), SCRIPT)?;
         let output = log_file(&folder.join("output"))?;
-        let program = Path::new("/usr/lib/postgresql/15/bin/pgbench");
+        let program = &cluster.members[0].bin.join("pgbench");
         let mut command = cluster.clients.command(program);
         command
             .args(["-n", "-c", "8", "-j", "2", "-h", host, "-p", PORT])

@@ -19,10 +19,8 @@ fn psql(cluster: &Cluster, conninfo: &str, sql: &str) -> Result<String> {
     Ok(Host::run(psql)?.trim().to_owned())
 }
 
-#[test]
-fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("haproxy").start()?;
-    let proxy = Proxy::start(&cluster)?;
+fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys(cluster: &mut Cluster) -> Result<()> {
+    let proxy = Proxy::start(cluster)?;
     let server = "SELECT host(inet_server_addr())";
     let (write, read) = (
         format!("host=127.0.0.1 port={WRITE_PORT}"),
@@ -40,9 +38,9 @@ fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
             },
         )
     };
-    goes_to_primary(primary, &cluster)?;
+    goes_to_primary(primary, cluster)?;
     wait_until("the read port leads to standbys", WAIT_TIMEOUT, || {
-        let seen = psql(&cluster, &read, "SELECT pg_is_in_recovery()");
+        let seen = psql(cluster, &read, "SELECT pg_is_in_recovery()");
         if seen.as_ref().is_ok_and(|text| text == "t") {
             Ok(())
         } else {
@@ -51,12 +49,13 @@ fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
     })?;
     cluster.members[primary].kill_host()?;
     // HAProxy holds a connection that arrives before there is a new primary.
-    let held = psql(&cluster, &format!("{write} connect_timeout=25"), server)?;
+    let held = psql(cluster, &format!("{write} connect_timeout=25"), server)?;
     let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     assert_eq!(held, cluster.members[new].host.address);
     drop(proxy);
-    cluster.finish()
+    Ok(())
 }
+step!(haproxy_sends_writes_to_the_primary_and_reads_to_standbys);
 
 /// Health checks that Patroni users configure, one per port: the HAProxy request, and whether it
 /// should select the primary.

@@ -21,31 +21,31 @@ fn switch_to(cluster: &Cluster, member: usize) -> Result<()> {
         .map(drop)
 }
 
-fn rejoins_intact(cluster: Cluster, member: usize, before: &Value) -> Result<()> {
+fn rejoins_intact(cluster: &Cluster, member: usize, before: &Value) -> Result<()> {
     cluster.sql(
         cluster.wait_replicating(WAIT_TIMEOUT)?,
         "INSERT INTO t VALUES (0)",
     )?;
-    wait_sql(&cluster, member, "SELECT min(i) FROM t", "0")?;
+    wait_sql(cluster, member, "SELECT min(i) FROM t", "0")?;
     ensure!(
-        incarnation(&cluster, member)? == *before,
+        incarnation(cluster, member)? == *before,
         "its data was replaced"
     );
-    cluster.finish()
+    Ok(())
 }
 
-#[test]
-fn crashed_primary_hands_its_unsent_wal_to_its_successor() -> Result<()> {
-    let cluster = ClusterBuilder::new("hand-over").mode("sync").start()?;
-    let [old, ..] = with_rows(&cluster)?;
-    let before = incarnation(&cluster, old)?;
-    suspend(&cluster, old, "walsender")?;
+fn crashed_primary_hands_its_unsent_wal_to_its_successor(cluster: &mut Cluster) -> Result<()> {
+    let [old, ..] = with_rows(cluster)?;
+    let before = incarnation(cluster, old)?;
+    suspend(cluster, old, "walsender")?;
     cluster.sql(old, "SET synchronous_commit = local; SELECT pg_switch_wal(); INSERT INTO t SELECT generate_series(101, 20000)")?;
     cluster.members[old].kill_postmaster()?;
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     ensure!(cluster.sql(new, "SELECT count(*) FROM t")? == ["20000"]);
-    rejoins_intact(cluster, old, &before)
+    rejoins_intact(cluster, old, &before)?;
+    Ok(())
 }
+step!(crashed_primary_hands_its_unsent_wal_to_its_successor);
 
 #[test]
 fn standby_that_changed_timelines_without_its_daemon_keeps_its_data() -> Result<()> {
@@ -57,7 +57,8 @@ fn standby_that_changed_timelines_without_its_daemon_keeps_its_data() -> Result<
     cluster.sql(new, "INSERT INTO t VALUES (101)")?;
     wait_sql(&cluster, unattended, "SELECT max(i) FROM t", "101")?;
     cluster.members[unattended].start()?;
-    rejoins_intact(cluster, unattended, &before)
+    rejoins_intact(&cluster, unattended, &before)?;
+    cluster.finish()
 }
 
 #[test]
@@ -93,7 +94,8 @@ fn slot_with_feedback_retains_the_wal_of_an_absent_standby_across_switchovers() 
     }
     cluster.members[absent].start()?;
     wait_sql(&cluster, second, holding_rows, "0")?;
-    rejoins_intact(cluster, absent, &before)
+    rejoins_intact(&cluster, absent, &before)?;
+    cluster.finish()
 }
 
 /// A promotion writes its history file before the first record of its timeline.
@@ -121,5 +123,6 @@ fn history_file_of_an_interrupted_promotion_does_not_strand_a_standby() -> Resul
     )?;
     cluster.sql(primary, "INSERT INTO t VALUES (101)")?;
     cluster.members[standby].start()?;
-    rejoins_intact(cluster, standby, &before)
+    rejoins_intact(&cluster, standby, &before)?;
+    cluster.finish()
 }

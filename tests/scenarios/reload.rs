@@ -28,9 +28,7 @@ fn wait_site(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
     })
 }
 
-#[test]
-fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("reload").start()?;
+fn reload_rereads_config_without_interrupting_clients(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let name = cluster.members[primary].name.clone();
     let address = cluster.members[primary].host.address.clone();
@@ -62,7 +60,7 @@ fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
     let more = "[postgres.parameters]\nwork_mem = \"9MB\"\n";
     cluster.edit_config(primary, parameters, more)?;
     cluster.ctl(&["reload", &name, "--yes"])?;
-    wait_site(&cluster, primary, "east")?;
+    wait_site(cluster, primary, "east")?;
     wait_until("work_mem of the file", WAIT_TIMEOUT, || {
         match ask("SHOW work_mem").map_err(|error| format!("{error:#}"))? {
             found if found == "9MB" => Ok(()),
@@ -75,7 +73,7 @@ fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
     let (is_reloaded, output) =
         cluster.members[primary].run_daemon(&["--reload", &pid.to_string()])?;
     ensure!(is_reloaded, "{output}");
-    wait_site(&cluster, primary, "west")?;
+    wait_site(cluster, primary, "west")?;
 
     // An invalid file is reported and changes nothing.
     cluster.edit_config(
@@ -96,7 +94,7 @@ fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
             Err("not there".to_owned())
         }
     })?;
-    wait_site(&cluster, primary, "west")?;
+    wait_site(cluster, primary, "west")?;
     let wait_reported = |is_wanted: bool| {
         wait_until("the check daemon-config", WAIT_TIMEOUT, || {
             match cluster.ctl(&["status"]) {
@@ -130,9 +128,12 @@ fn reload_rereads_config_without_interrupting_clients() -> Result<()> {
     ensure!(missing.is_empty(), "{missing:?}");
     ensure!(history.changes_of_primary() == 0);
     drop(session);
+    cluster.edit_config(primary, more, parameters)?;
+    cluster.ctl(&["reload", &name, "--yes"])?;
     cluster.expect_error("SIGHUP: invalid configuration");
-    cluster.finish()
+    Ok(())
 }
+step!(reload_rereads_config_without_interrupting_clients);
 
 #[test]
 fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {

@@ -8,10 +8,8 @@ use serde_json::Value;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 
-#[test]
-fn switchover_to_best_candidate_and_back_to_a_named_member() -> Result<()> {
-    let cluster = ClusterBuilder::new("switchover").start()?;
-    let drill = Drill::begin(&cluster)?;
+fn switchover_to_best_candidate_and_back_to_a_named_member(cluster: &mut Cluster) -> Result<()> {
+    let drill = Drill::begin(cluster)?;
     let first = drill.primary;
     cluster.ctl(&["switchover", "--yes"])?;
     let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
@@ -21,14 +19,15 @@ fn switchover_to_best_candidate_and_back_to_a_named_member() -> Result<()> {
     let third = cluster.wait_other_primary(second, WAIT_TIMEOUT)?;
     ensure!(third == first, "asked for {name}");
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    let (history, outage) = drill.end(&cluster)?;
+    let (history, outage) = drill.end(cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.timelines().len() == 3, "{:?}", history.timelines());
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let missing = cluster.missing(primary, &history)?;
     ensure!(missing.is_empty(), "a switchover lost rows: {missing:?}");
-    cluster.finish()
+    Ok(())
 }
+step!(switchover_to_best_candidate_and_back_to_a_named_member);
 
 #[test]
 fn restart_of_standby_and_primary() -> Result<()> {
@@ -350,9 +349,7 @@ fn status_reports_sync_standbys_blockers_and_override_command() -> Result<()> {
     cluster.finish()
 }
 
-#[test]
-fn paused_cluster_does_not_fail_over_until_resumed() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("pause").start()?;
+fn paused_cluster_does_not_fail_over_until_resumed(cluster: &mut Cluster) -> Result<()> {
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes"])?;
     cluster.members[old].kill_host()?;
@@ -368,5 +365,6 @@ fn paused_cluster_does_not_fail_over_until_resumed() -> Result<()> {
     })?;
     cluster.ctl(&["resume", "--yes"])?;
     cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
-    cluster.finish()
+    Ok(())
 }
+step!(paused_cluster_does_not_fail_over_until_resumed);

@@ -69,10 +69,8 @@ fn audit(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("put-back").repository().start()?;
-    let time = make_a_mistake(&cluster)?;
+fn in_place_restore_reaches_the_target_and_resumes_service(cluster: &mut Cluster) -> Result<()> {
+    let time = make_a_mistake(cluster)?;
 
     // Neither a dry run nor an unreachable target changes anything.
     let plan = cluster.ctl(&["restore", "--to", &time, "--dry-run"])?;
@@ -97,21 +95,21 @@ fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
     println!("{output}");
     ensure!(output.contains("a DELETE too many"), "{output}");
     let primary = cluster.wait_replicating(WAIT_TIMEOUT * 2)?;
-    wait_rows(&cluster, "200 200")?;
-    let moved = restore_leftovers(&cluster);
+    wait_rows(cluster, "200 200")?;
+    let moved = restore_leftovers(cluster);
     ensure!(moved.len() == 3, "{moved:?}");
 
     // The restored cluster works normally: writes, a backup, and no gap in the archive.
     cluster.sql(primary, "INSERT INTO kept VALUES (201)")?;
     cluster.ctl(&["backup", "create"])?;
     cluster.wait_archived()?;
-    audit(&cluster)?;
+    audit(cluster)?;
     cluster.ctl(&["restore", "confirm", "--yes"])?;
     wait_until(
         "the pre-restore data directories are removed",
         WAIT_TIMEOUT,
         || {
-            let moved = restore_leftovers(&cluster);
+            let moved = restore_leftovers(cluster);
             if moved.is_empty() {
                 Ok(())
             } else {
@@ -124,17 +122,18 @@ fn in_place_restore_reaches_the_target_and_resumes_service() -> Result<()> {
     cluster.sql(next, "INSERT INTO kept VALUES (202)")?;
     cluster.members[primary].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    wait_rows(&cluster, "202 202")?;
+    wait_rows(cluster, "202 202")?;
     cluster.wait_archived()?;
-    audit(&cluster)?;
+    audit(cluster)?;
 
     let history = cluster.ctl(&["history"])?;
     println!("{history}");
     for event in ["restore-copied", "restore-turned", "restore-confirmed"] {
         ensure!(history.contains(event), "{event} is not in\n{history}");
     }
-    cluster.finish()
+    Ok(())
 }
+step!(in_place_restore_reaches_the_target_and_resumes_service);
 
 #[test]
 fn reverting_a_restore_recovers_all_previous_data() -> Result<()> {

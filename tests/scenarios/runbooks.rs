@@ -95,25 +95,23 @@ fn wait_whole(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn corrupt_member_is_recloned_after_switchover_if_primary() -> Result<()> {
-    let cluster = ClusterBuilder::new("damaged").start()?;
+fn corrupt_member_is_recloned_after_switchover_if_primary(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let fill = "CREATE TABLE kept AS SELECT it, repeat('x', 100) AS note FROM generate_series(1, 1000) AS it";
     cluster.sql(primary, fill)?;
-    wait_whole(&cluster)?;
+    wait_whole(cluster)?;
     let name = |member: usize| cluster.members[member].name.clone();
 
     let standby = (primary + 1) % 3;
-    damage(&cluster, standby)?;
+    damage(cluster, standby)?;
     cluster.ctl(&["reinit", &name(standby), "--yes"])?;
     ensure!(
         cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
         "the primary changed"
     );
-    wait_whole(&cluster)?;
+    wait_whole(cluster)?;
 
-    damage(&cluster, primary)?;
+    damage(cluster, primary)?;
     cluster.ctl(&["switchover", "--to", &name(standby), "--yes"])?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["reinit", &name(primary), "--yes"])?;
@@ -121,9 +119,10 @@ fn corrupt_member_is_recloned_after_switchover_if_primary() -> Result<()> {
         cluster.wait_replicating(WAIT_TIMEOUT)? == standby,
         "the primary changed"
     );
-    wait_whole(&cluster)?;
-    cluster.finish()
+    wait_whole(cluster)?;
+    Ok(())
 }
+step!(corrupt_member_is_recloned_after_switchover_if_primary);
 
 /// Generates a key pair in a new file and returns the public key.
 fn key(cluster: &Cluster, file: &Path) -> Result<String> {

@@ -258,12 +258,9 @@ fn wait_status(cluster: &Cluster, verdict: &str, text: &str) -> Result<()> {
     })
 }
 
-#[test]
-fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported() -> Result<()> {
-    let cluster = ClusterBuilder::new("logical-checks")
-        .mode("sync")
-        .setting("parameters = { wal_level = \"logical\", max_logical_replication_workers = 0 }")
-        .start()?;
+fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported(
+    cluster: &mut Cluster,
+) -> Result<()> {
     let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.sql(
         old,
@@ -271,26 +268,27 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported() -> Result<
     )?;
     cluster.sql(old, "ALTER SUBSCRIPTION feed ENABLE")?;
     let remedy = "ALTER SUBSCRIPTION feed SET (synchronous_commit = on)";
-    wait_status(&cluster, "DEGRADED", remedy)?;
-    wait_status(&cluster, "DEGRADED", "as root on")?;
+    wait_status(cluster, "DEGRADED", remedy)?;
+    wait_status(cluster, "DEGRADED", "as root on")?;
     cluster.sql(old, remedy)?;
     cluster.sql(
         old,
         "SELECT pg_create_logical_replication_slot('own', 'pgoutput')",
     )?;
-    wait_status(&cluster, "HEALTHY", "slot own does not follow")?;
+    wait_status(cluster, "HEALTHY", "slot own does not follow")?;
 
     let slots: Vec<String> = (0..14).map(|i| format!("slots.s{i}=physical")).collect();
     let mut set = vec!["settings", "set"];
     set.extend(slots.iter().map(String::as_str));
     cluster.ctl(&set)?;
-    wait_status(&cluster, "DEGRADED", "max_replication_slots is 16")?;
+    wait_status(cluster, "DEGRADED", "max_replication_slots is 16")?;
     let has_room = "SELECT count(*) <= 14 FROM pg_replication_slots";
     ensure!(cluster.sql(old, has_room)? == ["t"]);
     cluster.ctl(&["restart", "--pending", "--yes"])?;
-    wait_status(&cluster, "HEALTHY", "slot own is inactive on this standby")?;
+    wait_status(cluster, "HEALTHY", "slot own is inactive on this standby")?;
     let new = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let declared = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^s'";
     ensure!(cluster.sql(new, declared)? == ["14"]);
-    cluster.finish()
+    Ok(())
 }
+step!(unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported);

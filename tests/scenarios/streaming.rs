@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::clients::writer::clock;
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 
 /// The guaranteed maximum loss with an interval of 250 ms.
 const LAG: Duration = Duration::from_secs(1);
@@ -13,21 +13,21 @@ const LAG: Duration = Duration::from_secs(1);
 const WRITES: Duration = Duration::from_secs(4);
 const ROUNDS: u32 = 3;
 
-#[test]
-fn wal_streaming_loses_under_a_second_when_all_hosts_fail() -> Result<()> {
-    let wanted = ClusterBuilder::new("streaming").repository_with("stream_interval = \"250ms\"\n");
-    let mut cluster = wanted.start()?;
+fn wal_streaming_loses_under_a_second_when_all_hosts_fail(cluster: &mut Cluster) -> Result<()> {
+    cluster.ctl(&["settings", "set", "backup_stream_interval=250ms", "--yes"])?;
+    cluster.wait_healthy()?;
     cluster.ctl(&["backup", "create"])?;
     let mut lost = Vec::new();
     for round in 1..=ROUNDS {
-        lost.push(lose_all(&mut cluster, round)?);
+        lost.push(lose_all(cluster, round)?);
         cluster.start_all()?;
         cluster.wait_replicating(WAIT_TIMEOUT)?;
     }
     println!("acknowledged before the loss, and not in the repository: {lost:?}");
     ensure!(lost.iter().all(|it| *it < LAG), "{lost:?}");
-    cluster.finish()
+    Ok(())
 }
+step!(wal_streaming_loses_under_a_second_when_all_hosts_fail);
 
 /// Kills all hosts. Returns how long before that the oldest row missing from a restore was
 /// acknowledged.

@@ -113,8 +113,9 @@ fn names_of_tests() -> BTreeSet<String> {
             if let (true, Some(name)) = (is_test, name) {
                 tests.insert(name.to_owned());
             }
-            let upgrade = line.strip_prefix("from_each_release!(");
-            tests.extend(upgrade.map(|rest| rest.trim_end_matches(");").to_owned()));
+            let macros = ["from_each_release!(", "step!("];
+            let generated = macros.iter().find_map(|name| line.strip_prefix(name));
+            tests.extend(generated.map(|rest| rest.trim_end_matches(");").to_owned()));
         }
     }
     tests

@@ -139,18 +139,21 @@ impl Applications {
     /// Stops the programs, and fails unless every acknowledged row exists.
     pub fn finish(&self) -> Result<()> {
         self.installation.stop()?;
+        self.require_rows()
+    }
+
+    /// Fails unless every row exists that has been acknowledged so far.
+    pub fn require_rows(&self) -> Result<()> {
+        let mut lost = Vec::new();
+        for driver in DRIVERS {
+            let attempts = self.installation.attempts(driver)?.into_iter();
+            let acknowledged = attempts.filter(|attempt| attempt.error.is_none());
+            lost.extend(acknowledged.map(|it| format!("{driver} {} {}", it.worker, it.number)));
+        }
         let select = format!("TABLE {}", self.installation.name);
         let rows = self.installation.query(&self.url, &select)?;
         let rows: HashSet<&str> = rows.lines().collect();
-        let mut lost = Vec::new();
-        for driver in DRIVERS {
-            for attempt in self.installation.attempts(driver)? {
-                let row = format!("{driver} {} {}", attempt.worker, attempt.number);
-                if attempt.error.is_none() && !rows.contains(row.as_str()) {
-                    lost.push(row);
-                }
-            }
-        }
+        lost.retain(|row| !rows.contains(row.as_str()));
         ensure!(lost.is_empty(), "acknowledged rows are lost: {lost:?}");
         Ok(())
     }

@@ -59,15 +59,13 @@ fn unix_seconds() -> u64 {
     since.map_or(0, |since| since.as_secs())
 }
 
-#[test]
-fn every_fault_is_survived_without_a_lost_row() -> Result<()> {
-    let cluster = ClusterBuilder::new("drill-faults").mode("sync").start()?;
-    let load = Load::begin(&cluster)?;
+fn every_fault_is_survived_without_a_lost_row(cluster: &mut Cluster) -> Result<()> {
+    let load = Load::begin(cluster)?;
     let relations = "SELECT count(*) FROM pg_class";
     let before = cluster.sql(load.primary, relations)?;
     for fault in ["stop-renewals", "kill-postgres", "drop-replication"] {
         let options = ["--fault", fault, "--reason", "audit", "--timeout", "3min"];
-        let drill = start(&cluster, &options).context(fault)?;
+        let drill = start(cluster, &options).context(fault)?;
         ensure!(
             drill["outcome"] == "passed"
                 && drill["fault"] == fault
@@ -83,16 +81,17 @@ fn every_fault_is_survived_without_a_lost_row() -> Result<()> {
             ensure!(history.contains(&mark), "no `{mark}` in {history}");
         }
     }
-    load.end_complete(&cluster).context("compare the rows")?;
+    load.end_complete(cluster).context("compare the rows")?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(
         cluster.sql(primary, relations)? == before,
         "a table was left"
     );
     let listed = cluster.get(primary, "/drills")?.json();
-    ensure!(listed == Value::from(drills(&cluster)?), "{listed}");
-    cluster.finish()
+    ensure!(listed == Value::from(drills(cluster)?), "{listed}");
+    Ok(())
 }
+step!(every_fault_is_survived_without_a_lost_row);
 
 #[test]
 fn a_drill_is_refused_or_ended_when_the_cluster_is_in_trouble() -> Result<()> {

@@ -1,5 +1,5 @@
 //! Drills, and the report on recovery objectives.
 
 mod copies;
-mod failover;
-mod report;
+pub mod failover;
+pub mod report;

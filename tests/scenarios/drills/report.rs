@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 use crate::drill::Drill as Load;
@@ -184,20 +184,19 @@ fn check_files(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn the_report_shows_a_failover_a_restore_test_and_a_drill() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("dr-report").repository().start()?;
+fn the_report_shows_a_failover_a_restore_test_and_a_drill(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["settings", "set", "--yes", "rto=10min", "rpo=10min"])?;
-    check_real_failover(&mut cluster).context("the real failover")?;
+    check_real_failover(cluster).context("the real failover")?;
 
     cluster.ctl(&["backup", "create"])?;
     // A new schedule runs its latest past occurrence at once.
     cluster.ctl(&["settings", "set", "--yes", "verify_schedule=daily 00:00"])?;
-    let test = wait_entry(&cluster, "restore_tests", |it| it["outcome"] == "passed")?;
+    let test = wait_entry(cluster, "restore_tests", |it| it["outcome"] == "passed")?;
     ensure!(test["rto"]["verdict"] == "met", "{test}");
 
-    check_drill(&cluster).context("the drill")?;
-    check_files(&cluster).context("the files")?;
-    cluster.finish()
+    check_drill(cluster).context("the drill")?;
+    check_files(cluster).context("the files")?;
+    Ok(())
 }
+step!(the_report_shows_a_failover_a_restore_test_and_a_drill);

@@ -7,7 +7,7 @@ use cluster_tests::debian::majors::share_postgres;
 use cluster_tests::debian::{Machine, Machines, PACKAGE};
 use cluster_tests::runbook::Example;
 use cluster_tests::status::Status;
-use cluster_tests::{Runbook, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{ClusterBuilder, Runbook, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 use super::readme;
@@ -69,6 +69,7 @@ fn install_postgres(machines: &Machines, hosts: &[Machine], major: u32) -> Resul
 fn create_the_cluster(page: &mut Tutorial, [db1, db2, db3]: &[Machine; 3]) -> Result<()> {
     readme::require_commands()?;
     let printed = page.run(db1, readme::INIT)?;
+    journeys_are_configured_alike(db1)?;
     let mut join = page.next(readme::JOIN)?;
     join.command = readme::join_command(&printed)?;
     run(db2, &join)?;
@@ -78,6 +79,23 @@ fn create_the_cluster(page: &mut Tutorial, [db1, db2, db3]: &[Machine; 3]) -> Re
     repeating_changes_nothing(db1, readme::INIT)?;
     repeating_changes_nothing(db2, &join.command)?;
     plain_text_serves_only_monitoring(db2)
+}
+
+/// The journeys write their files themselves. They may differ from `init`'s only in what belongs to a host.
+fn journeys_are_configured_alike(host: &Machine) -> Result<()> {
+    let parse = |path| anyhow::Ok(std::fs::read_to_string(path)?.parse::<toml::Table>()?);
+    let cluster = ClusterBuilder::standard("alike").make()?;
+    let ours = parse(cluster.members[0].config_file())?;
+    let installed = parse(host.root().join("etc/clusterd/clusterd.toml"))?;
+    for table in ["security", "postgres"] {
+        for (key, value) in installed[table].as_table().context(table)? {
+            if !key.ends_with("_file") && !key.ends_with("_dir") {
+                assert_eq!(ours[table].get(key), Some(value), "{table}.{key}");
+            }
+        }
+    }
+    assert_eq!(installed.get("preset"), None);
+    cluster.finish()
 }
 
 fn lose_the_primary(page: &mut Tutorial, db1: &Machine, db3: &Machine) -> Result<()> {

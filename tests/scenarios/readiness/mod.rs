@@ -7,7 +7,7 @@ mod new_primary;
 mod preset;
 mod state_volume;
 mod status;
-mod verdict;
+pub mod verdict;
 
 use std::process::Command;
 

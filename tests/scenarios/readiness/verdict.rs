@@ -113,9 +113,7 @@ fn latent_faults_are_reported_until_they_are_repaired() -> Result<()> {
     cluster.finish()
 }
 
-#[test]
-fn a_delayed_standby_is_healthy_and_blocks_nothing() -> Result<()> {
-    let cluster = ClusterBuilder::new("delay-expected").start()?;
+fn a_delayed_standby_is_healthy_and_blocks_nothing(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let late = (primary + 1) % 3;
     let name = &cluster.members[late].name;
@@ -148,12 +146,13 @@ fn a_delayed_standby_is_healthy_and_blocks_nothing() -> Result<()> {
     })?;
     cluster.ctl(&["restart", "--pending", "--yes"])?;
     wait_value("shared_buffers", "24MB")?;
-    wait_agreement(&cluster, true)?;
+    wait_agreement(cluster, true)?;
     ensure!(
         cluster.sql(
             late,
             "SELECT count(*) FROM pg_class WHERE relname = 'recent'"
         )? == ["0"]
     );
-    cluster.finish()
+    Ok(())
 }
+step!(a_delayed_standby_is_healthy_and_blocks_nothing);

@@ -4,9 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::clients::http;
 use cluster_tests::cluster::config::TOKEN;
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, orphans, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, orphans, wait_until};
 use serde_json::Value;
 
 const FLOOD: u64 = 200;
@@ -14,6 +13,7 @@ const FLOOD: u64 = 200;
 /// Waits until the records that `audit list` prints satisfy `is_expected`.
 fn wait_listed(
     cluster: &Cluster,
+    since_unix_ms: u64,
     flags: &[&str],
     is_expected: impl Fn(&[Value]) -> bool,
 ) -> Result<Vec<Value>> {
@@ -24,6 +24,8 @@ fn wait_listed(
         let records = entries.iter().map(|entry| entry["record"].clone());
         // `clusterctl` repeats a change on another member if the first knows no leader.
         let records = records.filter(|record| record["status"] != "gRPC Unavailable");
+        // The journey has configured the cluster and run other steps.
+        let records = records.filter(|record| record["at_unix_ms"].as_u64() >= Some(since_unix_ms));
         let records: Vec<Value> = records.collect();
         if is_expected(&records) {
             Ok(records)
@@ -56,15 +58,16 @@ fn verify_file(cluster: &Cluster, content: &str) -> Result<Option<i32>> {
     Ok(orphans::output(&mut command)?.status.code())
 }
 
-#[test]
-fn audit_log_survives_failover_and_refusals_and_detects_tampering() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("audit").repository().start()?;
+fn audit_log_survives_failover_and_refusals_and_detects_tampering(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let began = u64::try_from(jiff::Timestamp::now().as_millisecond())?;
     let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes", "--dry-run"])?;
     cluster.ctl(&["pause", "--yes", "--reason", "ticket 17"])?;
     cluster.ctl(&["resume", "--yes"])?;
     ensure!(cluster.ctl(&["resume", "--yes"]).is_err(), "not paused");
-    let changes = wait_listed(&cluster, &[], |records| records.len() == 3)?;
+    let changes = wait_listed(cluster, began, &[], |records| records.len() == 3)?;
     let pause = changes.iter().find(|it| it["operation"] == "Admin/Pause");
     let pause = pause.context("the pause is not listed")?;
     ensure!(
@@ -77,14 +80,11 @@ fn audit_log_survives_failover_and_refusals_and_detects_tampering() -> Result<()
     let failed = changes.iter().filter(|it| it["outcome"] == "failed");
     ensure!(failed.count() == 1, "{changes:?}");
 
-    let address = cluster.members[(old + 1) % 3].http();
     for _ in 0..FLOOD {
-        let address = address.clone();
-        let request = async move { http::request("POST", &address, "/reload", WAIT_TIMEOUT).await };
-        let reply = cluster.run(request)?;
+        let reply = cluster.request((old + 1) % 3, "POST", "/reload", "")?;
         ensure!(reply.status == 401, "{reply:?}");
     }
-    let refusals = wait_listed(&cluster, &["--refusals"], |records| {
+    let refusals = wait_listed(cluster, began, &["--refusals"], |records| {
         let counts = records.iter().filter_map(|record| record["count"].as_u64());
         counts.sum::<u64>() == FLOOD
     })?;
@@ -95,7 +95,7 @@ fn audit_log_survives_failover_and_refusals_and_detects_tampering() -> Result<()
     cluster.members[old].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes", "--reason", "after failover"])?;
-    let later = wait_listed(&cluster, &["--actor", "admin-token"], |records| {
+    let later = wait_listed(cluster, began, &["--actor", "admin-token"], |records| {
         records.len() == 4
     })?;
     ensure!(later[..3] == changes[..], "{later:?}");
@@ -106,11 +106,11 @@ fn audit_log_survives_failover_and_refusals_and_detects_tampering() -> Result<()
     cluster.ctl(&["audit", "export", file.to_str().context("a path")?])?;
     let export = fs::read_to_string(&file)?;
     ensure!(!export.contains(TOKEN), "the export has the token");
-    ensure!(verify_file(&cluster, &export)? == Some(0), "{export}");
+    ensure!(verify_file(cluster, &export)? == Some(0), "{export}");
     let (truncated, _) = export.trim_end().rsplit_once('\n').context("one line")?;
-    ensure!(verify_file(&cluster, truncated)? == Some(8));
+    ensure!(verify_file(cluster, truncated)? == Some(8));
     let edited = export.replace("ticket 17", "ticket 18");
-    ensure!(verify_file(&cluster, &edited)? == Some(8));
+    ensure!(verify_file(cluster, &edited)? == Some(8));
 
     let copy = wait_until("the log is in the repository", WAIT_TIMEOUT, || {
         let paths = objects(&cluster.repository());
@@ -124,6 +124,7 @@ fn audit_log_survives_failover_and_refusals_and_detects_tampering() -> Result<()
             Some(text) => Err(format!("no `{text}` in {paths:?}")),
         }
     })?;
-    ensure!(verify_file(&cluster, &copy)? == Some(0), "{copy}");
-    cluster.finish()
+    ensure!(verify_file(cluster, &copy)? == Some(0), "{copy}");
+    cluster.ctl(&["resume"]).map(drop)
 }
+step!(audit_log_survives_failover_and_refusals_and_detects_tampering);

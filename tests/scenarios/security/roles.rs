@@ -1,7 +1,15 @@
 //! Named tokens and roles on a real cluster that requires the viewer role.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
+
+const OPEN: &str = "[security]\n";
+const CLOSED: &str = "[security]\nrequire_viewer = true\n";
+
+fn set_require_viewer(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
+    (0..cluster.members.len()).try_for_each(|member| cluster.edit_config(member, old, new))?;
+    cluster.ctl(&["reload", "--yes"]).map(drop)
+}
 
 /// Runs `clusterctl` with this token, and returns its exit code and its output.
 fn run(cluster: &Cluster, token: &str, arguments: &[&str]) -> Result<(Option<i32>, String)> {
@@ -24,47 +32,43 @@ fn wait_exit(cluster: &Cluster, token: &str, arguments: &[&str], code: i32) -> R
     })
 }
 
-#[test]
-fn named_token_has_its_role_across_a_failover_until_it_is_revoked() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("roles").make()?;
-    for member in 0..cluster.members.len() {
-        cluster.edit_config(
-            member,
-            "[security]\n",
-            "[security]\nrequire_viewer = true\n",
-        )?;
-    }
-    cluster.start_all()?;
+fn named_token_has_its_role_across_a_failover_until_it_is_revoked(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    set_require_viewer(cluster, OPEN, CLOSED)?;
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     wait_until("a healthy cluster", WAIT_TIMEOUT, || {
         let healthy = cluster.ctl(&["wait", "--healthy"]);
         healthy.map_err(|error| error.to_string())
     })?;
     ensure!(cluster.get(old, "/cluster")?.status == 401);
-    wait_exit(&cluster, "", &["list"], 6)?;
+    wait_exit(cluster, "", &["list"], 6)?;
 
     let token = cluster.ctl(&["token", "create", "ci", "--role", "operator"])?;
     let token = token
         .split_whitespace()
         .find(|word| word.starts_with("matriarch_"));
     let token = token.context("no token was printed")?;
-    wait_exit(&cluster, token, &["pause", "--yes"], 0)?;
-    wait_exit(&cluster, token, &["resume", "--yes"], 0)?;
-    let history = wait_exit(&cluster, token, &["history"], 0)?;
+    wait_exit(cluster, token, &["pause", "--yes"], 0)?;
+    wait_exit(cluster, token, &["resume", "--yes"], 0)?;
+    let history = wait_exit(cluster, token, &["history"], 0)?;
     ensure!(history.contains("token:ci via "), "{history}");
     let escalate = ["token", "create", "mine", "--role", "admin"];
-    let refusal = wait_exit(&cluster, token, &escalate, 6)?;
+    let refusal = wait_exit(cluster, token, &escalate, 6)?;
     ensure!(refusal.contains("has the role operator"), "{refusal}");
 
     cluster.members[old].kill_host()?;
     cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
-    let identity = wait_exit(&cluster, token, &["access", "whoami"], 0)?;
+    let identity = wait_exit(cluster, token, &["access", "whoami"], 0)?;
     ensure!(identity.contains("token:ci (role: operator"), "{identity}");
     let listed = cluster.ctl(&["token", "list"])?;
     ensure!(listed.contains("operator") && !listed.contains(token));
 
     cluster.ctl(&["token", "revoke", "ci", "--yes"])?;
-    let refusal = wait_exit(&cluster, token, &["list"], 6)?;
+    let refusal = wait_exit(cluster, token, &["list"], 6)?;
     ensure!(refusal.contains("revoked"), "{refusal}");
-    cluster.finish()
+    cluster.members[old].start()?;
+    cluster.wait_healthy()?;
+    set_require_viewer(cluster, CLOSED, OPEN)
 }
+step!(named_token_has_its_role_across_a_failover_until_it_is_revoked);

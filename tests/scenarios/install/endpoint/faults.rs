@@ -13,7 +13,7 @@ use super::{Site, VIP, expect_errors};
 const IN_FLIGHT: usize = 2;
 
 /// Silences a primary that does not hold the address, so that only transactions in flight can fail.
-pub(super) fn silence_primary(site: &Site, paths: &[Applications]) -> Result<()> {
+pub(super) fn silence_primary(site: &Site, paths: &[Applications; 2]) -> Result<()> {
     if site.primary()?.name() == site.vip_holder()?.name() {
         site.ctl("switchover")?;
         site.wait_until_healthy()?;
@@ -24,7 +24,8 @@ pub(super) fn silence_primary(site: &Site, paths: &[Applications]) -> Result<()>
     paths
         .iter()
         .zip(&marks)
-        .try_for_each(|(path, mark)| expect_errors(path, mark, IN_FLIGHT, "a silent host"))
+        .try_for_each(|(path, mark)| expect_errors(path, mark, IN_FLIGHT, "a silent host"))?;
+    primary.reconnect_and_power_on()
 }
 
 fn wait_for_problem(observer: &Machine, code: &str) -> Result<()> {

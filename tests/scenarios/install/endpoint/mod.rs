@@ -69,6 +69,8 @@ impl Site {
             &format!("endpoint enable --vip {VIP} --name {DNS_NAME}"),
         )?;
         admin::join(&site.members[2], "db3", first)?;
+        first.sh("install -d -o postgres -g postgres /srv/shared/backups")?;
+        ctl(first, "backup enable /srv/shared/backups")?;
         site.password = first
             .sh("cat /etc/clusterd/app-password")?
             .trim()
@@ -88,10 +90,14 @@ impl Site {
 
     fn wait_until_healthy(&self) -> Result<()> {
         self.ctl("wait --healthy --timeout 2min")?;
+        let check = || {
+            self.ctl("endpoint status")?;
+            let status = Status::parse(&self.ctl("status -o json")?)?;
+            ensure!(status.is_healthy(), "{status}");
+            Ok(())
+        };
         wait_until("the endpoint works", WAIT_TIMEOUT, || {
-            self.ctl("endpoint status")
-                .map(drop)
-                .map_err(|error| format!("{error:#}"))
+            check().map_err(|error| format!("{error:#}"))
         })
     }
 
@@ -181,16 +187,27 @@ fn expect_errors(
     Ok(())
 }
 
-/// Starts a site once, because that takes longer than the checks.
+type Step = fn(&Site, &[Applications; 2]) -> Result<()>;
+
+/// The endpoint's journey, which needs installed hosts.
 #[test]
 fn applications_see_no_error_in_planned_work_and_recover_from_a_silent_host() -> Result<()> {
     let site = Site::with_endpoint()?;
     access::check_logins(&site)?;
     access::check_unused_databases(&site)?;
+    site.wait_until_healthy()?;
     let paths = [site.through_vip()?, site.through_own_pooler()?];
-    planned::switch_over(&site, &paths)?;
-    planned::stop_vip_holder(&site, &paths)?;
-    faults::silence_primary(&site, &paths)?;
+    let steps: [(&str, Step); 3] = [
+        ("switch_over", planned::switch_over),
+        ("stop_vip_holder", planned::stop_vip_holder),
+        ("silence_primary", faults::silence_primary),
+    ];
+    for (name, step) in steps {
+        step(&site, &paths)
+            .and_then(|()| site.wait_until_healthy())
+            .and_then(|()| paths.iter().try_for_each(Applications::require_rows))
+            .with_context(|| format!("step {name}"))?;
+    }
     paths.iter().try_for_each(Applications::finish)?;
     site.machines.finish()
 }

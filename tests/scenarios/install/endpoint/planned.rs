@@ -40,7 +40,7 @@ fn with_open_transaction<T>(
 }
 
 /// A switchover waits for an open transaction, and other clients commit meanwhile.
-pub(super) fn switch_over(site: &Site, paths: &[Applications]) -> Result<()> {
+pub(super) fn switch_over(site: &Site, paths: &[Applications; 2]) -> Result<()> {
     let old = site.primary()?;
     unnoticed(paths, "a switchover behind a long transaction", || {
         let (_, transaction) = with_open_transaction(site, |commit| {
