@@ -10,6 +10,7 @@ use crate::cluster::host::Host;
 use crate::cluster::member::signal;
 
 const STOPPED_FOR: Duration = Duration::from_millis(250);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(10);
 const RUNNING_FOR: Duration = Duration::from_millis(2);
 
 /// Work that is recognized by the command line of its process.
@@ -66,13 +67,24 @@ impl Slowdown {
     pub fn start(host: &Host, work: Work) -> Self {
         let (host, (alive, ended)) = (host.clone(), channel());
         let thread = std::thread::spawn(move || {
+            // On a busy machine, this thread would otherwise wake long after `RUNNING_FOR`.
+            let mut raise = std::process::Command::new("chrt");
+            raise.args(["--fifo", "--pid", "1", &nix::unistd::gettid().to_string()]);
+            if let Err(error) = Host::run(raise) {
+                eprintln!("the slowdown may be weaker than intended: {error:#}");
+            }
             let mut waited = Err(RecvTimeoutError::Timeout);
             while waited == Err(RecvTimeoutError::Timeout) {
                 let pids = work.processes(&host);
                 // A process may have exited meanwhile.
                 let send = |kind| pids.iter().for_each(|pid| drop(signal(*pid, kind)));
                 send(Signal::SIGSTOP);
-                waited = ended.recv_timeout(STOPPED_FOR);
+                // An optimized process could finish within one pause, so look for it more often.
+                waited = ended.recv_timeout(if pids.is_empty() {
+                    SEARCH_INTERVAL
+                } else {
+                    STOPPED_FOR
+                });
                 send(Signal::SIGCONT);
                 std::thread::sleep(RUNNING_FOR);
             }
