@@ -107,25 +107,25 @@ impl Journey {
                 member.start()?;
             }
         }
-        self.cluster.wait_replicating(WAIT_TIMEOUT)?;
         self.cluster.wait_healthy().context("after the step")?;
         self.reset().context("undo the step's changes")?;
         self.stop_application(application)?;
-        self.cluster.require_no_errors()?;
         // A later step must not find this one's messages.
         self.cluster.rotate_logs(step.name)
     }
 
-    fn reset(&self) -> Result<()> {
+    fn reset(&mut self) -> Result<()> {
         let cluster = &self.cluster;
         if cluster.ctl(&SHOW_SETTINGS)? != self.settings {
             let file = cluster.folder.join("initial-settings.yaml");
             std::fs::write(&file, &self.settings)?;
             cluster.ctl(&["settings", "apply", &file.to_string_lossy(), "--yes"])?;
             cluster.ctl(&["restart", "--pending", "--yes"])?;
-            cluster.wait_healthy()?;
+            // The revision has changed.
+            self.settings = cluster.ctl(&SHOW_SETTINGS)?;
         }
         let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+        cluster.wait_healthy()?;
         cluster.sql(primary, "DROP SCHEMA public CASCADE; CREATE SCHEMA public")?;
         Ok(())
     }

@@ -316,7 +316,7 @@ fn segment_left_by_an_interrupted_promotion_is_not_archived() -> Result<()> {
         listed.contains(&current[8..]) && !listed.contains(&orphan),
         "{listed}"
     );
-    fixture.cluster.finish()
+    fixture.cluster.finish_with(&["no-backup"])
 }
 
 /// A successor must be able to archive a backlog larger than `wal_keep_size`.
@@ -352,7 +352,7 @@ fn standby_retains_wal_until_the_primary_has_archived_it() -> Result<()> {
             .then_some(())
             .ok_or_else(|| format!("{} exists", first.display()))
     })?;
-    fixture.cluster.finish()
+    fixture.cluster.finish_with(&["no-backup"])
 }
 
 /// The repository is unavailable when a daemon starts. The cluster keeps running and archives once
@@ -592,7 +592,7 @@ fn a_server_without_an_epoch_archives_nothing() -> Result<()> {
         output.contains("not granted an epoch"),
         "archived without an epoch: {output}"
     );
-    cluster.finish()
+    cluster.finish_with(&["no-backup"])
 }
 
 /// A standby is rebuilt from the newest backup and the archive, then streams from where they end. A

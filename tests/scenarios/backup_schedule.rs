@@ -167,5 +167,5 @@ fn scheduled_backup_survives_leader_loss_and_runs_once() -> Result<()> {
     ensure!(message.contains("stopped during the run"), "{message}");
     ensure!(failed["backups"]["newest_stored"] == *run, "{failed}");
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    cluster.finish()
+    cluster.finish_with(&["backup-failed"])
 }

@@ -99,5 +99,5 @@ fn a_damaged_backup_is_never_relied_on_and_a_full_repository_is_pruned() -> Resu
     create(&cluster, 0, &["--full"], &[])?;
     cluster.wait_archived()?;
     prune_full_copies(&cluster, &damaged)?;
-    cluster.finish()
+    cluster.finish_with(&["verification-failed"])
 }

@@ -99,7 +99,7 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
         }
     })?;
     cluster.expect_error("secret");
-    cluster.finish()
+    cluster.finish_with(&["quorum"])
 }
 
 #[test]
@@ -276,14 +276,14 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
     );
     let ready = cluster.get(2, "/readiness")?.status;
     ensure!(ready != 200, "the rejected member reports ready: {ready}");
-    cluster.finish()
+    cluster.finish_with(&["daemon"])
 }
 
 /// A data directory of another major version, both before the first start and replacing a member's
 /// own.
 #[test]
 fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("other-major").make()?;
+    let mut cluster = ClusterBuilder::new("other-major").major(15).make()?;
     let foreign = cluster_tests::programs::postgres_bin(Some(16))?;
     let initdb = |cluster: &Cluster| {
         let member = &cluster.members[1];
@@ -340,5 +340,5 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
         "the directory changed"
     );
     cluster.wait_streaming(1, WAIT_TIMEOUT)?;
-    cluster.finish()
+    cluster.finish_with(&["postgres", "rejoin"])
 }

@@ -106,5 +106,5 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
         refused.expect_err("the target has the old collation version")
     );
     ensure!(refused.contains(" has 9.8"), "{refused}");
-    cluster.finish()
+    cluster.finish_with(&["failover", "host-differences", "promotable"])
 }

@@ -128,7 +128,7 @@ fn a_standby_and_then_the_primary_are_repaired_under_load() -> Result<()> {
         "{audit:#?}"
     );
     drill.end_complete(&cluster)?;
-    cluster.finish()
+    cluster.finish_with(&["slot-unusable"])
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn lost_blocks_are_found_and_backups_avoid_or_mark_them() -> Result<()> {
     ensure!(messages.contains("relation public.cold"), "{messages}");
     cluster.ctl(&["snapshot", "create", "--plain"])?;
     wait_text("completed", || cluster.ctl(&["snapshot", "list"]))?;
-    cluster.finish()
+    cluster.finish_with(&["data-integrity"])
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn backup_setting_is_applied_only_after_a_failover() -> Result<()> {
     cluster.members[drill.primary].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     drill.end(&cluster)?;
-    cluster.finish()
+    cluster.finish_with(&["no-backup"])
 }
 
 #[test]

@@ -232,7 +232,7 @@ fn callbacks_run_on_role_changes_and_a_hung_one_blocks_nothing() -> Result<()> {
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let missing = cluster.missing(new, &history)?;
     ensure!(missing.is_empty(), "rows are lost: {missing:?}");
-    cluster.finish()
+    cluster.finish_with(&["callback-failed"])
 }
 
 /// Fails while a file named after the member exists.
@@ -277,7 +277,7 @@ fn member_rejected_by_pre_promote_hook_is_skipped() -> Result<()> {
     ensure!(cluster.wait_other_primary(right, WAIT_TIMEOUT)? == left);
     cluster.members[right].start()?;
     drill.end_complete(&cluster)?;
-    cluster.finish()
+    cluster.finish_with(&["callback-failed"])
 }
 
 /// `before_stop` takes longer than `probe_limit`. No write probe runs meanwhile, which must not

@@ -110,7 +110,7 @@ fn primary_keeps_serving_when_every_volume_is_full() -> Result<()> {
     eventually("a primary on which to drop the table", || {
         cluster.sql(cluster.wait_primary(FAILOVER)?, "DROP TABLE IF EXISTS t")
     })?;
-    cluster.finish()
+    cluster.finish_with(&["data-volume", "failover"])
 }
 
 /// libpq would give up at `could not write init file` instead of trying the next host.

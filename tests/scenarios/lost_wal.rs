@@ -145,5 +145,5 @@ fn standby_fetches_removed_wal_from_the_archive() -> Result<()> {
         "a different member was promoted"
     );
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    cluster.finish()
+    cluster.finish_with(&["no-backup"])
 }

@@ -29,10 +29,10 @@ fn postgres_18_fails_over_rewinds_and_switches_over() -> Result<()> {
     lifecycle_on(18)
 }
 
-/// For a major that xtask does not fetch (13), with binaries in `target/postgres/N/bin`. If
+/// For a major that xtask does not fetch (13), with binaries in the cache's `postgres-N/bin`. If
 /// `pg_rewind` is of another major, the old primary is cloned.
 #[test]
-#[ignore = "MATRIARCH_MAJOR names a major with binaries in target/postgres/N/bin"]
+#[ignore = "MATRIARCH_MAJOR names a major with binaries in the cache's postgres-N/bin"]
 fn externally_installed_major_fails_over_and_switches_over() -> Result<()> {
     lifecycle(std::env::var("MATRIARCH_MAJOR")?.parse()?, false)
 }

@@ -42,11 +42,15 @@ fn refused(cluster: &Cluster, words: &[&str]) -> Result<String> {
 }
 
 fn parameters_follow_the_settings_and_bad_ones_change_nothing(cluster: &mut Cluster) -> Result<()> {
-    let versions = || -> Result<usize> {
+    let revisions = || -> Result<Vec<u64>> {
         let history = cluster.ctl(&["settings", "history", "-o", "json"])?;
-        Ok(serde_json::from_str::<Vec<Value>>(&history)?.len())
+        let history: Vec<Value> = serde_json::from_str(&history)?;
+        Ok(history
+            .iter()
+            .filter_map(|it| it["revision"].as_u64())
+            .collect())
     };
-    let earlier = versions()?;
+    let earlier = revisions()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;
     let name = cluster.members[standby].name.clone();
@@ -121,8 +125,9 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing(cluster: &mut Clus
     wait_shown(cluster, primary, "checkpoint_timeout", "5min")?;
     wait_shown(cluster, primary, "max_standby_streaming_delay", "7s")?;
     // Roll back all changes at once.
-    assert_eq!(versions()?, earlier + 3);
-    cluster.ctl(&["settings", "rollback", &(earlier - 1).to_string()])?;
+    assert_eq!(revisions()?.len(), earlier.len() + 3);
+    let initial = earlier.into_iter().max().unwrap_or_default();
+    cluster.ctl(&["settings", "rollback", &initial.to_string()])?;
     wait_shown(cluster, standby, "work_mem", "4MB")?;
     wait_shown(cluster, primary, "checkpoint_timeout", "5min")?;
     // A value is validated even if every member overrides it, because it may apply later.

@@ -320,7 +320,7 @@ fn schedule_prunes_verifies_and_reports_a_damaged_backup() -> Result<()> {
         }
     }
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    cluster.finish()
+    cluster.finish_with(&["objective-breached", "verification-failed"])
 }
 
 #[test]

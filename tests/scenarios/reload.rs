@@ -406,5 +406,6 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     new.sign(&cluster)?;
     signal(cluster.members[standby].daemon_pid()?, Signal::SIGHUP)?;
     ctl(&cluster, &["wait", "--streaming", "--timeout", "60s"])?;
+    cluster.trust(trusted)?;
     cluster.finish()
 }

@@ -258,7 +258,7 @@ fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
     let clusters: Value = serde_json::from_str(&old.ctl(&["status", "-o", "json"])?)?;
     writing.stop.store(true, Ordering::SeqCst);
     let repository = old.repository();
-    old.finish()?;
+    old.finish_with(&["no-backup"])?;
 
     // Three empty hosts.
     let more = format!(
@@ -390,7 +390,7 @@ fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
         }
     })?;
     ensure!(!repository.exists(), "something was archived there");
-    new.finish()
+    new.finish_with(&["archive-failing", "no-backup", "repository"])
 }
 
 /// Stops the snapshot's pg_basebackup once it runs.

@@ -206,8 +206,11 @@ fn clusters_swap_roles_and_reclone_only_after_divergence() -> Result<()> {
     two.ctl(&["settings", "set", &setting, "--yes"])?;
     wait_standby_leader(&two, &all)?;
     wait_rows(&two, &all, "5")?;
-    two.finish()?;
-    one.finish()
+    let sites = cluster_tests::Sites {
+        first: one,
+        second: two,
+    };
+    sites.finish_with(&["site-diverged-copy"])
 }
 
 #[test]

@@ -369,5 +369,5 @@ fn incremental_backups_rebuild_members_and_clusters_with_tablespaces() -> Result
     fixture.wait_for(&["fast", "late"], "1501")?;
     ensure!(fixture.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
     ensure!(fixture.left().is_empty(), "{:?}", fixture.left());
-    fixture.cluster.finish()
+    fixture.cluster.finish_with(&["no-backup"])
 }

@@ -375,7 +375,7 @@ fn unmanage_restores_old_server_with_new_writes() -> Result<()> {
         let found = cluster.sql(0, sql)?;
         ensure!(found == [wanted], "{sql}: {found:?}");
     }
-    cluster.finish()
+    cluster.finish_with(&["primary"])
 }
 
 #[test]
@@ -406,7 +406,7 @@ fn unmanage_refuses_on_the_adopted_host_after_a_failover() -> Result<()> {
         cluster.members[0].config_file().exists(),
         "the member was retired"
     );
-    cluster.finish()
+    cluster.finish_with(&["postgres"])
 }
 
 #[test]

@@ -222,7 +222,7 @@ fn unmanage_restores_the_old_standby() -> Result<()> {
     streams(&cluster, 1)?;
     ensure!(cluster.sql(1, "SHOW primary_conninfo")? == wanted);
     ensure!(cluster.sql(1, "SHOW cluster_name")? == [""]);
-    cluster.finish()
+    cluster.finish_with(&["primary"])
 }
 
 #[test]

@@ -34,6 +34,7 @@ const COMMANDS: &str = "list, topology, overview, status, explain, explain STAND
 const VOLATILE: &[&str] = &[
     "not_granted[]",
     "notes[]",
+    "metric clusterd_problem",
     "summary.problems[]",
     "summary.warnings[]",
     "doctor: exit status",
@@ -198,5 +199,6 @@ fn released_routes_keys_columns_exit_codes_and_metrics_remain() -> Result<()> {
     wait_until("every released name", WAIT_TIMEOUT, || {
         survey.compare().map_err(|error| format!("{error:#}"))
     })?;
-    cluster.finish()
+    // With `rpo`, a new primary is DEGRADED until its archiving has been measured.
+    cluster.finish_with(&["objective-not-measured"])
 }

@@ -44,13 +44,16 @@ impl Cluster {
         Ok(())
     }
 
-    /// Moves the daemons' logs to `NAME.log`, and forgets the errors that were expected in them.
+    /// Moves the daemons' logs to `NAME.log`, checks them, and forgets the errors that were expected.
     pub(crate) fn rotate_logs(&mut self, name: &str) -> Result<()> {
+        let expected = std::mem::take(&mut self.expected_errors);
         for member in &self.members {
-            fs::copy(member.log(), member.folder.join(format!("{name}.log")))?;
+            let log = fs::read(member.log())?;
             fs::write(member.log(), "")?;
+            fs::write(member.folder.join(format!("{name}.log")), &log)?;
+            let errors = logs::unexpected_errors(&String::from_utf8_lossy(&log), &expected);
+            ensure!(errors.is_empty(), "ERROR on {}: {errors:#?}", member.name);
         }
-        self.expected_errors.clear();
         Ok(())
     }
 

@@ -96,7 +96,8 @@ fn fail_over_blocked(name: &str, reader: &str, writer: &str, is_full: bool) -> R
             session.run(&cluster, "SELECT 'an idle session is kept'")?;
         }
     }
-    cluster.finish()
+    // The readers still block the other standby.
+    cluster.finish_with(&["postgres", "sql-access"])
 }
 
 #[test]

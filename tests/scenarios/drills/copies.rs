@@ -166,7 +166,7 @@ fn site_drill_promotes_a_copy_while_the_site_follows_and_cleans_up_after_crashes
     for name in first.archived().into_iter().chain(second.archived()) {
         ensure!(name[..8] <= current[..], "{name} was archived");
     }
-    sites.finish()
+    sites.finish_with(&["drill-failed", "no-backup"])
 }
 
 /// Waits until the primary reports how much of its WAL is archived.
@@ -234,5 +234,5 @@ fn drills_work_on_an_adopted_database_with_tls_and_a_tablespace() -> Result<()> 
     fail(&cluster, "site", "not enough disk space").context("a site drill on a full disk")?;
     fs::remove_file(ballast)?;
     wait_failures(&cluster, 2)?;
-    cluster.finish()
+    cluster.finish_with(&["active-site-lost", "drill-failed", "site-lag-unknown"])
 }

@@ -154,7 +154,7 @@ fn a_drill_is_refused_or_ended_when_the_cluster_is_in_trouble() -> Result<()> {
     cluster.ctl(&["settings", "set", "--yes", "mode=async"])?;
     wait_refusal(&cluster, "--accept-data-loss")?;
     start(&cluster, &["--dry-run", "--accept-data-loss"]).context("accept data loss")?;
-    cluster.finish()
+    cluster.finish_with(&["drill-failed"])
 }
 
 #[test]

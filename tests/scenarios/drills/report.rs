@@ -190,13 +190,17 @@ fn the_report_shows_a_failover_a_restore_test_and_a_drill(cluster: &mut Cluster)
     check_real_failover(cluster).context("the real failover")?;
 
     cluster.ctl(&["backup", "create"])?;
-    // A new schedule runs its latest past occurrence at once.
-    cluster.ctl(&["settings", "set", "--yes", "verify_schedule=daily 00:00"])?;
-    let test = wait_entry(cluster, "restore_tests", |it| it["outcome"] == "passed")?;
+    let began = now_unix_ms()?;
+    cluster.ctl(&["settings", "set", "--yes", "verify_schedule=* * * * *"])?;
+    let test = wait_entry(cluster, "restore_tests", |it| {
+        it["outcome"] == "passed" && it["at_unix_ms"].as_u64() > Some(began)
+    })?;
+    cluster.ctl(&["settings", "set", "--yes", "verify_schedule=off"])?;
     ensure!(test["rto"]["verdict"] == "met", "{test}");
 
     check_drill(cluster).context("the drill")?;
     check_files(cluster).context("the files")?;
-    Ok(())
+    // With this objective, a new primary is DEGRADED until it has archived a segment.
+    cluster.ctl(&["settings", "set", "--yes", "rpo="]).map(drop)
 }
 step!(the_report_shows_a_failover_a_restore_test_and_a_drill);

@@ -341,7 +341,7 @@ fn paused_primary_without_a_tablespace_serves_but_is_no_source() -> Result<()> {
     hosts.mount(primary, "space")?;
     wait_status(cluster, "mount it", false)?;
     hosts.wait_rows("1000")?;
-    hosts.cluster.finish()
+    hosts.cluster.finish_with(&["no-backup"])
 }
 
 #[test]

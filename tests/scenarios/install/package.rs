@@ -61,7 +61,7 @@ fn install_upgrade_and_purge(machines: Machines) -> Result<()> {
     query(&db1, "CREATE TABLE kept AS SELECT 42 AS answer")?;
 
     let session = open_session(&db1)?;
-    build_newer_package(machines)?;
+    build_newer_package(&machines)?;
     for machine in [&witness, &db2, &db1] {
         upgrade(machine, &format!("{INSTALL} {NEWER_PACKAGE}"))?;
     }

@@ -61,5 +61,7 @@ fn survives_failover_and_power_loss(major: u32) -> Result<()> {
     let history = writers.stop();
     require_no_overlap(&history)?;
     cluster.require_complete(&history)?;
-    cluster.finish()
+    // A rewound standby gets the logical slot only at its next restart, or from version 17 on when
+    // the consumer, which has stopped, advances.
+    cluster.finish_with(&["slot-unusable"])
 }

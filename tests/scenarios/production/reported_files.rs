@@ -83,7 +83,7 @@ fn primary_that_loses_its_data_files_is_replaced() -> Result<()> {
     let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
     wait_value(&cluster, new, "TABLE kept", "1")?;
     wait_status(&cluster, "PG_VERSION")?;
-    cluster.finish()
+    cluster.finish_with(&["postgres", "rejoin"])
 }
 
 /// patroni/patroni#2131.

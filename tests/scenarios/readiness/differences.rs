@@ -91,7 +91,7 @@ fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
         "warning",
         "callbacks.on_start is missing",
     )?;
-    cluster.finish()
+    cluster.finish_with(&["host-differences"])
 }
 
 #[test]
@@ -113,5 +113,5 @@ fn the_better_candidate_gets_the_commits_that_only_a_limited_standby_has() -> Re
     let new = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
     ensure!(new == better, "{}", cluster.status()?);
     ensure!(cluster.sql(new, "SELECT i FROM late")? == ["42"]);
-    cluster.finish()
+    cluster.finish_with(&["host-differences"])
 }

@@ -99,5 +99,6 @@ fn local_commands_work_with_client_certificates_an_allowlist_and_a_config_direct
         ensure!(output.contains("PostgreSQL is stopped"), "{output}");
         Ok(())
     })?;
-    cluster.finish()
+    // The only member has left.
+    cluster.remove()
 }

@@ -153,7 +153,7 @@ fn a_member_without_quorum_is_skipped_or_marked_stale() -> Result<()> {
             Ok(())
         })?;
     }
-    cluster.finish()
+    cluster.finish_with(&["daemon"])
 }
 
 #[test]

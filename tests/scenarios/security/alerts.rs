@@ -134,7 +134,7 @@ fn an_unreliable_endpoint_receives_every_event_in_order() -> Result<()> {
         let dropped = metric(&cluster, member, "clusterd_webhook_dropped_total");
         ensure!(dropped == Some(0.0), "{dropped:?} events were dropped");
     }
-    cluster.finish()
+    cluster.finish_with(&["host-differences"])
 }
 
 fn ctl_json(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
@@ -264,5 +264,5 @@ fn every_reader_gives_the_same_account_of_a_lost_primary() -> Result<()> {
     cluster.members[primary].start()?;
     wait_agreement(&cluster, 2)?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    cluster.finish()
+    cluster.finish_with(&["objective-breached"])
 }

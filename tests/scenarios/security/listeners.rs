@@ -93,7 +93,7 @@ fn issue_certificates(cluster: &Cluster, folder: &Path) -> Result<()> {
 
 #[test]
 fn external_tls_is_enabled_in_stages_without_a_failover() -> Result<()> {
-    let cluster = ClusterBuilder::new("staged-tls").start()?;
+    let mut cluster = ClusterBuilder::new("staged-tls").start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let folder = cluster.folder.join("tls");
     issue_certificates(&cluster, &folder)?;
@@ -147,5 +147,6 @@ fn external_tls_is_enabled_in_stages_without_a_failover() -> Result<()> {
     let history = writers.stop();
     ensure!(!history.rows.is_empty(), "nothing was written");
     ensure!(history.changes_of_primary() == 0, "there was a failover");
+    cluster.trust(folder.join("ca.crt"))?;
     cluster.finish()
 }

@@ -1,7 +1,7 @@
 //! Named tokens and roles on a real cluster that requires the viewer role.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 const OPEN: &str = "[security]\n";
 const CLOSED: &str = "[security]\nrequire_viewer = true\n";
@@ -72,3 +72,13 @@ fn named_token_has_its_role_across_a_failover_until_it_is_revoked(
     set_require_viewer(cluster, CLOSED, OPEN)
 }
 step!(named_token_has_its_role_across_a_failover_until_it_is_revoked);
+
+#[test]
+fn a_cluster_forms_although_it_requires_the_viewer_role() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("viewer").members(2, 1).make()?;
+    (0..3).try_for_each(|member| cluster.edit_config(member, OPEN, CLOSED))?;
+    cluster.start_all()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
+    ensure!(cluster.get(primary, "/cluster")?.status == 401);
+    cluster.finish()
+}

@@ -115,5 +115,9 @@ fn adopted_database_with_tls_switches_sites_and_survives_a_disaster() -> Result<
     for expected in ["kept a copy of the data", "rewound the data directory"] {
         ensure!(log.contains(expected), "the log lacks `{expected}`");
     }
-    sites.finish()
+    sites.finish_with(&[
+        "site-diverged-copy",
+        "site-settings-incompatible",
+        "site-unprotected",
+    ])
 }

@@ -137,7 +137,7 @@ fn a_switch_there_and_back_keeps_the_login_and_the_backups_and_reports_the_slot(
         wait_rated(site, 2)?;
         site.ctl(&["wait", "--healthy", "--timeout", "60s"])?;
     }
-    sites.finish()
+    sites.finish_with(&["objective-not-measured"])
 }
 
 #[test]

@@ -111,5 +111,5 @@ fn a_pair_follows_new_members_and_reports_differences_and_faults() -> Result<()>
             warned.map_err(|error| format!("{error:#}"))
         })?;
     }
-    sites.finish()
+    sites.finish_with(&["active-site-lost", "site-lag-unknown", "site-unreachable"])
 }

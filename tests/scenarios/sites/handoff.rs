@@ -219,7 +219,7 @@ fn every_commit_up_to_the_reported_time_survives_the_seven_steps() -> Result<()>
     for shown in [shown, second.status()?] {
         ensure!(!shown.contains("unprotected"), "{shown}");
     }
-    sites.finish()
+    sites.finish_with(&["site-unreachable"])
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn the_loss_of_a_participant_restarts_the_handoff() -> Result<()> {
         shown["is_unprotected"] == true && shown["next_command"] == "clusterctl handoff protect",
         "{shown}"
     );
-    sites.finish()
+    sites.finish_with(&["site-unprotected"])
 }
 
 #[test]
@@ -341,5 +341,5 @@ fn a_warm_site_replays_the_archive_before_its_promotion() -> Result<()> {
     second.wait_primary(WAIT_TIMEOUT).context("the promotion")?;
     let rows = second.sql(0, "SELECT count(*) FROM t")?;
     ensure!(rows == ["4"], "{rows:?}");
-    sites.finish()
+    sites.finish_with(&["site-unprotected"])
 }

@@ -194,5 +194,5 @@ fn a_killed_daemon_restarts_the_handoff_before_the_promotion_and_one_step_after_
     for member in [CHOSEN, OTHER] {
         wait_rows(second, member, "t", 2)?;
     }
-    sites.finish()
+    sites.finish_with(&["site-unreachable"])
 }

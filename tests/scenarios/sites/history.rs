@@ -101,7 +101,7 @@ fn a_drill_does_not_spoil_the_archive_of_a_later_promotion() -> Result<()> {
     let rows = copy.sql(ROWS)?;
     ensure!(rows == ["1,2,3"], "the restored copy has {rows:?}");
     copy.remove()?;
-    sites.finish()
+    sites.finish_with(&["site-diverged-copy"])
 }
 
 #[test]

@@ -166,5 +166,5 @@ fn pairing_again_repairs_changed_keys_and_a_lost_member_is_skipped() -> Result<(
     wait_site(&sites.first, "no report without a quorum", |status| {
         status["other"]["contact"] == "unreachable"
     })?;
-    sites.finish()
+    sites.finish_with(&["site-unreachable"])
 }

@@ -133,5 +133,5 @@ fn different_database_at_the_source_changes_nothing() -> Result<()> {
     );
     let kept = kept_directories(member)?;
     ensure!(kept.is_empty(), "something was copied: {kept:?}");
-    sites.finish()
+    sites.finish_with(&["active-site-lost", "rejoin", "site-lag-unknown"])
 }

@@ -80,7 +80,7 @@ fn the_rows_that_only_the_paired_site_has_are_never_discarded_silently() -> Resu
         let is_kept = status["diverged_copies"][0].is_object();
         is_kept.then_some(()).ok_or(status.to_string())
     })?;
-    sites.finish()
+    sites.finish_with(&["site-diverged-copy"])
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_promotion_does_not_overlook_a_survivor_without_a_quorum() -> Result<()> {
         objection,
     )?;
     passive.ctl(&["promote-cluster", "--accept-wal-loss", "--dry-run"])?;
-    sites.finish()
+    sites.finish_with(&["active-site-lost", "site-lag-unknown", "site-unreachable"])
 }
 
 #[test]
@@ -160,5 +160,5 @@ fn a_handoff_replays_streamed_wal_on_a_later_timeline() -> Result<()> {
     second.ctl(&["handoff", "database", "--yes", "--timeout", "90s"])?;
     let rows = second.sql(0, COUNT)?;
     ensure!(rows == ["3"], "{rows:?}");
-    sites.finish()
+    sites.finish_with(&["site-unprotected"])
 }

@@ -82,5 +82,5 @@ fn the_passive_site_follows_an_undo_a_handoff_and_a_confirmation() -> Result<()>
     second.ctl(&["site", "switchover", "--yes"])?;
     first.sql(0, "INSERT INTO t VALUES (5)")?;
     wait_rows(second, 0, "1,2,3,4,5").context("follow after a switchover")?;
-    sites.finish()
+    sites.finish_with(&["site-diverged-copy"])
 }

@@ -72,5 +72,9 @@ fn a_warm_site_is_healthy_while_it_replays_recent_commits() -> Result<()> {
     let source = format!("standby_cluster={} slot=second", Sites::address(first));
     second.ctl(&["settings", "set", "--yes", &source])?;
     wait_status(second, "The lag of the passive site is unknown")?;
-    sites.finish()
+    sites.finish_with(&[
+        "active-site-lost",
+        "objective-not-measured",
+        "site-lag-unknown",
+    ])
 }

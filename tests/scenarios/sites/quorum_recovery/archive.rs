@@ -233,5 +233,5 @@ fn a_diverged_survivor_leaves_pgbackrest_wal_behind_only_with_consent() -> Resul
     require_recovered(&cluster, &loss, "101")?;
     let arguments = cluster.repository_arguments();
     require_fenced_prune(&cluster, &mut loss.book, &[&arguments[2], &arguments[3]])?;
-    cluster.finish()
+    cluster.finish_with(&["no-backup"])
 }
