@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 3 * * 0"
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
@@ -27,6 +27,11 @@ jobs:
   clusters:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        # Every night, four machines share all tests.
+        slice: ${{ fromJSON(github.event_name == 'schedule' && '[1, 2, 3, 4]' || '[0]') }}
     # The tests use Debian's packages, and create namespaces, cgroups and loop devices.
     container:
       image: rust:1.95-bookworm
@@ -42,14 +47,14 @@ jobs:
         with:
           tool: cargo-nextest
       - uses: Swatinem/rust-cache@v2
-        with:
-          # Its clean-up would damage the software that xtask installs under target.
-          cache-targets: false
-      - run: bash .ci/run ${{ github.event_name == 'schedule' && '--all' || '' }}
+      - run: bash .ci/run
+        if: matrix.slice == 0
+      - run: cargo xtask test --all --slice ${{ matrix.slice }}/4
+        if: matrix.slice != 0
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: test-logs
+          name: test-logs-${{ matrix.slice }}
           path: |
             target/test-logs
             target/nextest/*/junit.xml

@@ -24,25 +24,25 @@ pub fn binary_path(name: &str) -> Result<PathBuf> {
 
 /// The path of the S3 mock server.
 pub fn object_store() -> Result<PathBuf> {
-    let program = target_folder().join("object-store/bin/moto_server");
+    let program = cache().join("object-store/bin/moto_server");
     existing(program).context("no object store (cargo xtask setup fetches it)")
 }
 
 /// The S3 server of the backup benchmark.
 pub fn seaweedfs() -> Result<PathBuf> {
-    let program = target_folder().join("seaweedfs/bin/weed");
+    let program = cache().join("seaweedfs/bin/weed");
     existing(program).context("SeaweedFS is not installed (`cargo xtask bench backup` fetches it)")
 }
 
 /// The Nagios plugin for Patroni.
 pub fn check_patroni() -> Result<PathBuf> {
-    let program = target_folder().join("check-patroni/bin/check_patroni");
+    let program = cache().join("check-patroni/bin/check_patroni");
     existing(program).context("check_patroni is not installed (run `cargo xtask setup`)")
 }
 
 /// A Python interpreter with Grafana's SDK installed.
 pub fn grafana_python() -> Result<PathBuf> {
-    let program = target_folder().join("grafana/bin/python");
+    let program = cache().join("grafana/bin/python");
     existing(program).context("the Grafana SDK is not installed (run `cargo xtask setup`)")
 }
 
@@ -69,10 +69,7 @@ pub fn postgres_bin(major: Option<u32>) -> Result<PathBuf> {
         {
             distribution.join(major.to_string()).join("bin")
         }
-        Some(major) => target_folder()
-            .join("postgres")
-            .join(major.to_string())
-            .join("bin"),
+        Some(major) => cache().join(format!("postgres-{major}/bin")),
     };
     // Resolve symlinks, which may lead through a directory that the user `postgres` cannot access.
     existing(folder.join("postgres"))
@@ -88,6 +85,12 @@ pub fn postgres_bin(major: Option<u32>) -> Result<PathBuf> {
                 .context("no parent directory")
         })
         .context("PostgreSQL is not installed (run `cargo xtask setup`)")
+}
+
+/// Where `cargo xtask` installs the software that does not come from apt.
+pub fn cache() -> PathBuf {
+    std::env::var_os("MATRIARCH_CACHE")
+        .map_or_else(|| "/var/cache/matriarch-tests".into(), PathBuf::from)
 }
 
 /// Cargo's target directory, which also holds the logs of failed tests.

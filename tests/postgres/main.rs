@@ -1,8 +1,7 @@
 //! Tests `cluster-postgres` against real servers under the real guard, for each major version.
 //!
-//! The versions come from `MATRIARCH_PG_BINS` (colon-separated `bin` directories), or else from
-//! `/usr/lib/postgresql/*/bin` and what `cargo xtask` installed under `target/postgres`. The tests
-//! fail if none is found. When run as root, servers run as user `postgres`.
+//! The versions come from `MATRIARCH_PG_BINS` (colon-separated `bin` directories). The default is the
+//! distribution's version. When run as root, servers run as user `postgres`.
 
 mod access;
 mod analyze;

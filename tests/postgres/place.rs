@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use cluster_core::model::cluster::postgres::{Primary, Standby};
 use cluster_core::model::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
 use cluster_postgres::{
     ConfigInputs, MemberAddress, Postgres, PostgresOptions, Promotion, Role, Secret, StopMode,
     Upstream,
 };
+use cluster_tests::programs;
 use clusterd::fencing::supervisor::GuardSupervisor;
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{Answer, Arm, Request};
@@ -52,40 +53,7 @@ fn bins() -> Result<Vec<PathBuf>> {
     if let Ok(list) = std::env::var("MATRIARCH_PG_BINS") {
         return Ok(std::env::split_paths(&list).collect());
     }
-    let me = std::env::current_exe()?;
-    let target = me
-        .ancestors()
-        .nth(3)
-        .context("the test binary is not under target/")?;
-    let mut found = Vec::new();
-    for root in [Path::new("/usr/lib/postgresql"), &target.join("postgres")] {
-        for entry in root.read_dir().into_iter().flatten().flatten() {
-            let bin = entry.path().join("bin");
-            if bin.join("initdb").is_file() {
-                found.push(bin.canonicalize()?);
-            }
-        }
-    }
-    found.sort();
-    ensure!(
-        !found.is_empty(),
-        "no PostgreSQL found: apt-get install postgresql"
-    );
-    Ok(found)
-}
-
-fn guard_program() -> Result<PathBuf> {
-    let me = std::env::current_exe()?;
-    let folder = me
-        .ancestors()
-        .nth(2)
-        .context("the test binary is not under target/")?;
-    let program = folder.join("clusterd-guard");
-    ensure!(
-        program.is_file(),
-        "clusterd-guard is not built: cargo build -p clusterd-guard"
-    );
-    Ok(program)
+    Ok(vec![programs::postgres_bin(None)?])
 }
 
 /// One member's PostgreSQL server.
@@ -226,7 +194,7 @@ impl Server {
         change(&mut options);
         let socket = dir.path().join("guard.socket");
         let guard = GuardProcess(
-            Command::new(guard_program()?)
+            Command::new(programs::binary_path("clusterd-guard")?)
                 .arg("--socket")
                 .arg(&socket)
                 .arg("--data-dir")

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::{read, rust_files};
+use crate::{files, read, rust_files};
 
 fn files_with_tests() -> impl Iterator<Item = PathBuf> {
     rust_files().into_iter().filter(|file| {
@@ -35,19 +35,44 @@ fn every_test_file_is_compiled() {
     assert!(orphans.is_empty(), "add a `mod` line for {orphans:?}");
 }
 
-#[test]
-fn every_scenario_module_is_in_the_default_set() {
-    let path = ".config/default-scenarios.txt";
-    let list = read(Path::new(path));
-    let module = |file: PathBuf| {
-        let top = file.strip_prefix("tests/scenarios").ok()?.iter().next()?;
-        Some(format!("{}::", top.to_str()?.trim_end_matches(".rs")))
+const SETS: &str = ".config/test-sets.txt";
+
+/// The seconds and the features of each row that belongs to one of `sets`.
+fn rows(sets: &[&str]) -> Vec<(u32, Vec<String>)> {
+    let row = |line: &str| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        words.next().filter(|set| sets.contains(set))?;
+        let seconds = words.next().and_then(|word| word.parse().ok()).expect(line);
+        Some((seconds, words.skip(1).map(str::to_owned).collect()))
     };
-    let mut modules: BTreeSet<_> = files_with_tests().filter_map(module).collect();
-    assert!(modules.contains("install::"), "{modules:?}");
-    modules.retain(|module| !list.lines().any(|line| line.starts_with(module)));
-    assert!(
-        modules.is_empty(),
-        "add one scenario of each to {path}: {modules:?}"
-    );
+    read(Path::new(SETS)).lines().filter_map(row).collect()
+}
+
+#[test]
+fn the_feature_of_every_guide_is_tested_in_ci() {
+    let tested: BTreeSet<_> = rows(&["quick", "ci"])
+        .into_iter()
+        .flat_map(|row| row.1)
+        .collect();
+    let guides = files()
+        .into_iter()
+        .filter(|file| file.starts_with("docs/guides"));
+    let mut features: Vec<_> = guides
+        .filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned()))
+        .collect();
+    assert!(!features.is_empty());
+    features.retain(|feature| !tested.contains(feature));
+    assert!(features.is_empty(), "{SETS} has no test for {features:?}");
+}
+
+/// The rest of their 20 and 45 minutes is for the build, the linters and the unlisted tests.
+#[test]
+fn the_smaller_sets_keep_their_budgets() {
+    for (sets, minutes) in [(&["quick"][..], 7), (&["quick", "ci"], 25)] {
+        let seconds: u32 = rows(sets).iter().map(|row| row.0).sum();
+        assert!(
+            seconds <= 60 * minutes,
+            "{sets:?} take {seconds} s; move a variant out of {SETS}"
+        );
+    }
 }

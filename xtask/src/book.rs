@@ -50,12 +50,8 @@ pub fn build() -> Result<()> {
 
 /// Returns a command for a program from conda-forge, which is installed if it is missing.
 fn tool(name: &str, version: &str) -> Result<Command> {
-    let folder = std::path::absolute(target_folder())?.join(format!("{name}-{version}"));
-    let program = folder.join("bin").join(name);
-    if !program.exists() {
-        micromamba::install(&format!("{name}={version}"), &folder)?;
-    }
-    Ok(Command::new(program))
+    let folder = micromamba::cached(name, &format!("{name}={version}"))?;
+    Ok(Command::new(folder.join("bin").join(name)))
 }
 
 /// Writes the summary, and every file that it links to directly or indirectly, into `source`.

@@ -3,12 +3,12 @@
 //! The hosts have no network access, so the packages that the tests install are in apt's cache.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use crate::run::{find_program, run, target_folder};
-use crate::{apt, root};
+use crate::run::{find_program, run};
+use crate::{apt, cache, root};
 
 const BASE: &str = "systemd,systemd-sysv,dbus,python3,sudo,iproute2,procps,curl";
 
@@ -17,8 +17,7 @@ const DEBIAN_KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// The contents and the location of an image.
 pub struct Image {
-    /// Names the image's directory for the tests.
-    pub variable: &'static str,
+    /// Its name in the cache, where the tests expect it.
     folder: &'static str,
     /// The code name of a Debian release. `None` is the machine's own distribution release.
     release: Option<&'static str>,
@@ -30,7 +29,6 @@ pub struct Image {
 
 /// The machine's own distribution release, which is sure to run binaries built here.
 pub const NATIVE: Image = Image {
-    variable: "MATRIARCH_IMAGE",
     folder: "image",
     release: None,
     installed: "python3-apt",
@@ -42,7 +40,6 @@ pub const NATIVE: Image = Image {
 
 /// Debian 13, whose PgBouncer the endpoint needs, with the drivers of the test applications.
 pub const DEBIAN_13: Image = Image {
-    variable: "MATRIARCH_IMAGE_13",
     folder: "image-13",
     release: Some("trixie"),
     installed: "python3-apt,python3-psycopg,python3-psycopg-pool,python3-asyncpg,nodejs,node-pg,\
@@ -55,33 +52,22 @@ pub const DEBIAN_13: Image = Image {
 };
 
 impl Image {
-    /// The image's root directory.
-    pub fn root_folder(&self) -> PathBuf {
-        target_folder().join(self.folder).join("root")
-    }
-
     /// Builds the image unless it is current.
     pub fn build(&self) -> Result<()> {
-        let folder = target_folder().join(self.folder);
-        let (image, stamp) = (self.root_folder(), folder.join("contents"));
         let release = match self.release {
             Some(name) => name.to_owned(),
             None => native_release()?,
         };
         let installed = format!("{BASE},{}", self.installed);
         let contents = format!("{release} {installed} {}\n", self.cached.join(" "));
-        if fs::read_to_string(&stamp).is_ok_and(|built| built == contents) {
-            return Ok(());
-        }
+        let create = |image: &Path| self.bootstrap(&release, &installed, image);
+        cache::entry(self.folder, &contents, create).map(drop)
+    }
+
+    fn bootstrap(&self, release: &str, installed: &str, image: &Path) -> Result<()> {
         if find_program("mmdebstrap").is_none() {
             apt::install(&["mmdebstrap"])?;
         }
-        fs::create_dir_all(&folder)
-            .with_context(|| format!("could not create {}", folder.display()))?;
-        // An interrupted build may have left /dev and /proc mounted below the image.
-        let mut remove = root::command("rm");
-        remove.args(["-rf", "--one-file-system"]).arg(&image);
-        run(remove)?;
         let mut bootstrap = root::command("mmdebstrap");
         if self.release.is_some() {
             if !Path::new(DEBIAN_KEYRING).exists() {
@@ -98,9 +84,8 @@ impl Image {
                 "--customize-hook=chroot \"$1\" apt-get install -qq --download-only {arguments}"
             ));
         }
-        bootstrap.arg(&release).arg(&image);
-        run(bootstrap).with_context(|| format!("could not build the image of {release}"))?;
-        fs::write(&stamp, contents).with_context(|| format!("could not write {}", stamp.display()))
+        bootstrap.arg(release).arg(image);
+        run(bootstrap)
     }
 }
 

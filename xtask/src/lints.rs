@@ -1,13 +1,15 @@
-//! Lints the test applications, which are written in Python, JavaScript and Java.
+//! Runs the linters of every language in the repository.
 
 use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use crate::micromamba;
-use crate::run::{in_repository, run, target_folder};
+use crate::phases::Phases;
+use crate::run::{cargo, in_repository, repository, run, target_folder};
+use crate::setup::Need;
+use crate::{book, cache, dist, micromamba, tools};
 
 /// The Python package.
 pub const RUFF: [&str; 1] = ["ruff==0.17.8"];
@@ -19,19 +21,45 @@ const ESLINT: [&str; 2] = ["eslint@10.17.0", "@eslint/js@10.0.1"];
 pub const HIKARI: &str = "/usr/share/java/HikariCP.jar";
 const PROGRAMS: &str = "tests/harness/applications/programs";
 
-/// The virtual environment that has Ruff.
-pub fn ruff_folder() -> PathBuf {
-    target_folder().join("ruff")
+/// What [`others`] needs.
+pub const NEEDS: [Need; 3] = [Need::Shellcheck, Need::Ansible, Need::ApplicationLinters];
+
+/// Runs rustfmt and clippy.
+pub fn rust(phases: &mut Phases) {
+    phases.run("rustfmt", || run(cargo(&["fmt", "--all", "--check"])));
+    phases.run("clippy", || tools::clippy(&["--quiet", "--", "-Dwarnings"]));
+}
+
+/// Checks the scripts, the Ansible role, the test applications and the manual.
+pub fn others(phases: &mut Phases) {
+    phases.run("shellcheck", dist::check_scripts);
+    phases.run("ansible-lint", check_ansible);
+    phases.run("ruff", check_python);
+    phases.run("eslint", check_javascript);
+    phases.run("javac", check_java);
+    phases.run("book", book::build);
+}
+
+/// Lints the Ansible role and its playbooks.
+fn check_ansible() -> Result<()> {
+    let mut lint = Command::new("ansible-lint");
+    lint.args(["--offline", "--strict"])
+        .current_dir(repository().join("config/ansible"))
+        // Ansible refuses a non-blocking stdin, and any encoding but UTF-8.
+        .stdin(Stdio::null())
+        .env("LC_ALL", "C.UTF-8");
+    run(lint)
 }
 
 /// Installs Node.js and ESLint, unless they are there.
 pub fn fetch_eslint() -> Result<()> {
-    let folder = eslint_folder()?;
-    if folder.join("bin/eslint").exists() {
-        return Ok(());
-    }
-    micromamba::install(NODE, &folder)?;
-    let mut install = node_program("npm")?;
+    let version = format!("{NODE} {}", ESLINT.join(" "));
+    cache::entry("eslint", &version, install_eslint).map(drop)
+}
+
+fn install_eslint(folder: &Path) -> Result<()> {
+    micromamba::install(NODE, folder)?;
+    let mut install = node_program("npm");
     install.args([
         "install",
         "--global",
@@ -39,14 +67,14 @@ pub fn fetch_eslint() -> Result<()> {
         "--no-audit",
         "--no-fund",
     ]);
-    install.arg("--prefix").arg(&folder).args(ESLINT);
+    install.arg("--prefix").arg(folder).args(ESLINT);
     run(install)
 }
 
 /// Runs Ruff's linter and checks the format.
-pub fn check_python() -> Result<()> {
+fn check_python() -> Result<()> {
     for task in [&["check"][..], &["format", "--check"]] {
-        let mut ruff = in_repository(std::path::absolute(ruff_folder())?.join("bin/ruff"));
+        let mut ruff = in_repository(cache::folder().join("ruff/bin/ruff"));
         ruff.args(task)
             .args(["--no-cache", "--config=.config/ruff.toml", PROGRAMS]);
         run(ruff)?;
@@ -55,20 +83,20 @@ pub fn check_python() -> Result<()> {
 }
 
 /// Runs ESLint.
-pub fn check_javascript() -> Result<()> {
-    let mut eslint = node_program("eslint")?;
+fn check_javascript() -> Result<()> {
+    let mut eslint = node_program("eslint");
     eslint.args([
         "--config=.config/eslint.config.cjs",
         "--max-warnings=0",
         PROGRAMS,
     ]);
     // The configuration imports its rules from there.
-    eslint.env("NODE_PATH", eslint_folder()?.join("lib/node_modules"));
+    eslint.env("NODE_PATH", eslint_folder().join("lib/node_modules"));
     run(eslint)
 }
 
 /// Compiles with every warning as an error.
-pub fn check_java() -> Result<()> {
+fn check_java() -> Result<()> {
     let classes = std::path::absolute(target_folder().join("java-lint"))?;
     fs::create_dir_all(&classes)
         .with_context(|| format!("could not create {}", classes.display()))?;
@@ -88,14 +116,14 @@ pub fn check_java() -> Result<()> {
     run(javac)
 }
 
-fn eslint_folder() -> Result<PathBuf> {
-    Ok(std::path::absolute(target_folder().join("eslint"))?)
+fn eslint_folder() -> PathBuf {
+    cache::folder().join("eslint")
 }
 
 /// A script in ESLint's environment, run by the pinned Node.js.
-fn node_program(name: &str) -> Result<Command> {
-    let bin = eslint_folder()?.join("bin");
+fn node_program(name: &str) -> Command {
+    let bin = eslint_folder().join("bin");
     let mut command = in_repository(bin.join("node"));
     command.arg(bin.join(name));
-    Ok(command)
+    command
 }

@@ -5,6 +5,7 @@
 
 mod apt;
 mod book;
+mod cache;
 mod campaign;
 mod dist;
 mod image;
@@ -15,9 +16,9 @@ mod mutants;
 mod nextest;
 mod phases;
 mod previous;
+mod results;
 mod root;
 mod run;
-mod selection;
 mod setup;
 mod targets;
 mod testing;
@@ -38,7 +39,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Install what the tests need on Debian or Ubuntu, without starting or enabling any service.
+    /// Install what `test --ci` needs on Debian or Ubuntu, without starting or enabling any service.
     Setup {
         /// Also install what only `test --all` needs.
         #[arg(long)]
@@ -56,7 +57,7 @@ enum Command {
         #[arg(long, default_value = "lan")]
         preset: String,
     },
-    /// Run rustfmt, clippy and the default test set, as CI does; the last line is `N passed, N failed`.
+    /// Run the unit tests, a short simulation and the main scenarios; the last line is `N passed, N failed`.
     Test(testing::Options),
     /// Run rustfmt, clippy and the tests that need neither root nor PostgreSQL.
     Check,

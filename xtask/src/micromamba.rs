@@ -1,5 +1,5 @@
 //! Provides micromamba, the conda-forge client: the user's own, or else a pinned release from its
-//! makers, unpacked under the target directory.
+//! makers, unpacked in the cache.
 
 use std::env::consts::ARCH;
 use std::fs;
@@ -8,31 +8,37 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::apt;
-use crate::run::{capture_stdout, find_program, run, target_folder};
+use crate::run::{capture_stdout, find_program, run};
+use crate::{apt, cache};
 
 const RELEASE: &str = "https://github.com/mamba-org/micromamba-releases/releases/download/2.9.0-0";
 
-/// Replaces `folder` by an environment with a package from conda-forge.
+/// Returns the cache entry `name`, which holds a package from conda-forge.
+pub fn cached(name: &str, package: &str) -> Result<PathBuf> {
+    cache::entry(name, package, |folder| install(package, folder))
+}
+
+/// Creates an environment with a package from conda-forge, which every user can run.
 pub fn install(package: &str, folder: &Path) -> Result<()> {
-    if folder.exists() {
-        fs::remove_dir_all(folder)
-            .with_context(|| format!("could not remove {}", folder.display()))?;
-    }
     let mut create = Command::new(find_or_fetch()?);
     create.args(["create", "--quiet", "--yes", "--no-rc", "--prefix"]);
     create.arg(folder);
     create.args(["--override-channels", "--channel", "conda-forge", package]);
-    run(create)
+    run(create)?;
+    let mut allow = Command::new("chmod");
+    allow.args(["-R", "a+rX"]).arg(folder);
+    run(allow)
 }
 
 /// Returns the path of the program.
 fn find_or_fetch() -> Result<PathBuf> {
-    let folder = target_folder().join("micromamba");
-    let program = find_program("micromamba").unwrap_or_else(|| folder.join("bin/micromamba"));
-    if program.exists() {
-        return Ok(program);
+    match find_program("micromamba") {
+        Some(program) => Ok(program),
+        None => Ok(cache::entry("micromamba", RELEASE, fetch)?.join("bin/micromamba")),
     }
+}
+
+fn fetch(folder: &Path) -> Result<()> {
     // The archives are conda-forge's packages, and these are the checksums in its index.
     let (platform, sha256) = match ARCH {
         "x86_64" => (
@@ -48,8 +54,7 @@ fn find_or_fetch() -> Result<PathBuf> {
     if find_program("curl").is_none() || find_program("bzip2").is_none() {
         apt::install(&["bzip2", "ca-certificates", "curl"])?;
     }
-    fs::create_dir_all(&folder)
-        .with_context(|| format!("could not create {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
     let archive = folder.join("micromamba.tar.bz2");
     let mut download = Command::new("curl");
     download
@@ -63,10 +68,9 @@ fn find_or_fetch() -> Result<PathBuf> {
         .arg("-xf")
         .arg(&archive)
         .arg("-C")
-        .arg(&folder)
+        .arg(folder)
         .arg("bin/micromamba");
-    run(unpack)?;
-    Ok(program)
+    run(unpack)
 }
 
 fn verify(file: &Path, sha256: &str) -> Result<()> {

@@ -1,22 +1,27 @@
 //! Installs and runs cargo-nextest. Concurrency and timeouts are in `.config/nextest.toml`.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use roxmltree::{Document, Node};
 
-use crate::run::{self, cargo, in_repository, repository, target_folder};
+use crate::run::{self, cargo, in_repository, repository};
+use crate::{cache, micromamba, targets};
 
 /// Installed when the user has no version that the configuration accepts.
-const VERSION: &str = "0.9.143";
+const VERSION: &str = "0.9.132";
 
-/// Numbers of passed and failed tests.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Tests that passed.
-    pub passed: u64,
-    /// Tests that failed or timed out.
-    pub failed: u64,
+/// The result of one test.
+#[derive(Debug, PartialEq)]
+pub struct Outcome {
+    /// See [`targets::id`].
+    pub test: String,
+    /// False also after a timeout.
+    pub has_passed: bool,
+    /// How long it ran.
+    pub seconds: f64,
 }
 
 /// Whether a version that the configuration accepts is available.
@@ -25,20 +30,25 @@ pub fn is_installed() -> bool {
     check.is_ok_and(|output| output.status.success())
 }
 
-/// Builds nextest in the target directory unless it is installed.
+/// Installs nextest in the cache unless the user has it. It is compiled only if no binary can be fetched.
 pub fn install() -> Result<()> {
     if is_installed() {
         return Ok(());
     }
-    let mut install = cargo(&["install", "cargo-nextest", "--locked", "--debug"]);
-    install.args(["--version", VERSION, "--root"]);
-    install.arg(target_folder().join("nextest-install"));
-    run::run(install).context("could not install cargo-nextest")
+    let create = |folder: &Path| {
+        micromamba::install(&format!("cargo-nextest={VERSION}"), folder).or_else(|error| {
+            eprintln!("xtask: {error:#}");
+            let mut install = cargo(&["install", "cargo-nextest", "--locked", "--debug"]);
+            install.args(["--version", VERSION, "--root"]).arg(folder);
+            run::run(install)
+        })
+    };
+    cache::entry("nextest", VERSION, create).map(drop)
 }
 
 /// `cargo nextest` with `arguments`.
 pub fn command(arguments: &[&str]) -> Command {
-    let installed = target_folder().join("nextest-install/bin/cargo-nextest");
+    let installed = cache::folder().join("nextest/bin/cargo-nextest");
     let mut command = if installed.exists() {
         in_repository(installed)
     } else {
@@ -48,8 +58,8 @@ pub fn command(arguments: &[&str]) -> Command {
     command
 }
 
-/// Executes a `nextest run` command with `profile` and counts the results.
-pub fn run(mut command: Command, profile: &str) -> Result<Counts> {
+/// Executes a `nextest run` command with `profile`.
+pub fn run(mut command: Command, profile: &str) -> Result<Vec<Outcome>> {
     // nextest's store does not follow CARGO_TARGET_DIR.
     let report = repository().join(format!("target/nextest/{profile}/junit.xml"));
     if report.exists() {
@@ -58,44 +68,56 @@ pub fn run(mut command: Command, profile: &str) -> Result<Counts> {
     }
     // A failed scenario reports what it observed; a backtrace of the harness adds nothing.
     command
-        .args(["--profile", profile])
+        .env("NEXTEST_PROFILE", profile)
         .env("RUST_BACKTRACE", "0");
     let status = command.status().context("could not start cargo-nextest")?;
-    let counts = fs::read_to_string(&report)
-        .ok()
-        .and_then(|text| parse_counts(&text));
-    counts
-        .filter(|counts| status.success() || counts.failed > 0)
-        .with_context(|| format!("cargo-nextest did not complete ({status})"))
+    let incomplete = || format!("cargo-nextest did not complete ({status})");
+    let outcomes = parse(&fs::read_to_string(&report).with_context(incomplete)?)?;
+    let has_failure = outcomes.iter().any(|outcome| !outcome.has_passed);
+    ensure!(status.success() || has_failure, incomplete());
+    Ok(outcomes)
 }
 
-/// Reads the totals from the root element of a JUnit report.
-fn parse_counts(report: &str) -> Option<Counts> {
-    let (root, _) = report.split_once("<testsuites")?.1.split_once('>')?;
-    let attribute = |name: &str| -> Option<u64> {
-        let (_, rest) = root.split_once(&format!(" {name}=\""))?;
-        rest.split_once('"')?.0.parse().ok()
+/// Reads a JUnit report.
+fn parse(report: &str) -> Result<Vec<Outcome>> {
+    let report = Document::parse(report).context("could not parse nextest's report")?;
+    let has = |case: Node, tag| case.children().any(|child| child.has_tag_name(tag));
+    let outcome = |case: Node| {
+        // The class is `PACKAGE`, `PACKAGE::TARGET` or `PACKAGE::bin/TARGET`.
+        let target = case.attribute("classname")?.rsplit([':', '/']).next()?;
+        Some(Outcome {
+            test: targets::id(target, case.attribute("name")?),
+            has_passed: !has(case, "failure") && !has(case, "error"),
+            seconds: case.attribute("time")?.parse().ok()?,
+        })
     };
-    let failed = attribute("failures")? + attribute("errors")?;
-    let passed = attribute("tests")?.checked_sub(failed)?;
-    Some(Counts { passed, failed })
+    let cases = report
+        .descendants()
+        .filter(|node| node.has_tag_name("testcase") && !has(*node, "skipped"));
+    let outcomes: Option<_> = cases.map(outcome).collect();
+    outcomes.context("nextest's report lacks an attribute")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Counts, parse_counts};
+    use super::parse;
 
     #[test]
-    fn failures_and_errors_both_count_as_failed() {
-        let report =
-            r#"<testsuites name="run" tests="9" failures="2" errors="1"><testsuite tests="4">"#;
-        assert_eq!(
-            parse_counts(report),
-            Some(Counts {
-                passed: 6,
-                failed: 3
-            })
-        );
-        assert_eq!(parse_counts(&report[..30]), None);
+    fn failures_errors_and_skipped_tests_have_not_passed() {
+        let report = r#"<testsuites><testsuite>
+            <testcase name="a" classname="cluster-core" time="1.5"><system-out/></testcase>
+            <testcase name="b" classname="p::bin/tool" time="2"><failure/></testcase>
+            <testcase name="c" classname="p::sim" time="3"><error/></testcase>
+            <testcase name="d" classname="p::sim" time="0"><skipped/></testcase>
+            </testsuite></testsuites>"#;
+        let outcomes = parse(report).unwrap();
+        let found = outcomes.iter().map(|it| (&*it.test, it.has_passed));
+        let expected = [
+            ("cluster_core::a", true),
+            ("tool::b", false),
+            ("sim::c", false),
+        ];
+        assert_eq!(Vec::from_iter(found), expected);
+        assert!(parse(&report[..60]).is_err());
     }
 }

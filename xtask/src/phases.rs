@@ -5,13 +5,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::nextest::Counts;
+use crate::nextest::Outcome;
+
+/// The exit code of a run in which nothing failed, but tests remain.
+const UNFINISHED: u8 = 3;
 
 /// The phases that have ended.
 #[derive(Default)]
 pub struct Phases {
     times: Vec<(String, Duration)>,
     errors: Vec<anyhow::Error>,
+    /// The tests that have run.
+    pub outcomes: Vec<Outcome>,
+    /// Lines for the end of the output.
+    pub notes: Vec<String>,
+    /// Some of the requested tests have not run.
+    pub is_unfinished: bool,
 }
 
 impl Phases {
@@ -21,13 +30,21 @@ impl Phases {
         let result = phase();
         let time = started.elapsed();
         eprintln!("xtask: {name} took {} s", time.as_secs());
-        self.times.push((name.to_owned(), time));
+        match self.times.iter_mut().find(|(earlier, _)| earlier == name) {
+            Some((_, total)) => *total += time,
+            None => self.times.push((name.to_owned(), time)),
+        }
         self.record(result)
     }
 
     /// Records the failure of a step that is too short to time.
     pub fn record<T>(&mut self, result: Result<T>) -> Option<T> {
         result.map_err(|error| self.errors.push(error)).ok()
+    }
+
+    /// The number of phases that have failed.
+    pub fn failures(&self) -> usize {
+        self.errors.len()
     }
 
     /// Adds the phases of another thread.
@@ -41,9 +58,9 @@ impl Phases {
 }
 
 /// Runs `phases`, then prints their times and the totals. A failed phase counts as one failed test.
-pub fn report(phases: impl FnOnce(&mut Phases) -> Option<Counts>) -> ExitCode {
+pub fn report(phases: impl FnOnce(&mut Phases) -> Option<()>) -> ExitCode {
     let (started, mut ended) = (Instant::now(), Phases::default());
-    let mut counts = phases(&mut ended).unwrap_or_default();
+    phases(&mut ended);
     ended.times.push(("total".to_owned(), started.elapsed()));
     println!("min:s   phase");
     for (name, time) in ended.times {
@@ -53,14 +70,19 @@ pub fn report(phases: impl FnOnce(&mut Phases) -> Option<Counts>) -> ExitCode {
             time.as_secs() % 60
         );
     }
-    for error in ended.errors {
+    for error in &ended.errors {
         eprintln!("xtask: {error:#}");
-        counts.failed += 1;
     }
-    println!("{} passed, {} failed", counts.passed, counts.failed);
-    if counts.failed == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
+    let (passed, failed): (Vec<_>, Vec<_>) = ended.outcomes.iter().partition(|it| it.has_passed);
+    for outcome in &failed {
+        println!("FAILED: {}", outcome.test);
+    }
+    ended.notes.iter().for_each(|note| println!("{note}"));
+    let failed = failed.len() + ended.errors.len();
+    println!("{} passed, {failed} failed", passed.len());
+    match failed {
+        0 if ended.is_unfinished => ExitCode::from(UNFINISHED),
+        0 => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
     }
 }

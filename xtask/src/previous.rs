@@ -8,6 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::cache;
 use crate::dist::PACKAGES;
 use crate::run::{cargo, repository, run, target_folder};
 use crate::targets::Test;
@@ -34,11 +35,12 @@ pub fn binaries(commit: &str, variable: &str) -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os(variable) {
         return Ok(std::path::absolute(folder)?);
     }
-    let previous = target_folder().join("previous");
-    let (programs, work) = (previous.join(commit), previous.join("work"));
-    if PROGRAMS.iter().all(|name| programs.join(name).exists()) {
-        return Ok(programs);
-    }
+    let name = format!("release-{commit:.8}");
+    cache::entry(&name, commit, |programs| build(commit, variable, programs))
+}
+
+fn build(commit: &str, variable: &str, programs: &Path) -> Result<()> {
+    let work = target_folder().join("previous/work");
     let found = git(&["cat-file", "-e", commit])
         .status()
         .context("could not start git")?;
@@ -50,15 +52,14 @@ pub fn binaries(commit: &str, variable: &str) -> Result<PathBuf> {
     export_source(commit, &work)?;
     seed(&work.join("build"));
     compile(&work)?;
-    fs::create_dir_all(&programs)
+    fs::create_dir_all(programs)
         .with_context(|| format!("could not create {}", programs.display()))?;
     for name in PROGRAMS {
         let built = work.join("build/debug").join(name);
-        fs::rename(&built, programs.join(name))
-            .with_context(|| format!("could not move {}", built.display()))?;
+        fs::copy(&built, programs.join(name))
+            .with_context(|| format!("could not copy {}", built.display()))?;
     }
-    fs::remove_dir_all(&work).with_context(|| format!("could not remove {}", work.display()))?;
-    Ok(programs)
+    fs::remove_dir_all(&work).with_context(|| format!("could not remove {}", work.display()))
 }
 
 /// Builds the previous release with its own `cargo xtask dist` profile, and returns the directory of

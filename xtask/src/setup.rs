@@ -1,23 +1,22 @@
 //! Installs the external software that a command needs, and nothing else.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::run::{find_program, run, target_folder};
-use crate::{apt, image, lints, majors, micromamba, nextest, root};
+use crate::run::{find_program, run};
+use crate::{apt, cache, image, lints, majors, micromamba, root};
 
 /// External software that a command needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     /// The distribution's PostgreSQL.
     Postgres,
     /// A specific major version of PostgreSQL.
     Major(u32),
-    /// Tools that give test hosts their own network, disks, clocks and certificates.
+    /// Tools that give test hosts their own network, disks, clocks and certificates, and read their output.
     Hosts,
     /// HAProxy.
     Haproxy,
@@ -53,8 +52,18 @@ pub enum Need {
     Ansible,
     /// The PostgreSQL JDBC driver and a Java compiler.
     Jdbc,
-    /// The remaining software that the scenarios integrate with.
-    Integrations,
+    /// PgBouncer.
+    Pgbouncer,
+    /// keepalived.
+    Keepalived,
+    /// What boots a member with the machine's own systemd.
+    Systemd,
+    /// A browser.
+    Chromium,
+    /// promtool, and Grafana's SDK.
+    Monitoring,
+    /// The distribution's Patroni, and etcd.
+    Patroni,
 }
 
 impl Need {
@@ -75,6 +84,9 @@ impl Need {
                 ("mkfs.ext4", "e2fsprogs"),
                 ("cc", "build-essential"),
                 ("openssl", "openssl"),
+                ("curl", "curl"),
+                ("ps", "procps"),
+                ("zstd", "zstd"),
             ],
             Need::Haproxy => &[("haproxy", "haproxy")],
             Need::Jdbc | Need::ApplicationLinters => &[("javac", "default-jdk-headless")],
@@ -89,23 +101,22 @@ impl Need {
             Need::Rpmbuild => &[("rpmbuild", "rpm"), ("strip", "binutils")],
             Need::Lintian => &[("lintian", "lintian")],
             Need::Shellcheck => &[("shellcheck", "shellcheck")],
-            Need::Integrations => &[
-                ("keepalived", "keepalived"),
-                ("pgbouncer", "pgbouncer"),
+            Need::Pgbouncer => &[("pgbouncer", "pgbouncer")],
+            Need::Keepalived => &[("keepalived", "keepalived")],
+            Need::Systemd => &[
                 ("systemd-nspawn", "systemd-container"),
                 ("systemctl", "systemd"),
-                ("chromium", "chromium"),
-                ("promtool", "prometheus"),
-                ("patroni", "patroni"),
-                ("etcd", "etcd-server"),
             ],
+            Need::Chromium => &[("chromium", "chromium")],
+            Need::Monitoring => &[("promtool", "prometheus")],
+            Need::Patroni => &[("patroni", "patroni"), ("etcd", "etcd-server")],
         }
     }
 
     /// The distribution packages that are not installed yet.
     pub fn missing_packages(self) -> Vec<&'static str> {
         let mut missing = match self {
-            Need::Postgres if majors::distribution_servers().is_empty() => vec!["postgresql"],
+            Need::Postgres if majors::distribution_server().is_none() => vec!["postgresql"],
             Need::LibpqHeaders if !Path::new("/usr/include/postgresql/libpq-fe.h").exists() => {
                 vec!["libpq-dev"]
             }
@@ -130,25 +141,20 @@ impl Need {
 
     /// Fetches the parts that are not distribution packages.
     fn fetch(self) -> Result<()> {
-        let grafana = target_folder().join("grafana");
-        let seaweedfs = target_folder().join("seaweedfs");
-        let check_patroni = target_folder().join("check-patroni");
         match self {
-            Need::CheckPatroni if !check_patroni.join("bin/check_patroni").exists() => {
-                fetch_python("python3", &check_patroni, &CHECK_PATRONI)
+            Need::CheckPatroni => fetch_python("python3", "check-patroni", &CHECK_PATRONI),
+            Need::Major(number) => majors::fetch(number).map(drop),
+            Need::ObjectStore => fetch_python("python3", "object-store", &OBJECT_STORE),
+            Need::SeaweedFs => micromamba::cached("seaweedfs", "seaweedfs=4.18").map(drop),
+            Need::ApplicationLinters => {
+                fetch_python("python3", "ruff", &lints::RUFF)?;
+                lints::fetch_eslint()
             }
-            Need::Major(number) => majors::fetch(number),
-            Need::ObjectStore if !object_store().exists() => fetch_object_store(),
-            Need::SeaweedFs if !seaweedfs.join("bin/weed").exists() => {
-                micromamba::install("seaweedfs=4.18", &seaweedfs)
-            }
-            Need::ApplicationLinters => fetch_linters(),
-            Need::RecentPatroni => fetch_patroni(),
+            // The user postgres may be unable to access any Python but the system's.
+            Need::RecentPatroni => fetch_python("/usr/bin/python3", "patroni", &PATRONI),
             Need::Image => image::NATIVE.build(),
             Need::Debian13Image => image::DEBIAN_13.build(),
-            Need::Integrations if !grafana.join("bin/python").exists() => {
-                fetch_python("python3", &grafana, &GRAFANA)
-            }
+            Need::Monitoring => fetch_python("python3", "grafana", &GRAFANA),
             _ => Ok(()),
         }
     }
@@ -176,68 +182,18 @@ pub fn install(needs: &[Need]) -> Result<()> {
     if !packages.is_empty() {
         apt::install(&Vec::from_iter(packages))?;
     }
-    needs.iter().try_for_each(|need| need.fetch())
+    // One failed download must not keep the others from being tried.
+    let results: Vec<_> = needs.iter().map(|need| need.fetch()).collect();
+    results.into_iter().collect()
 }
 
-/// Installs what every run of privileged tests needs.
-pub fn install_for_tests() -> Result<()> {
-    let mut needs = vec![
-        Need::Postgres,
-        Need::Hosts,
-        Need::Haproxy,
-        Need::Pgbackrest,
-        Need::ObjectStore,
-        Need::CheckPatroni,
-        Need::Shellcheck,
-        Need::Ansible,
-        Need::Integrations,
-    ];
-    needs.extend(majors::DEFAULT.map(Need::Major));
-    install(&needs)?;
-    nextest::install()
+/// Installs `packages` in the cache, as the virtual environment `name`.
+fn fetch_python(python: &str, name: &str, packages: &[&str]) -> Result<()> {
+    let create = |folder: &Path| create_environment(python, folder, packages);
+    cache::entry(name, &packages.join(" "), create).map(drop)
 }
 
-/// The path of the S3 server's executable.
-pub fn object_store() -> PathBuf {
-    target_folder().join("object-store/bin/moto_server")
-}
-
-fn fetch_object_store() -> Result<()> {
-    fetch_python(
-        "python3",
-        &target_folder().join("object-store"),
-        &OBJECT_STORE,
-    )
-}
-
-fn fetch_linters() -> Result<()> {
-    let ruff = lints::ruff_folder();
-    if !ruff.join("bin/ruff").exists() {
-        fetch_python("python3", &ruff, &lints::RUFF)?;
-    }
-    lints::fetch_eslint()
-}
-
-/// Installs a newer Patroni than the distribution's, where user postgres can run it.
-fn fetch_patroni() -> Result<()> {
-    let link = target_folder().join("postgres/patroni");
-    if link.join("bin/patroni").exists() {
-        return Ok(());
-    }
-    let folder = majors::store()?.join("patroni");
-    // Use the system Python, because user postgres may be unable to access another.
-    fetch_python("/usr/bin/python3", &folder, &PATRONI)?;
-    fs::create_dir_all(target_folder().join("postgres"))
-        .context("could not create the directory for the Patroni symlink")?;
-    if folder.canonicalize()? == link.canonicalize().unwrap_or_default() {
-        Ok(())
-    } else {
-        std::os::unix::fs::symlink(&folder, &link).context("could not create the Patroni symlink")
-    }
-}
-
-/// Installs `packages` into a new virtual environment.
-fn fetch_python(python: &str, folder: &Path, packages: &[&str]) -> Result<()> {
+fn create_environment(python: &str, folder: &Path, packages: &[&str]) -> Result<()> {
     install(&[Need::Python])?;
     let mut make = Command::new(python);
     make.args(["-m", "venv", "--clear"]).arg(folder);

@@ -41,7 +41,22 @@ pub struct Test {
     pub package: PathBuf,
 }
 
+/// The name of a test in lists and records: `TARGET::PATH`.
+pub fn id(target: &str, path: &str) -> String {
+    format!("{}::{path}", target.replace('-', "_"))
+}
+
 impl Test {
+    /// See [`id`].
+    pub fn id(&self) -> String {
+        id(&self.binary, &self.name)
+    }
+
+    /// Whether it repeats one step of a journey, so that no test set includes it.
+    pub fn is_single_step(&self) -> bool {
+        self.binary == "scenarios" && self.name.ends_with("::alone")
+    }
+
     /// The command that runs only this test.
     pub fn command(&self) -> Command {
         let mut command = in_repository(&self.executable);

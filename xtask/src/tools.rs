@@ -6,9 +6,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
+use crate::results::LongRun;
 use crate::run::{cargo, repository, run, target_folder};
 use crate::setup::{self, Need};
-use crate::{Simulate, dist, image, previous, root};
+use crate::{Simulate, dist, previous, root};
 
 /// The binaries of a release.
 pub const PROGRAMS: &[&str] = &[
@@ -17,6 +18,14 @@ pub const PROGRAMS: &[&str] = &[
     "clusterctl",
     "clusterd-backup",
 ];
+
+/// The number of schedules that a release needs.
+const RELEASE_SEEDS: u64 = 100_000;
+
+/// The command that runs them, as the record of results names it.
+pub fn long_simulation() -> String {
+    format!("sim --seeds {RELEASE_SEEDS}")
+}
 
 /// Formats the code and applies clippy's fixes.
 pub fn fix() -> Result<()> {
@@ -60,7 +69,16 @@ pub fn simulate(options: &Simulate) -> Result<()> {
             command.env(variable, std::path::absolute(path)?);
         }
     }
-    run(command)
+    let is_special = options.openraft || options.mutant.is_some() || options.case.is_some();
+    // A resumed run may have begun on other sources.
+    let is_resumed = options.keep.as_ref().is_some_and(|file| file.exists());
+    if options.seeds < RELEASE_SEEDS || options.mode != "all" || is_special || is_resumed {
+        return run(command);
+    }
+    let mut long_run = LongRun::begin()?;
+    let result = run(command);
+    long_run.record(&long_simulation(), result.is_ok())?;
+    result
 }
 
 /// Runs `clusterctl demo` from an unoptimized build of the shipped binaries.
@@ -149,7 +167,6 @@ pub fn benchmark(tool: &str, arguments: &[String]) -> Result<()> {
     let mut command = built_tool(&folder, tool);
     if tool == "bench-applications" {
         command.env(dist::PACKAGE_VARIABLE, dist::package_of(&folder)?);
-        command.env(image::DEBIAN_13.variable, image::DEBIAN_13.root_folder());
     }
     command.args(arguments);
     run(command)
@@ -164,13 +181,12 @@ pub fn release_tool(tool: &str, arguments: &[String]) -> Result<()> {
     run(command)
 }
 
-/// Runs a campaign on a package of the debug binaries.
+/// Runs a campaign on a package of the binaries under test.
 pub fn on_package(tool: &str, arguments: &[String]) -> Result<()> {
     setup::install(&needs(tool, arguments))?;
     build("dev", tool)?;
     let mut command = built_tool(&target_folder().join("debug"), tool);
     command.env(dist::PACKAGE_VARIABLE, dist::test_package()?);
-    command.env(image::NATIVE.variable, image::NATIVE.root_folder());
     command.args(arguments);
     root::use_memory(&mut command);
     run(command)

@@ -119,7 +119,7 @@ impl Baseline {
 
 /// The downloaded Patroni if there is one, otherwise the distribution's.
 fn program() -> Result<PathBuf> {
-    let fetched = programs::target_folder().join("postgres/patroni/bin/patroni");
+    let fetched = programs::cache().join("patroni/bin/patroni");
     // Resolve symlinks, which may lead through a directory that the user `postgres` cannot access.
     match fetched.canonicalize() {
         Ok(program) => Ok(program),

@@ -24,12 +24,12 @@ pub use machine::Machine;
 /// The path of the Debian package on every host.
 pub const PACKAGE: &str = "/root/matriarch.deb";
 
+/// The host that has become a layer of the others.
+const TEMPLATE: &str = "template";
+
 /// The Debian package that `cargo xtask test` built from the binaries under test.
 pub fn package() -> Result<PathBuf> {
-    prepared("MATRIARCH_PACKAGE")
-}
-
-fn prepared(variable: &str) -> Result<PathBuf> {
+    let variable = "MATRIARCH_PACKAGE";
     let path = std::env::var_os(variable).with_context(|| {
         format!("{variable} is not set; run this test with `cargo xtask test --only NAME`")
     })?;
@@ -55,12 +55,12 @@ pub struct Machines {
 impl Machines {
     /// Creates and boots the hosts. They get the addresses 10.77.0.1, 10.77.0.2 and so on.
     pub fn boot(names: &[&str]) -> Result<Self> {
-        Self::empty("MATRIARCH_IMAGE")?.with_hosts(names)
+        Self::empty("image")?.with_hosts(names)
     }
 
     /// Like [`Self::boot`], on Debian 13.
     pub fn boot_debian_13(names: &[&str]) -> Result<Self> {
-        Self::empty("MATRIARCH_IMAGE_13")?.with_hosts(names)
+        Self::empty("image-13")?.with_hosts(names)
     }
 
     fn with_hosts(self, names: &[&str]) -> Result<Self> {
@@ -70,8 +70,13 @@ impl Machines {
         Ok(self)
     }
 
-    /// Creates the network, for hosts of the image that `image_variable` names.
-    fn empty(image_variable: &str) -> Result<Self> {
+    /// Creates the network, for hosts of this image in the cache.
+    fn empty(image: &str) -> Result<Self> {
+        let image = crate::programs::cache().join(image);
+        ensure!(
+            image.exists(),
+            "{image:?} is missing; run `cargo xtask setup --all`"
+        );
         static NUMBER: AtomicU32 = AtomicU32::new(1);
         sweep()?;
         let number = NUMBER.fetch_add(1, Ordering::SeqCst);
@@ -96,7 +101,7 @@ impl Machines {
             group,
             network,
             clients,
-            layers: vec![prepared(image_variable)?],
+            layers: vec![image],
             all: Mutex::default(),
             expected_errors: Mutex::default(),
             _reaper: reaper,
@@ -105,16 +110,16 @@ impl Machines {
 
     /// Runs `script` on a fresh host, of which every host added later is a copy.
     pub fn from_template(script: &str) -> Result<Self> {
-        Self::empty("MATRIARCH_IMAGE")?.with_template(script)
+        Self::empty("image")?.with_template(script)
     }
 
     /// Like [`Self::from_template`], on Debian 13 with the drivers of the test applications.
     pub fn debian_13(template_script: &str) -> Result<Self> {
-        Self::empty("MATRIARCH_IMAGE_13")?.with_template(template_script)
+        Self::empty("image-13")?.with_template(template_script)
     }
 
     fn with_template(mut self, script: &str) -> Result<Self> {
-        let template = self.add("template")?;
+        let template = self.add(TEMPLATE)?;
         template.sh(script)?;
         self.layers.insert(0, template.into_layer()?);
         Ok(self)
@@ -128,7 +133,8 @@ impl Machines {
     /// Fails if any host has logged a panic or an ERROR that [`Self::expect_error`] did not allow.
     pub fn require_no_errors(&self) -> Result<()> {
         let mut errors = Vec::new();
-        for machine in self.list().iter() {
+        // The other hosts have inherited its journal.
+        for machine in self.list().iter().filter(|it| it.name() != TEMPLATE) {
             let lines = machine.unexpected_errors(&lock(&self.expected_errors))?;
             errors.extend(
                 lines

@@ -61,7 +61,7 @@ systemctl enable --now postgresql-@
 
 /// A network whose new hosts have PostgreSQL [`MAJOR`], without a database, and [`RPM`].
 pub fn machines() -> Result<Machines> {
-    let machines = Machines::empty("MATRIARCH_IMAGE")?;
+    let machines = Machines::empty("image")?;
     let rpms = std::env::var_os("MATRIARCH_RPMS")
         .context("MATRIARCH_RPMS is not set; run this test with `cargo xtask test --only NAME`")?;
     for (from, name) in std::env::split_paths(&rpms).zip(["matriarch.rpm", "newer.rpm"]) {

@@ -77,15 +77,15 @@ fn install(member: &Member) -> Result<u32> {
     let prefix = member.bin.parent().context("bin has no parent")?;
     let major = prefix
         .file_name()
-        .and_then(|name| name.to_str()?.parse().ok());
+        .and_then(|name| name.to_str()?.trim_start_matches("postgres-").parse().ok());
     let major: u32 = major.context("the installation is not named after its major version")?;
     if !prefix.starts_with(DEBIAN_ROOT) {
         let mut link = member.host.command(Path::new("sh"));
         link.args([
             "-c",
-            r#"mount -t tmpfs matriarch-test "$0" && ln -s "$1" "$0""#,
+            r#"mount -t tmpfs matriarch-test "$0" && ln -s "$1" "$0/$2""#,
         ]);
-        link.arg(DEBIAN_ROOT).arg(prefix);
+        link.arg(DEBIAN_ROOT).arg(prefix).arg(major.to_string());
         Host::run(link)?;
     }
     Ok(major)

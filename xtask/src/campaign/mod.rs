@@ -10,8 +10,9 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use crate::results::LongRun;
 use crate::run::{repository, target_folder};
-use crate::{root, tools};
+use crate::{dist, root, tools};
 use profiles::{PROFILES, Profile};
 use record::Record;
 
@@ -19,7 +20,7 @@ use record::Record;
 #[derive(clap::Args)]
 pub struct Options {
     /// Inject faults for this many minutes in each run.
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = MINUTES)]
     each: u64,
     /// Run only this profile. Repeatable.
     #[arg(long, value_name = "NAME", value_parser = profile_names())]
@@ -33,6 +34,17 @@ fn profile_names() -> Vec<&'static str> {
     PROFILES.iter().map(|profile| profile.name).collect()
 }
 
+/// The commands that are due before a release, as the record of results names them.
+pub fn commands() -> impl Iterator<Item = String> {
+    PROFILES.iter().map(command)
+}
+
+fn command(profile: &Profile) -> String {
+    format!("campaign --only {}", profile.name)
+}
+
+/// The length of a run that counts for a release.
+const MINUTES: u64 = 8;
 /// The pause between a writer's rows, in milliseconds. It leaves two cores time for a failover.
 const PAUSE_MS: &str = "40";
 /// The binary that performs a run.
@@ -59,6 +71,8 @@ pub fn run(options: &Options) -> Result<()> {
         options.only.is_empty() || options.only.iter().any(|name| name == profile.name)
     };
     let chosen: Vec<&Profile> = PROFILES.iter().filter(is_wanted).collect();
+    let counts = options.each >= MINUTES && options.programs.is_none();
+    let mut for_release = counts.then(LongRun::begin).transpose()?;
     let build = match &options.programs {
         Some(folder) => Build::copy(folder)?,
         None => {
@@ -82,6 +96,9 @@ pub fn run(options: &Options) -> Result<()> {
         );
         failed += u32::from(!is_good);
         record.add(run)?;
+        if let Some(results) = &mut for_release {
+            results.record(&command(profile), is_good)?;
+        }
         if is_good && profile.name == EXAMPLE_PROFILE {
             let example = repository().join(EXAMPLE_PATH);
             std::fs::copy(folder(profile, seed).join("report.html"), example)
@@ -109,6 +126,7 @@ fn run_one(options: &Options, build: &Build, profile: &Profile, seed: u64) -> Re
     let program = build.programs.join(TOOL);
     let mut command: Command = root::command(&program.to_string_lossy());
     root::use_memory(&mut command);
+    command.env_remove(dist::PROGRAMS_VARIABLE);
     command
         .args(["--seed", &seed.to_string()])
         .args(["--seconds", &seconds.to_string()])

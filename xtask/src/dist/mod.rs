@@ -28,6 +28,9 @@ use crate::setup::{self, Need};
 
 pub use self::debian::check_scripts;
 
+/// Names the binaries to test instead of the debug build, such as the shipped ones.
+pub const PROGRAMS_VARIABLE: &str = "MATRIARCH_PROGRAMS";
+
 /// Names the package that the installation tests use.
 pub const PACKAGE_VARIABLE: &str = "MATRIARCH_PACKAGE";
 
@@ -76,22 +79,38 @@ pub fn make(options: &Options) -> Result<()> {
     };
     let folder = target_folder().join("dist");
     let contents = Contents::prepare(&binaries, &folder, commit_time()?)?;
-    publish(&tarball::make(&contents, &commit)?)?;
-    if !options.no_package {
-        let package = debian::make(&contents, Compression::Xz)?;
-        debian::lint(&package)?;
-        publish(&package)?;
-        publish(&rpm::Stage::new(&contents)?.pack(1, Compression::Xz)?)?;
+    if options.no_package {
+        return publish(&tarball::make(&contents, &commit)?);
     }
-    Ok(())
+    // Compression and lintian use one core each.
+    let mut package = None;
+    let [tarball, rpm] = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let made = debian::make(&contents, Compression::Xz);
+            package = Some(made.and_then(|file| debian::lint(&file).map(|()| file)));
+        });
+        let rpm = rpm::Stage::new(&contents).and_then(|stage| stage.pack(1, Compression::Xz));
+        [tarball::make(&contents, &commit), rpm]
+    });
+    let mut files = [Some(tarball), package, Some(rpm)].into_iter().flatten();
+    files.try_for_each(|file| publish(&file?))
 }
 
-/// Packages the debug binaries quickly, without lintian, and returns the package's path.
+/// Packages the binaries under test quickly, without lintian, and returns the package's path.
 ///
 /// # Errors
 /// The binaries are not built, or a Debian tool fails.
 pub fn test_package() -> Result<PathBuf> {
-    package_of(&target_folder().join("debug"))
+    package_of(&binaries_under_test())
+}
+
+fn binaries_under_test() -> PathBuf {
+    other_binaries().unwrap_or_else(|| target_folder().join("debug"))
+}
+
+/// The directory that [`PROGRAMS_VARIABLE`] names.
+pub fn other_binaries() -> Option<PathBuf> {
+    std::path::absolute(std::env::var_os(PROGRAMS_VARIABLE)?).ok()
 }
 
 /// Like [`test_package`], but of the binaries in this directory.
@@ -102,12 +121,12 @@ pub fn package_of(binaries: &Path) -> Result<PathBuf> {
     debian::make(&contents_of(binaries)?, Compression::Fast)
 }
 
-/// Packages the debug binaries as an RPM and as its successor, for [`RPMS_VARIABLE`].
+/// Packages the binaries under test as an RPM and as its successor, for [`RPMS_VARIABLE`].
 ///
 /// # Errors
 /// The binaries are not built, or rpmbuild fails.
 pub fn test_rpms() -> Result<OsString> {
-    let contents = contents_of(&target_folder().join("debug"))?;
+    let contents = contents_of(&binaries_under_test())?;
     let stage = rpm::Stage::new(&contents)?;
     let pack = |release| stage.pack(release, Compression::Fast);
     Ok(std::env::join_paths([pack(1)?, pack(2)?])?)

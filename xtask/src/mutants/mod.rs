@@ -9,13 +9,14 @@ mod report;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
+use crate::results::LongRun;
 use crate::run::{cargo, run, target_folder};
-use crate::{majors, root};
+use crate::{dist, root};
 use list::{Component, ROWS, Row};
 use report::{MutantResult, Outcome};
 
@@ -32,6 +33,9 @@ pub struct Options {
     #[arg(long)]
     write: bool,
 }
+
+/// The name of a complete run in the record of results.
+pub const COMMAND: &str = "mutants";
 
 /// Cargo arguments that compile the mutants into the binaries.
 const FEATURE: &[&str] = &["--workspace", "--features", "clusterd/mutants"];
@@ -50,6 +54,7 @@ pub fn campaign(options: &Options) -> ExitCode {
 
 fn run_all(options: &Options) -> Result<bool> {
     let only = &options.only;
+    let complete = only.is_empty().then(LongRun::begin).transpose()?;
     let is_wanted = |row: &&Row| only.is_empty() || only.iter().any(|name| name == row.mutant);
     let rows: Vec<&Row> = ROWS.iter().filter(is_wanted).collect();
     if rows.is_empty() {
@@ -71,6 +76,9 @@ fn run_all(options: &Options) -> Result<bool> {
     println!("{}", report::summary(&lines));
     if options.write {
         report::write(&logs)?;
+    }
+    if let Some(mut run) = complete {
+        run.record(COMMAND, is_good)?;
     }
     Ok(is_good)
 }
@@ -156,7 +164,8 @@ fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String
     }
     if row.component == Component::Programs {
         root::run_tests_as_root(&mut command);
-        only_one_major(&mut command);
+        // Other binaries have no mutants.
+        command.env_remove(dist::PROGRAMS_VARIABLE);
     }
     let output = command.stdin(Stdio::null()).output();
     let output = output.context("could not start cargo")?;
@@ -173,13 +182,4 @@ fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String
         );
     }
     Ok((output.status.success(), text))
-}
-
-/// Tests only the distribution's PostgreSQL, because the safety rules do not depend on the version.
-fn only_one_major(command: &mut Command) {
-    let mut bins = majors::distribution_servers();
-    bins.sort();
-    if let Some(bin) = bins.pop() {
-        command.env("MATRIARCH_PG_BINS", bin);
-    }
 }

@@ -17,21 +17,10 @@ pub const BUCKET: &str = "backups";
 /// Startup takes several seconds on a slow machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-/// Returns the server binary: `MATRIARCH_OBJECT_STORE`, or the one that `cargo xtask` installs.
+/// Returns the server binary that `cargo xtask` installs.
 fn program() -> PathBuf {
-    let from_env = std::env::var_os("MATRIARCH_OBJECT_STORE").map(PathBuf::from);
-    let in_target = || {
-        let own = std::env::current_exe().expect("this program");
-        let target = own.ancestors().nth(3).expect("the target folder");
-        target.join("object-store/bin/moto_server")
-    };
-    let program = from_env.unwrap_or_else(in_target);
-    assert!(
-        program.exists(),
-        "{} is missing: `cargo xtask setup` fetches it",
-        program.display()
-    );
-    program
+    let cache = std::env::var_os("MATRIARCH_CACHE").expect("run this with `cargo xtask test`");
+    PathBuf::from(cache).join("object-store/bin/moto_server")
 }
 
 /// The running server.

@@ -195,7 +195,17 @@ fn env_number(variable: &str) -> Option<u64> {
 /// Covers every mode, including clock jumps. Half of the schedules use `async`.
 #[test]
 fn schedules_keep_every_property() {
-    let campaign = Campaign::new(Kind::read("all"), 1, FULL_CAMPAIGN);
+    run_and_check(1, FULL_CAMPAIGN);
+}
+
+/// For the quick test set.
+#[test]
+fn a_thousand_more_schedules_keep_every_property() {
+    run_and_check(FULL_CAMPAIGN + 1, 1000);
+}
+
+fn run_and_check(first: u64, count: u64) {
+    let campaign = Campaign::new(Kind::read("all"), first, count);
     let totals = campaign.run();
     totals.print();
     campaign.check(&totals);

@@ -43,7 +43,7 @@ fn page() -> String {
 }
 
 fn file() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/reasons.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/reasons.md")
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn page() -> String {
 
 #[test]
 fn settings_page_matches_the_table() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/settings.md");
     let wanted = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&file, &wanted).expect("docs/reference/settings.md is writable");

@@ -194,7 +194,7 @@ fn table() -> String {
 fn the_manual_shows_the_conflict_table() {
     const BEGIN: &str = "conflicts.rs -->\n";
     const END: &str = "<!-- end generated -->";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/operations.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/operations.md");
     let page = std::fs::read_to_string(&path).expect("the page");
     let (head, rest) = page.split_once(BEGIN).expect("the first marker");
     let (_, tail) = rest.split_once(END).expect("the second marker");

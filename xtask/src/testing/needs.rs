@@ -1,0 +1,118 @@
+//! The software that each privileged test needs, so that a run installs nothing else.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+
+use crate::setup::Need::{self, *};
+use crate::targets::Test;
+
+/// What the tests whose name contains the text need, besides PostgreSQL and the tools for hosts.
+const TABLE: &[(&str, &[Need])] = &[
+    ("object_store::", &[ObjectStore]),
+    ("pgbackrest", &[Pgbackrest]),
+    ("_on_15", &[Major(15)]),
+    ("_on_18", &[Major(18)]),
+    ("archive_faults::faulty_store", &[ObjectStore]),
+    ("backup_enable::credentials", &[ObjectStore]),
+    ("bad_input::", &[Python]),
+    (
+        "bad_input::data_directory_of_another_major",
+        &[Major(15), Major(16)],
+    ),
+    ("databases::defaults::", &[Major(18)]),
+    ("drivers::", &[Jdbc]),
+    ("hosts::links::in_place", &[Major(17)]),
+    ("incremental::backup_chain", &[Major(15), Major(18)]),
+    ("install::", &[Packaging]),
+    ("install::addresses::", &[Debian13Image]),
+    ("install::adopt::", &[Image]),
+    ("install::ansible::", &[Image, Ansible]),
+    ("install::endpoint::", &[Debian13Image]),
+    ("install::endpoint::access::an_old", &[Image]),
+    ("install::endpoint::access::the_ansible", &[Ansible]),
+    ("install::health::", &[Image]),
+    ("install::journals::", &[Debian13Image]),
+    ("install::package::an_upgrade", &[Image]),
+    ("install::package::debian_13", &[Debian13Image]),
+    ("install::package::lintian", &[Lintian]),
+    ("install::patroni::", &[Debian13Image]),
+    ("install::readme::", &[Image]),
+    ("install::rpm::", &[Image, Rpmbuild, Major(17), Major(18)]),
+    ("install::sites::", &[Image]),
+    (
+        "install::tutorial::",
+        &[Debian13Image, Major(17), Major(18)],
+    ),
+    ("install::updates::", &[Image]),
+    ("install::upgrade::", &[Debian13Image, Major(17), Major(18)]),
+    ("install::upgrade::faults::", &[Major(14)]),
+    ("journeys::integrations", &[Chromium, CheckPatroni, Haproxy]),
+    ("major_upgrade::a_subscriber", &[Major(16), Major(18)]),
+    ("major_upgrade::backups", &[Major(17), Major(18)]),
+    ("majors::postgres_14", &[Major(14)]),
+    ("majors::postgres_16", &[Major(16)]),
+    ("majors::postgres_17", &[Major(17)]),
+    ("majors::postgres_18", &[Major(18)]),
+    ("monitoring::", &[Monitoring]),
+    ("page::", &[Chromium]),
+    ("scenarios::patroni::", &[Patroni]),
+    ("patroni_clients::", &[CheckPatroni]),
+    ("pooler::", &[Pgbouncer, Haproxy]),
+    ("production::reported_replication::logical", &[Major(18)]),
+    ("proxy::", &[Haproxy, Keepalived]),
+    ("restores::targets::wal_pruned", &[Major(18)]),
+    ("sites::adopted::", &[Major(15)]),
+    ("sites::lost_site::", &[Pgbouncer]),
+    ("sites::upgrade::", &[Major(17), Major(18)]),
+    ("scenarios::slots::", &[Major(15), Major(17)]),
+    ("standby_cluster::", &[Haproxy]),
+    ("stored_data::incremental", &[Major(17)]),
+    ("systemd::", &[Systemd]),
+    ("tablespaces::incremental", &[Major(17)]),
+    ("takeover::newer_majors", &[Major(16), Major(17), Major(18)]),
+];
+
+/// What the tests or modules with these names need.
+pub fn of(names: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Need> {
+    let mut needs = BTreeSet::from([Postgres, Hosts]);
+    for name in names {
+        let name = format!("{}::", name.as_ref());
+        let rows = TABLE.iter().filter(|(text, _)| name.contains(text));
+        needs.extend(rows.flat_map(|(_, needs)| *needs));
+    }
+    Vec::from_iter(needs)
+}
+
+/// What any test needs.
+pub fn all() -> Vec<Need> {
+    of(TABLE.iter().map(|(text, _)| text))
+}
+
+/// Fails if a row matches no test. On a machine that has the software, nobody would notice.
+pub fn check(tests: &[Test]) -> Result<()> {
+    for (text, _) in TABLE {
+        let exists = tests
+            .iter()
+            .any(|test| test.is_privileged && test.id().contains(text));
+        ensure!(exists, "{}: no test matches `{text}`", file!());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::sets::{Set, Sets};
+
+    #[test]
+    fn the_quick_set_needs_only_postgresql_and_ci_only_one_image() {
+        let sets = Sets::read().unwrap();
+        assert_eq!(of(sets.paths(Set::Quick)), [Postgres, Hosts]);
+        let ci = of(sets.paths(Set::Ci));
+        assert!(
+            ci.contains(&Debian13Image) && !ci.contains(&Image),
+            "{ci:?}"
+        );
+    }
+}
