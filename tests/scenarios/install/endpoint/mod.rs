@@ -28,6 +28,10 @@ impl Site {
     /// The hosts, without a cluster.
     fn boot() -> Result<Site> {
         let machines = Machines::debian_13(&format!("{} pgbouncer keepalived", install_package()))?;
+        // The pooler's driver learns from these refusals that PAUSE or RESUME is in effect. On an
+        // application host, PgBouncer logs them to the journal.
+        machines.expect_error("ERROR already suspended/paused");
+        machines.expect_error("ERROR pooler is not paused");
         let members = NAMES
             .iter()
             .map(|name| machines.add(name))
