@@ -123,5 +123,6 @@ fn upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential(
     operator::wait_verified_replication(&cluster, primary)?;
     operator::end_load(&cluster, primary, writers)?;
     ensure!(cluster.members[primary].postmaster_pid()? == postmaster);
+    cluster.trust(operator::credentials(&cluster).join("ca.crt"))?;
     cluster.finish()
 }
