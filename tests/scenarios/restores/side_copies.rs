@@ -116,7 +116,7 @@ fn a_restore_continues_and_replaces_only_what_it_may() -> Result<()> {
     ensure!(output.contains("is damaged"), "{output}");
     assert_eq!(site.in_copy("postgres", ROWS)?, "1,2,3");
     site.pg_ctl(&copy, "stop")?;
-    site.0.finish()
+    site.0.finish_with(&["archive-audit"])
 }
 
 #[test]
