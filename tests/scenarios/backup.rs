@@ -325,6 +325,14 @@ fn standby_retains_wal_until_the_primary_has_archived_it() -> Result<()> {
     let fixture = Fixture::new("backlog")?;
     let primary = fixture.cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % fixture.cluster.members.len();
+    // A new standby retains WAL from the time when it creates its slots for the other members.
+    wait_until("the standby's slots", WAIT_TIMEOUT, || {
+        let slots = "SELECT count(restart_lsn) FROM pg_replication_slots";
+        match fixture.cluster.sql(standby, slots) {
+            Ok(count) if count == ["2"] => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
     let moved = fixture.cluster.folder.join("aside");
     let program = fixture.cluster.backup_program();
     std::fs::rename(&program, &moved)?;

@@ -144,12 +144,12 @@ fn reinit_without_room_updates_in_place_and_survives_kills() -> Result<()> {
     hosts.cluster.members[standby].kill_daemon()?;
     hosts.cluster.members[standby].start()?;
     wait_digest(&hosts, &digest)?;
+    let slowdown = Slowdown::start(&hosts.cluster.members[standby].host, Work::Copy);
     hosts.cluster.ctl(&reinit)?;
     eventually("the data is given up", || {
         ensure!(!file.exists());
         Ok(())
     })?;
-    let slowdown = Slowdown::start(&hosts.cluster.members[standby].host, Work::Copy);
     wait_status(&hosts.cluster, "B/s", true)?;
     let worker = next_worker(&hosts, None)?;
     signal(worker, Signal::SIGKILL)?;
