@@ -269,6 +269,22 @@ pub(crate) fn make_disk(file: &Path, megabytes: u32) -> Result<()> {
 /// Mounts a disk image. The loop device is released on unmount, and deleted files free space in the
 /// image.
 pub(crate) fn mount_file(file: &Path, mount_point: &Path) -> Result<()> {
+    mount_loop(file, mount_point)?;
+    let probe = tempfile::tempfile_in(mount_point).map(drop);
+    if probe.is_err_and(|error| error.raw_os_error() == Some(EIO)) {
+        // A mount namespace of another test keeps the failed file system alive, and `mount` has
+        // reused it. A new file gets a new loop device.
+        unmount(mount_point)?;
+        let (mut copy, new) = (Command::new("cp"), file.with_extension("new"));
+        copy.arg("--sparse=always").arg(file).arg(&new);
+        Host::run(copy)?;
+        fs::rename(new, file)?;
+        mount_loop(file, mount_point)?;
+    }
+    Ok(())
+}
+
+fn mount_loop(file: &Path, mount_point: &Path) -> Result<()> {
     let mut mount = Command::new("mount");
     mount.args(["-o", "loop,noatime,discard"]);
     mount.arg(file).arg(mount_point);
