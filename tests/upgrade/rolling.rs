@@ -92,7 +92,7 @@ fn mixed_cluster_fails_over_in_both_directions_without_loss(release: &Release) -
     release.require_running(&cluster.members[old], &["daemon", "guard"])?;
     release.require_running(&cluster.members[new], &[])?;
     drill.end_complete(&cluster)?;
-    cluster.finish()
+    release.finish(cluster)
 }
 
 from_each_release!(unreachable_leader_yields_to_members_that_are_not_upgraded);
@@ -114,5 +114,5 @@ fn unreachable_leader_yields_to_members_that_are_not_upgraded(release: &Release)
         close_port(&cluster, WITNESS, "drop")
     })?;
     drill.end_complete(&cluster)?;
-    cluster.finish()
+    release.finish(cluster)
 }

@@ -226,7 +226,7 @@ fn released_snapshot_starts_a_current_cluster(release: &Release) -> Result<()> {
         download.stdout(File::create(&file)?).status()?.success(),
         "the download failed"
     );
-    old.finish()?;
+    release.finish(old)?;
 
     fs::copy(
         programs::binary_path("clusterd-backup")?,
