@@ -977,6 +977,14 @@ async fn peers_detect_a_store_with_both_files_rolled_back() {
     group.stop(victim).await;
     std::fs::remove_dir_all(&folder).unwrap();
     copy(&saved, &folder);
+    let open = || {
+        let failure = raft::Failure::new(Arc::new(|_| {}));
+        raft::storage::log_store::LogStore::open(&folder, "victim", failure)
+    };
+    // Restarts without a network do not hide the rollback.
+    for _ in 0..10 {
+        open().unwrap().close().await;
+    }
     group.launch(victim).await;
     group.started(victim).await;
     let why = wait_until("the rollback is reported", || {
@@ -989,6 +997,12 @@ async fn peers_detect_a_store_with_both_files_rolled_back() {
         "{why}"
     );
     assert!(group.store(victim).failure().is_some());
+    group.stop(victim).await;
+    let refusal = open()
+        .err()
+        .expect("the refusal outlasts a restart")
+        .to_string();
+    assert!(refusal.contains("rolled back"), "{refusal}");
 }
 
 impl Group {

@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
 use cluster_core::change::Command;
+use cluster_host::atomic_file;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -48,6 +49,7 @@ struct Shared {
     failure: Failure,
     mark: watch::Receiver<StoreMark>,
     opened_at: StoreMark,
+    directory: PathBuf,
     finished: watch::Receiver<bool>,
 }
 
@@ -72,11 +74,12 @@ impl LogStore {
     /// The store is damaged, truncated, rolled back or foreign. This member must not vote.
     pub fn open(directory: &Path, member: &str, failure: Failure) -> Result<LogStore, StoreError> {
         let (records, mark_file, contents) = open::open(directory, member)?;
-        LogStore::start(Box::new(records), mark_file, contents, failure)
+        LogStore::start(directory, Box::new(records), mark_file, contents, failure)
     }
 
     /// Starts the writer thread on an opened store.
     fn start(
+        directory: &Path,
         records: Box<SledEngine>,
         mark_file: MarkFile,
         contents: Contents,
@@ -110,6 +113,7 @@ impl LogStore {
                 failure,
                 mark,
                 opened_at,
+                directory: directory.to_owned(),
                 finished,
             }),
         })
@@ -123,6 +127,12 @@ impl LogStore {
     /// The store mark at the time of opening.
     pub fn opened_at(&self) -> StoreMark {
         self.shared.opened_at
+    }
+
+    /// Durably prevents the store from being opened again. A peer forgets its proof when it restarts.
+    pub fn record_rollback(&self, proof: &str) -> io::Result<()> {
+        let path = self.shared.directory.join(open::REFUSAL_FILE);
+        atomic_file::replace(&path, proof.as_bytes(), atomic_file::Options::private())
     }
 
     /// The store's identity; `None` for an empty store.

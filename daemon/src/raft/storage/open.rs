@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use cluster_host::files;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,6 +18,9 @@ use super::durable;
 use super::engine::{Change, SledEngine, StorageEngine};
 use super::mark::{MarkFile, StoreMark};
 use crate::raft::types::{Entry, Identity, LogId, Vote};
+
+/// Holds a peer's proof that the store was rolled back.
+pub(super) const REFUSAL_FILE: &str = "rolled-back";
 
 /// Why the Raft store cannot be used. Messages name the file and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -147,6 +151,10 @@ pub fn open(
         move |source| StoreError::Io { path, source }
     };
     durable::create_dir(directory).map_err(io_error(directory))?;
+    let refusal = directory.join(REFUSAL_FILE);
+    if let Some(why) = files::if_exists(files::read_lossy(&refusal)).map_err(io_error(&refusal))? {
+        return Err(context.rolled_back(&log_path.join("db"), why));
+    }
     let had_log = log_path.join("db").exists();
     let (mark_file, file_mark) = if mark_path.exists() {
         MarkFile::open(&mark_path).map_err(io_error(&mark_path))?
@@ -165,7 +173,7 @@ pub fn open(
             "both slots of the mark file are invalid".to_owned(),
         ));
     };
-    if !had_log && file_mark.sequence > 0 {
+    if !had_log && file_mark.boot > 0 {
         let why = format!(
             "the file is missing, but the mark file records {} writes",
             file_mark.sequence
@@ -199,7 +207,8 @@ fn record_open(
     let mark = StoreMark {
         boot: contents.mark.boot + 1,
         nonce: rand::random(),
-        sequence: contents.mark.sequence + 1,
+        // Restarts alone must not let a rolled-back store catch up with what its peers have seen.
+        sequence: contents.mark.sequence,
     };
     let record = codec::encode(&mark).map_err(io::Error::other)?;
     records.write(vec![Change::Put(key::MARK.to_vec(), record)])?;

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use cluster_proto::v1;
+
 use crate::raft::storage::mark::StoreMark;
 
 pub use crate::sys::secret::{Call, ClusterSecret, MIN_SECRET_LEN, PROOF_KEY};
@@ -24,8 +26,29 @@ impl SeenMarks {
     pub fn record(&self, node: u64, mark: StoreMark) {
         let mut seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let known = seen.entry(node).or_default();
-        if mark.is_later_than(*known) {
+        // A later start with fewer writes is a rollback, whose proof must be kept.
+        if mark.is_later_than(*known) && mark.sequence >= known.sequence {
             *known = mark;
+        }
+    }
+}
+
+impl From<StoreMark> for v1::StoreMark {
+    fn from(mark: StoreMark) -> v1::StoreMark {
+        v1::StoreMark {
+            boot: mark.boot,
+            nonce: mark.nonce,
+            sequence: mark.sequence,
+        }
+    }
+}
+
+impl From<v1::StoreMark> for StoreMark {
+    fn from(mark: v1::StoreMark) -> StoreMark {
+        StoreMark {
+            boot: mark.boot,
+            nonce: mark.nonce,
+            sequence: mark.sequence,
         }
     }
 }

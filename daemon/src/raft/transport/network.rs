@@ -74,26 +74,6 @@ pub struct TransportContext {
     pub locations: Locations,
 }
 
-impl From<StoreMark> for v1::StoreMark {
-    fn from(mark: StoreMark) -> v1::StoreMark {
-        v1::StoreMark {
-            boot: mark.boot,
-            nonce: mark.nonce,
-            sequence: mark.sequence,
-        }
-    }
-}
-
-impl From<v1::StoreMark> for StoreMark {
-    fn from(mark: v1::StoreMark) -> StoreMark {
-        StoreMark {
-            boot: mark.boot,
-            nonce: mark.nonce,
-            sequence: mark.sequence,
-        }
-    }
-}
-
 /// A peer has seen a later mark from the local store than the store now has.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -123,6 +103,13 @@ impl TransportContext {
             current: self.store.mark(),
             own: self.identity.node_id,
         };
+        let proof = format!(
+            "node {peer} has seen {seen}, but the store was at {}",
+            error.current
+        );
+        if let Err(error) = self.store.record_rollback(&proof) {
+            tracing::warn!(%error, "could not record that the Raft store was rolled back");
+        }
         self.failure.fail(&error.to_string());
         Err(error)
     }
