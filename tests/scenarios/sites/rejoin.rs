@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::{Member, Sites, WAIT_TIMEOUT, orphans, wait_until};
+use cluster_tests::{ClusterBuilder, Member, Sites, WAIT_TIMEOUT, orphans, wait_until};
 
 use super::history::{ROWS, one_member, wait_rows};
 
@@ -134,4 +134,49 @@ fn different_database_at_the_source_changes_nothing() -> Result<()> {
     let kept = kept_directories(member)?;
     ensure!(kept.is_empty(), "something was copied: {kept:?}");
     sites.finish_with(&["active-site-lost", "rejoin", "site-lag-unknown"])
+}
+
+#[test]
+fn a_member_that_returns_after_the_switch_back_keeps_its_diverged_data() -> Result<()> {
+    let first = ClusterBuilder::new("late-a").members(2, 1);
+    let mut sites = Sites::paired(first, ClusterBuilder::new("late-b").members(1, 0))?;
+    Sites::wait_switchable(&sites.first, &sites.second)?;
+    let late = sites.first.wait_replicating(WAIT_TIMEOUT)?;
+    sites.cut_link()?;
+    sites.first.members[1 - late].kill_host()?;
+    sites.first.sql(
+        late,
+        "SET synchronous_commit = local; CREATE TABLE last AS SELECT 7",
+    )?;
+    for member in [late, 2] {
+        sites.first.members[member].kill_host()?;
+    }
+    sites.heal_link()?;
+    sites.second.ctl(&[
+        "handoff",
+        "database",
+        "--oldest-acceptable",
+        "1 hour ago",
+        "--yes",
+    ])?;
+    for member in [1 - late, 2] {
+        sites.first.members[member].start()?;
+    }
+    wait_until("a dry run that passes", 2 * WAIT_TIMEOUT, || {
+        sites
+            .second
+            .ctl(&["site", "switchover", "--dry-run"])
+            .map_err(|error| format!("{error:#}"))
+    })?;
+    sites.second.ctl(&["site", "switchover", "--yes"])?;
+
+    sites.first.members[late].start()?;
+    sites.first.wait_replicating(2 * WAIT_TIMEOUT)?;
+    let member = &sites.first.members[late];
+    let mut copies = kept_directories(member)?;
+    copies.retain(|path| path.to_string_lossy().contains("diverged"));
+    ensure!(copies.len() == 1, "{copies:?}");
+    assert_eq!(query_copy(member, &copies[0], "TABLE last")?.trim(), "7");
+    sites.first.ctl(&["site", "discard", "--yes"])?;
+    sites.finish_with(&["site-unprotected"])
 }

@@ -151,13 +151,6 @@ impl Deployment {
         {
             self.checks.promised.remove(&promotion.id);
         }
-        // Not guaranteed: only a passive site keeps copies of diverged data.
-        if before.standby_leader.is_some() {
-            let world = &mut self.sites[own].world;
-            let diverged = intact_data(world).filter(|other| !other.is_prefix_of(&data));
-            let diverged: Vec<Data> = diverged.cloned().collect();
-            world.site().kept.extend(diverged);
-        }
         let site = self.sites[own].world.site();
         site.last_commit.take_if(|last| !data.contains(*last));
         // Within a site, these give up the commits that the new primary lacks.

@@ -136,7 +136,23 @@ impl World {
     }
 
     pub fn keep_diverged(&mut self, node: usize, step: u8) -> Option<Micros> {
-        let (divergence, data) = (self.divergence(node)?, self.data_of(node)?.clone());
+        let data = self.data_of(node)?.clone();
+        let Some(divergence) = self.divergence(node) else {
+            let primary = self.index_of(&self.state_of(node).granted()?.holder)?;
+            let is_redundant = data.is_prefix_of(self.reachable_data(node, primary)?);
+            let found = Divergence {
+                end: data.wal_end(),
+                fork: None,
+                found_at_index: self.applied_index(node),
+                copy: if is_redundant {
+                    CopyState::Kept
+                } else {
+                    CopyState::Missing
+                },
+            };
+            self.set_conflict(node, ConflictKind::Diverged(found));
+            return None;
+        };
         let lacks_space = self.site().lacks_space;
         let postgres = &mut self.nodes[node].postgres;
         let mut copies = postgres.diverged.iter();

@@ -115,6 +115,9 @@ impl ActionExecutor {
         &self,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
+        if context.divergence.is_none() {
+            return Box::pin(self.compare_with_primary(context)).await;
+        }
         match self.copy_diverged(context).await {
             Ok(()) => Ok(ActionOutcome::Copied(CopyState::Kept)),
             Err(Error::Postgres {
@@ -133,6 +136,33 @@ impl ActionExecutor {
             ))),
             Err(error) => Err(error),
         }
+    }
+
+    /// Finds out whether data from before the site's promotion has WAL that the primary lacks.
+    async fn compare_with_primary(&self, context: &ActionContext) -> Result<ActionOutcome, Error> {
+        let (found_at_index, state) = (self.applied.borrow().index, &context.state);
+        let own = Box::pin(self.postgres.observe()).await;
+        let (Some(granted), PostgresStatus::Standby(own)) = (state.granted(), own) else {
+            return Ok(ActionOutcome::Plain);
+        };
+        let primary = self.upstream(&granted.holder, granted.epoch, state)?;
+        let relation = Box::pin(self.postgres.compare_lineage(&primary)).await;
+        let copy = match relation.map_err(failed_to("compare timelines with the primary"))? {
+            LineageRelation::Follows if own.at_end_of_wal => CopyState::Kept,
+            _ => CopyState::Missing,
+        };
+        let end = WalEnd {
+            timeline: own.timeline,
+            lsn: own.replayed,
+        };
+        Ok(ActionOutcome::Conflict(ConflictKind::Diverged(
+            Divergence {
+                end,
+                fork: None,
+                found_at_index,
+                copy,
+            },
+        )))
     }
 
     async fn copy_diverged(&self, context: &ActionContext) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::decide::Reason;
-use cluster_core::decide::member::rejoin::REJOIN_CHECK;
+use cluster_core::model::cluster::check::REJOIN_CHECK;
 use cluster_core::model::cluster::check::{
     CALLBACK_FAILED, CheckResult, LAST_ACTION, REPLICATION_LOGIN, STREAMING, UPGRADE_BINARIES,
 };

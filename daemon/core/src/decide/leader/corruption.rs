@@ -21,8 +21,8 @@ use super::requests::{self, STEP_LIMIT};
 use super::schedules;
 use super::{Verdict, propose};
 use crate::decide::member::cloning;
-use crate::decide::member::rejoin::REJOIN_CHECK;
 use crate::decide::reason::Reason;
+use crate::model::cluster::check::REJOIN_CHECK;
 
 /// How many times each step is tried before it is left to an operator.
 const ATTEMPTS: usize = 3;

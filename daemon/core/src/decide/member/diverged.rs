@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use crate::model::cluster::check::CheckResult;
+use crate::model::cluster::check::{CheckResult, REJOIN_CHECK};
 use crate::model::cluster::member::Health;
 use crate::model::cluster::view::{ConflictKind, CopyState, Divergence, MemberView};
 use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{EpochState, PostgresStatus, TimelineId};
 
 use super::{Action, MemberVerdict, act, idle};
-use super::{cloning, rejoin, requests};
+use super::{cloning, requests};
 use crate::decide::reason::Reason;
 
 /// How long a conflict is relied on before the histories or the free space are checked again.
@@ -62,6 +62,25 @@ pub(super) fn replace(view: &MemberView, epoch_state: &EpochState) -> Option<Mem
     Some(reinit().unwrap_or_else(replace))
 }
 
+/// The step before a member of an active site replaces data on `timeline` that does not fit the
+/// primary's. The sync quorums protect only the timelines since the site's promotion, so a member that
+/// missed it may have the last copy of earlier commits.
+pub(super) fn keep_earlier(view: &MemberView, timeline: TimelineId) -> Option<MemberVerdict> {
+    if view.state.site.is_empty() || view.state.ledger.entry(timeline).is_some() {
+        return None;
+    }
+    if let Some(ConflictKind::Diverged(divergence)) = view.source_conflict.map(|it| it.kind) {
+        if !needs_copy(view, &divergence) {
+            return None;
+        }
+        if let Some(shortage) = shortage(view, &divergence).filter(|_| !is_check_due(view)) {
+            return Some(idle(Reason::DivergedWaits(shortage)));
+        }
+    }
+    let details = format!("its timeline {timeline} is from before the promotion of this site");
+    Some(act(Action::KeepDiverged, Reason::KeepDiverged(details)))
+}
+
 /// Why this member may neither follow its upstream nor replace its data now.
 pub(super) fn obstacle(view: &MemberView) -> Option<Reason> {
     let kind = view.source_conflict?.kind;
@@ -107,7 +126,7 @@ pub fn check(view: &MemberView) -> Option<CheckResult> {
 
 /// Whether a member reports that it has no space for its copy, which a discard would waive.
 pub fn lacks_space(health: &Health) -> bool {
-    let result = health.checks.get(rejoin::REJOIN_CHECK);
+    let result = health.checks.get(REJOIN_CHECK);
     let problem = result.and_then(CheckResult::problem);
     problem.is_some_and(|problem| problem.remedy.ends_with(DISCARD))
 }

@@ -10,6 +10,7 @@ use crate::model::settings::Mode;
 use crate::model::wal::ledger::{Relation, primary_that_lost};
 use crate::model::{EpochState, Lsn, MemberName, PostgresStatus, TimelineId};
 
+use super::diverged::keep_earlier;
 use super::{Action, MemberVerdict, WalFrom, act, idle};
 use super::{archive_only, cascade, cloning, moved, overwrite, requests, restore, seal};
 use crate::decide::reason::Reason;
@@ -22,9 +23,6 @@ pub const WAL_GAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a standby waits for new WAL from the archive before it is cloned, so that a brief
 /// repository outage does not cause a full clone.
 pub const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The check that fails while a standby cannot rejoin without an operator.
-pub const REJOIN_CHECK: &str = "rejoin";
 
 /// The next action towards following the promoted primary of `epoch_state`.
 pub fn follow(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
@@ -155,7 +153,13 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
     let Some((timeline, end)) = verified_end_of_wal(view, epoch_state, standby) else {
         return find_end_of_wal(view, epoch_state, standby);
     };
-    match relation(view, timeline, end, epoch_state) {
+    let relation = relation(view, timeline, end, epoch_state);
+    if relation != Relation::InHistory
+        && let Some(verdict) = keep_earlier(view, timeline)
+    {
+        return verdict;
+    }
+    match relation {
         Relation::InHistory
             if standby.replay_is_held && is_needed_for_commits(view, epoch_state) =>
         {

@@ -28,9 +28,9 @@ use crate::model::{
 use super::selection::{
     Change, Reachability, STALLED_AFTER, Selection, StandbyFacts, VOLUME_HUNG_AFTER, select_quorum,
 };
-use crate::decide::member::rejoin::REJOIN_CHECK;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::{Verdict, propose};
+use crate::model::cluster::check::REJOIN_CHECK;
 
 /// How long standbys get to connect after a grant before the sync quorum is reduced.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -51,6 +51,8 @@ pub const DATA_INTEGRITY: &str = "data-integrity";
 
 /// Name of the check that fails while an action of the member loop keeps failing.
 pub const LAST_ACTION: &str = "last-action";
+/// The check that fails while a standby cannot rejoin without an operator.
+pub const REJOIN_CHECK: &str = "rejoin";
 
 /// Name of the check that finds a certificate that the member's own CA file does not cover.
 pub const CERTIFICATE_CHAIN: &str = "certificate-chain";
