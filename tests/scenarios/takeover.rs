@@ -146,7 +146,7 @@ fn unmanaged_server_is_untouched_by_normal_start_or_dry_run() -> Result<()> {
         "app_reader",
         "listen_addresses (was '*')",
         "Estimated downtime",
-        "s without writes; the actual downtime is reported afterwards",
+        "s without writes; the actual downtime is logged afterwards",
         "two CHECKPOINTs just before the shutdown",
         "EMPTIED, now and at every later start of a primary: postgres.public.scratch",
         "Rollback steps",

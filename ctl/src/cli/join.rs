@@ -16,7 +16,7 @@ pub struct Join {
     /// Join as a witness, which votes but runs no PostgreSQL
     #[arg(long, conflicts_with_all = ["bin_dir", "data_dir"])]
     pub witness: bool,
-    /// Keep the data of the standby that Patroni runs on this host, with one restart
+    /// Keep the data of the streaming standby on this host, with one restart
     #[arg(long, conflicts_with = "witness")]
     pub adopt: bool,
     /// The options shared with `init`.

@@ -59,7 +59,7 @@ pub fn describe(activity: &ServerActivity, since_checkpoint_bytes: u64) -> Vec<S
     } = estimate(activity);
     let mut lines = vec![
         format!(
-            "about {:.1} to {:.1} s without writes; the actual downtime is reported afterwards",
+            "about {:.1} to {:.1} s without writes; the actual downtime is logged afterwards",
             min.as_secs_f64(),
             max.as_secs_f64()
         ),

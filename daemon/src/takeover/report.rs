@@ -98,9 +98,8 @@ fn write_standby_position(text: &mut String, standby: &UnmanagedStandby) {
 
 fn write_standby_steps(text: &mut String) {
     let steps = [
-        "1. the cluster forms; the old standby is not changed and keeps streaming",
-        "2. its primary is taken over (run clusterd --take-over there last); until then \
-         nothing happens here",
+        "1. this member joins the cluster; the old standby is not changed and keeps streaming",
+        "2. nothing happens here until its primary belongs to the cluster",
         "3. a fast shutdown here, then a start under clusterd with the existing data; the \
          standby follows the cluster's primary, and is cloned only if its WAL has diverged",
     ];
@@ -180,8 +179,8 @@ fn write_primary_steps(text: &mut String, config: &Config, facts: &ServerFacts) 
             "a CHECKPOINT while clients are still served ({} of WAL since the last one)",
             size(facts.since_checkpoint_bytes)
         ),
-        "one restart: fast shutdown, start in recovery, promotion. Clients see a few seconds \
-         of downtime, which is measured and reported"
+        "the takeover's restart: fast shutdown, start in recovery, promotion. Clients see a few seconds \
+         of downtime, which is measured and logged"
             .to_owned(),
         format!(
             "the other database members attach ({others}): an existing standby that is taken \

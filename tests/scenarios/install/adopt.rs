@@ -107,6 +107,47 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     machines.finish()
 }
 
+#[test]
+fn a_standby_keeps_streaming_and_joins_with_its_data() -> Result<()> {
+    let machines = Machines::from_template(&format!(
+        "DEBIAN_FRONTEND=noninteractive apt-get install --yes {PACKAGE}"
+    ))?;
+    let (db1, db2) = (machines.add("db1")?, machines.add("db2")?);
+    db1.sh("cd /etc/postgresql/*/main; echo \"listen_addresses = '*'\" >>postgresql.conf; \
+            echo 'host replication replicator samenet scram-sha-256' >>pg_hba.conf; systemctl restart 'postgresql@*'")?;
+    sql(
+        &db1,
+        "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'old'",
+    )?;
+    db2.sh(&format!(
+        "cd /var/lib/postgresql/[0-9]*; version=${{PWD##*/}}; systemctl stop postgresql@$version-main; rm -r main; \
+         sudo -u postgres pg_basebackup -RC -S old -c fast -D main -d 'host={} user=replicator password=old'; \
+         sudo -u postgres touch main/kept; systemctl start postgresql@$version-main",
+        db1.address()
+    ))?;
+
+    let result = json(&db1, "clusterctl init --adopt")?;
+    sql(&db1, "CREATE TABLE orders AS SELECT 1 AS id")?;
+    wait_until("the standby streams", WAIT_TIMEOUT, || {
+        sql(&db2, ORDERS).map_err(|error| format!("{error:#}"))
+    })?;
+    let string = result["join_string"].as_str().context("no join string")?;
+    db2.sh(&format!(
+        "clusterctl join {string} --adopt; test -e /var/lib/postgresql/*/main/kept"
+    ))?;
+    assert_eq!(
+        sql(
+            &db1,
+            "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'old'"
+        )?,
+        "0"
+    );
+    db1.sh("clusterctl switchover --to db2 --yes")?;
+    sql(&db2, "INSERT INTO orders VALUES (2)")?;
+    assert_eq!(sql(&db2, ORDERS)?, "2|3");
+    machines.finish()
+}
+
 /// Runs a statement through Debian's `psql` wrapper. Any warning is part of the result.
 fn sql(host: &Machine, statement: &str) -> Result<String> {
     let psql = format!("cd /; sudo -u postgres psql -Atc \"{statement}\" 2>&1");

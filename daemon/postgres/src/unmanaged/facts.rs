@@ -121,9 +121,12 @@ const GENERAL: &str = "SELECT current_setting('server_version_num')::int4 AS num
   (SELECT count(*)::int4 FROM pg_prepared_xacts) AS prepared";
 
 /// `pg_settings` hides custom parameters, and file values that this session overrides.
+/// Our higher default of `max_wal_senders` would pause replay on the existing standbys.
 const PARAMETERS: &str = "SELECT name, setting, sourcefile FROM pg_settings \
   WHERE source IN ('configuration file', 'command line', 'environment variable') \
     AND context <> 'internal' \
+    OR name = 'max_wal_senders' AND (pg_is_in_recovery() OR EXISTS (TABLE pg_stat_replication) \
+      OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical')) \
   UNION ALL SELECT f.name, f.setting, f.sourcefile FROM pg_file_settings f \
     LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name) \
   WHERE f.applied AND (s.name IS NULL \

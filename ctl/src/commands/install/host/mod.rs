@@ -471,7 +471,7 @@ mod tests {
 
     #[test]
     fn guard_environment_quotes_unusual_paths() {
-        let table = "bin_dir = '/bin'\nport = 5432\ndata_dir = '/srv/my \"pg\"'";
+        let table = "replication_user = 'r'\nrewind_user = 'w'\nbin_dir = '/bin'\nport = 5432\ndata_dir = '/srv/my \"pg\"'";
         let postgres: PostgresTable = toml::from_str(table).unwrap();
         assert_eq!(
             guard_environment(&postgres, Path::new("/var/lib/clusterd")),

@@ -14,6 +14,7 @@ use crate::commands::install::host::{
     Database, Host, Member, Postgres, Secrets, check_port, files, process, refused, systemd,
     unused, usage,
 };
+use crate::commands::install::patroni::remote::{REPLICATION_ROLE, REWIND_ROLE};
 use crate::commands::install::patroni::{Migration, Patroni};
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
@@ -30,9 +31,9 @@ const NEEDS_HINTS: &str = "SELECT NOT (current_setting('data_checksums')::bool \
 /// Every cluster has it, whereas `postgres` may have been dropped.
 const DATABASE: &str = "template1";
 
-/// The cluster with data that `init` has to deal with, if there is one.
-pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
-    let mut found = match &args.host.data_dir {
+/// The cluster with data on this host, or in `--data-dir`.
+pub fn only_server(args: &HostArgs) -> Result<Option<Server>, CliError> {
+    let mut found = match &args.data_dir {
         Some(path) => Server::at(&absolute(path)?)?.into_iter().collect(),
         None => Server::all()?,
     };
@@ -45,7 +46,12 @@ pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
             paths.collect::<Vec<_>>().join(", ")
         )));
     }
-    let Some(server) = found.pop() else {
+    Ok(found.pop())
+}
+
+/// The cluster with data that `init` has to deal with, if there is one.
+pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
+    let Some(server) = only_server(&args.host)? else {
         if args.adopt {
             return Err(refused(
                 "found no PostgreSQL cluster with data; name its directory with --data-dir, or \
@@ -56,19 +62,26 @@ pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
     };
     let has = |name: &str| server.data_dir.join(name).exists();
     let path = server.data_dir.display();
-    if has("patroni.dynamic.json") {
+    require_no_patroni(&server)?;
+    if has("standby.signal") || has("recovery.signal") {
+        return Err(refused(format!(
+            "{path} is a standby or in recovery; run `clusterctl init --adopt` on the primary's \
+             host, and then `clusterctl join STRING --adopt` here"
+        )));
+    }
+    Ok(Some(server))
+}
+
+/// Refuses a server that a stopped Patroni could start again.
+pub fn require_no_patroni(server: &Server) -> Result<(), CliError> {
+    let path = server.data_dir.display();
+    if server.data_dir.join("patroni.dynamic.json").exists() {
         return Err(refused(format!(
             "Patroni has managed {path}, but no systemd service runs it now. Start that service, or \
              if Patroni is gone for good, remove patroni.dynamic.json from the directory"
         )));
     }
-    if has("standby.signal") || has("recovery.signal") {
-        return Err(refused(format!(
-            "{path} is a standby or in recovery; run `clusterctl init --adopt` on the primary's \
-             host, or see docs/runbooks/take-over.md to keep the standbys' data"
-        )));
-    }
-    Ok(Some(server))
+    Ok(())
 }
 
 /// Obtains the operator's consent to change `server`.
@@ -96,7 +109,7 @@ pub async fn describe(
     args: &Init,
     yes: bool,
 ) -> Result<Option<Database>, CliError> {
-    let postgres = binaries(server, &args.host)?;
+    let postgres = Postgres::find(&arguments(server, &args.host)?, Some(server.major))?;
     if server.postmaster()?.is_none() {
         let what = format!("start the server in {}", server.data_dir.display());
         if !args.host.dry_run {
@@ -110,13 +123,8 @@ pub async fn describe(
         }
     }
     let postmaster = wait_until_ready(server, &args.host).await?;
-    let mut keys = toml::Table::new();
-    let owner = server.owner()?;
-    keys.insert("os_user".into(), owner.as_str().into());
-    keys.insert("superuser".into(), owner.as_str().into());
-    if let Some(directory) = postmaster.socket_dir.filter(|path| path.is_absolute()) {
-        keys.insert("socket_dir".into(), directory.display().to_string().into());
-    }
+    let mut keys = unused_roles(server, &postgres.bin_dir);
+    keys.extend(local_keys(server, &postmaster)?);
     Ok(Some(Database {
         postgres,
         port: postmaster.port,
@@ -125,16 +133,62 @@ pub async fn describe(
     }))
 }
 
-/// Prefers the binaries that the server is running.
-fn binaries(server: &Server, args: &HostArgs) -> Result<Postgres, CliError> {
+/// The keys of `[postgres]` that keep a server's user and socket.
+pub fn local_keys(server: &Server, postmaster: &PidFile) -> Result<toml::Table, CliError> {
+    let mut keys = toml::Table::new();
+    let owner = server.owner()?;
+    keys.insert("os_user".into(), owner.as_str().into());
+    keys.insert("superuser".into(), owner.as_str().into());
+    if let Some(directory) = postmaster
+        .socket_dir
+        .as_ref()
+        .filter(|path| path.is_absolute())
+    {
+        keys.insert("socket_dir".into(), directory.display().to_string().into());
+    }
+    Ok(keys)
+}
+
+/// Other names for the members' roles, where the default ones exist. The members set the passwords and
+/// the access rules of their roles, which would lock out a standby or a backup tool.
+fn unused_roles(server: &Server, bin_dir: &Path) -> toml::Table {
+    let mut keys = toml::Table::new();
+    // The takeover report explains a failed login, which a drop-in may correct.
+    let existing = server
+        .query(bin_dir, DATABASE, "SELECT rolname FROM pg_roles")
+        .ok();
+    let exists = |name: &str| {
+        existing
+            .iter()
+            .flat_map(|it| it.lines())
+            .any(|it| it == name)
+    };
+    for (key, default, other) in [
+        ("replication_user", "replicator", REPLICATION_ROLE),
+        ("rewind_user", "rewinder", REWIND_ROLE),
+    ] {
+        if existing.is_none() || exists(default) {
+            let mut names = std::iter::once(other.to_owned())
+                .chain((2..u32::MAX).map(|number| format!("{other}_{number}")));
+            keys.extend(
+                names
+                    .find(|name| !exists(name))
+                    .map(|name| (key.to_owned(), name.into())),
+            );
+        }
+    }
+    keys
+}
+
+/// Completes the operator's flags with the server's directory and the binaries that it is running.
+pub fn arguments(server: &Server, args: &HostArgs) -> Result<HostArgs, CliError> {
     let postmaster = server.postmaster()?;
     let running = postmaster.and_then(|file| cluster_host::process::bin_dir(file.pid));
-    let args = HostArgs {
+    Ok(HostArgs {
         bin_dir: args.bin_dir.clone().or(running),
         data_dir: Some(server.data_dir.clone()),
         ..args.clone()
-    };
-    Postgres::find(&args, Some(server.major))
+    })
 }
 
 /// Debian's unit reports success even if the server fails or is still in recovery.
@@ -261,7 +315,8 @@ pub async fn begin(host: &Host, config: &Effective, args: &HostArgs) -> Result<(
             host.step(&what, || server.restart(bin_dir))?;
         }
         wait_until_ready(&server, args).await?;
-        if needs_hints(&server, bin_dir)? {
+        // The takeover of a standby sets it, and cannot verify a standby that has just restarted.
+        if !config.join_only && needs_hints(&server, bin_dir)? {
             host.step("enable wal_log_hints and restart the server", || {
                 server.query(bin_dir, DATABASE, "ALTER SYSTEM SET wal_log_hints = on")?;
                 server.restart(bin_dir)

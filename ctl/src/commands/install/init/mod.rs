@@ -392,7 +392,7 @@ mod tests {
     fn connection_string_lists_every_server() {
         let servers: [Address; 2] =
             ["10.0.0.1:5432", "[fd00::2]:5433"].map(|it| it.parse().unwrap());
-        let table = "bin_dir = '/b'\ndata_dir = '/d'\nport = 1\napp_database = 'a'\napp_user = 'u'";
+        let table = "replication_user = 'r'\nrewind_user = 'w'\nbin_dir = '/b'\ndata_dir = '/d'\nport = 1\napp_database = 'a'\napp_user = 'u'";
         let postgres: PostgresTable = toml::from_str(table).unwrap();
         assert_eq!(
             connection_string(&servers, Some(&postgres))

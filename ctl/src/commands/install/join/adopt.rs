@@ -1,4 +1,4 @@
-//! `join --adopt`: makes Patroni's standby a member without copying its data.
+//! `join --adopt`: makes a streaming standby a member without copying its data.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 
@@ -6,49 +6,31 @@ use cluster_core::model::cluster::address::Address;
 use cluster_proto::v1;
 
 use super::member;
+use super::standby::{self, JOIN_UNFINISHED, Standby};
 use crate::cli::Global;
 use crate::cli::install::HostArgs;
-use crate::cli::join::Join;
 use crate::client::Client;
-use crate::commands::install::host::{Existing, Host, Member, refused};
+use crate::commands::install::host::{Existing, Host, Member, config_path, files, refused};
 use crate::commands::install::init::adopt;
-use crate::commands::install::patroni::{Migration, Patroni, remote};
+use crate::commands::install::patroni::{Migration, remote};
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
 
 const UPSTREAM: &str = "SELECT sender_port || ' ' || sender_host FROM pg_stat_wal_receiver \
                         WHERE status = 'streaming'";
-const CLONE_INSTEAD: &str = "To clone the primary instead, stop and disable Patroni, stop \
+const CLONE_INSTEAD: &str = "To clone the primary instead, stop and disable its service, stop \
                              PostgreSQL, empty the data directory and omit --adopt";
-
-/// The Patroni whose standby is adopted, if that is what the operator asks for.
-pub(super) fn find(args: &Join) -> Result<Option<Patroni>, CliError> {
-    if args.witness {
-        return Ok(None);
-    }
-    match (Patroni::find(&args.host)?, args.adopt) {
-        (Some(_), false) => Err(refused(
-            "Patroni runs PostgreSQL on this host; pass --adopt to keep its data (--dry-run shows \
-             the steps)",
-        )),
-        (None, true) => Err(refused(
-            "--adopt: no systemd service runs Patroni here; start it, or omit --adopt on an empty \
-             host",
-        )),
-        (found, _) => Ok(found),
-    }
-}
 
 /// Checks that the standby can be taken over, and asks on a terminal unless `is_confirmed`.
 pub(super) fn review(
     host: &Host,
-    patroni: &Patroni,
+    standby: &Standby,
     member: &Member,
     status: &v1::Status,
     is_confirmed: bool,
 ) -> Result<(), CliError> {
-    let (server, primary) = (patroni.server()?, primary_address(status)?);
-    let bin_dir = adopt::inspect(host, &server, member, Some(patroni))?;
+    let (server, primary) = (standby.server()?, primary_address(status)?);
+    let bin_dir = adopt::inspect(host, &server, member, standby.patroni())?;
     let path = server.data_dir.display();
     let upstream = server.query(&bin_dir, "template1", UPSTREAM)?;
     let upstream = upstream.split_once(' ');
@@ -60,8 +42,8 @@ pub(super) fn review(
         )));
     }
     let plan = format!(
-        "The standby in {path} joins cluster {} with its data, and is restarted once. Patroni is \
-         stopped and disabled on this host.",
+        "The standby in {path} joins cluster {} with its data, and is restarted once. The service that \
+         runs it now is disabled, and its old replication slot is dropped.",
         member.cluster
     );
     if !is_confirmed && confirm::require_terminal(false, "join").is_ok() {
@@ -87,22 +69,15 @@ fn is_same(one: &str, other: &str) -> bool {
 
 /// Starts the configured member, with a takeover if its migration is unfinished.
 pub(super) async fn start(host: &Host, args: &HostArgs) -> Result<(), CliError> {
-    match (Migration::unfinished()?, Existing::read()?) {
-        (Some(_), Some(_)) if args.dry_run => {
-            host.step("finish the interrupted migration", || Ok(()))
-        }
-        (Some(_), Some(existing)) => adopt::begin(host, &existing.config, args).await,
-        (None, _) | (_, None) => host.start(),
+    match (standby::is_unfinished()?, Existing::read()?) {
+        (true, Some(_)) if args.dry_run => host.step("finish the interrupted migration", || Ok(())),
+        (true, Some(existing)) => adopt::begin(host, &existing.config, args).await,
+        (false, _) | (_, None) => host.start(),
     }
 }
 
-/// Waits for the takeover, enables the services and removes what Patroni has left.
-pub(super) async fn finish(
-    global: &Global,
-    host: &Host,
-    client: &Client,
-    migration: Migration,
-) -> Result<(), CliError> {
+/// Waits for the takeover, enables the services and removes the old slots.
+pub(super) async fn finish(global: &Global, host: &Host, client: &Client) -> Result<(), CliError> {
     let existing = Existing::read()?.ok_or_else(|| refused("clusterd.toml has been removed"))?;
     let (name, note) = (&existing.name, existing.config.rollback_note());
     eprintln!("Waiting for the takeover of the standby");
@@ -124,5 +99,19 @@ pub(super) async fn finish(
     }
     adopt::finish()?;
     host.start()?;
-    Box::pin(migration.finish(global, host, client, &existing)).await
+    if let Some(migration) = Migration::unfinished()? {
+        return Box::pin(migration.finish(global, host, client, &existing)).await;
+    }
+    let record = config_path(JOIN_UNFINISHED);
+    // The slot would retain the primary's WAL forever.
+    if let Some(slot) = files::read(&record)?.filter(|slot| !slot.is_empty()) {
+        host.step(&format!("drop the replication slot {slot}"), || Ok(()))?;
+        let unmet = |status: &v1::Status| {
+            let dropped =
+                primary_address(status).and_then(|at| remote::drop_slot(&existing, at, &slot));
+            dropped.err().map(|error| error.message)
+        };
+        Box::pin(host.wait(client, name, unmet)).await?;
+    }
+    files::remove(&record)
 }

@@ -9,6 +9,7 @@ pub(super) mod enroll;
 pub(super) mod member;
 mod progress;
 mod report;
+pub(super) mod standby;
 
 use std::time::Duration;
 
@@ -17,13 +18,13 @@ use tokio::time::Instant;
 
 use super::host::{self, Existing, Host, Peer, Postgres, Secrets};
 use super::join_string::{JoinString, Purpose, fingerprints};
-use super::patroni::{Migration, Patroni};
 use crate::cli::Global;
 use crate::cli::join::Join;
 use crate::client::Client;
 use crate::client::config::Published;
 use crate::exit::{CliError, ExitKind};
 use progress::CloneProgress;
+use standby::Standby;
 
 /// How long the synchronous quorum gets to settle. Tags or another join can prevent that.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,8 +44,8 @@ pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
         return report::dry_run(&name, host.changed()).write(global.output);
     }
     let client = Box::pin(host.connect()).await?;
-    if let Some(migration) = Migration::unfinished()? {
-        Box::pin(adopt::finish(global, &host, &client, migration)).await?;
+    if standby::is_unfinished()? {
+        Box::pin(adopt::finish(global, &host, &client)).await?;
     }
     let status = Box::pin(wait_until_ready(&host, &client, &name)).await?;
     let joined = Box::pin(report::joined(&client, &status, &name, host.changed())).await?;
@@ -62,10 +63,10 @@ async fn set_up(
     join_string: &JoinString,
     yes: bool,
 ) -> Result<String, CliError> {
-    let patroni = adopt::find(args)?;
+    let standby = Standby::find(args)?;
     let mut args = args.clone();
-    if let Some(patroni) = &patroni {
-        args.host = patroni.arguments(&args.host)?;
+    if let Some(standby) = &standby {
+        args.host = standby.arguments(&args.host)?;
     }
     let name = host::member_name(&args.host)?;
     let client = Box::pin(authority::connect(join_string)).await?;
@@ -89,16 +90,16 @@ async fn set_up(
     let request = enroll::request(&own, dry_run);
     let reply = Box::pin(enroll::fetch_if_reachable(&client, &own, request)).await?;
     let mut configuration = member::describe(&status, &reply, &own, postgres)?;
-    match &patroni {
-        Some(patroni) => {
-            patroni.configure(&mut configuration)?;
-            adopt::review(host, patroni, &configuration, &status, yes || dry_run)?;
+    match &standby {
+        Some(standby) => {
+            standby.configure(&mut configuration)?;
+            adopt::review(host, standby, &configuration, &status, yes || dry_run)?;
         }
         None => host.check(&configuration)?,
     }
     Box::pin(host::sizing::warn_if_too_small(&client, &configuration)).await?;
     if !dry_run {
-        Patroni::record(patroni.as_ref())?;
+        Standby::record(standby.as_ref(), &configuration)?;
     }
 
     // A dry run receives no secrets, but validates the configuration.

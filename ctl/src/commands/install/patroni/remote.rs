@@ -5,6 +5,7 @@ use std::process::Command;
 use cluster_core::model::cluster::address::Address;
 
 use crate::client::config::read_token;
+use crate::commands::install::host::config::PostgresTable;
 use crate::commands::install::host::{Existing, config_path, process, refused};
 use crate::exit::{CliError, ExitKind};
 
@@ -14,27 +15,37 @@ pub const REWIND_ROLE: &str = "clusterd_rewind";
 const UNDEFINED_OBJECT: &str = "42704";
 
 /// `psql` for the server at `address`, as `role`, whose password is in the file `secret`.
-fn psql(existing: &Existing, address: &str, role: &str, secret: &str) -> Result<Command, CliError> {
+fn psql(
+    existing: &Existing,
+    address: &str,
+    role: fn(&PostgresTable) -> &str,
+    secret: &str,
+) -> Result<Command, CliError> {
     let postgres = existing.config.postgres.as_ref();
     let postgres = postgres.ok_or_else(|| refused("a witness has no PostgreSQL"))?;
     let address: Address = address.parse().map_err(CliError::unexpected)?;
     let mut psql = process::command_as(postgres.user(), postgres.bin_dir.join("psql"))?;
     psql.env("PGPASSWORD", read_token(&config_path(secret))?)
         .env("PGCONNECT_TIMEOUT", "10")
-        .args(["-XAtqw", "-h", address.host(), "-U", role])
+        .args(["-XAtqw", "-h", address.host(), "-U", role(postgres)])
         .args(["-p", &address.port().to_string()]);
     Ok(psql)
 }
 
 /// Has the primary write a commit record.
 pub fn write_wal(existing: &Existing, primary: &str) -> Result<(), CliError> {
-    let mut psql = psql(existing, primary, REWIND_ROLE, "rewind-password")?;
+    let mut psql = psql(existing, primary, |it| &it.rewind_user, "rewind-password")?;
     process::run(psql.args(["-d", "postgres", "-c", "SELECT pg_catalog.txid_current()"])).map(drop)
 }
 
 /// Drops a slot, unless it does not exist. Fails while the slot is in use.
 pub fn drop_slot(existing: &Existing, server: &str, slot: &str) -> Result<(), CliError> {
-    let mut psql = psql(existing, server, REPLICATION_ROLE, "replication-password")?;
+    let mut psql = psql(
+        existing,
+        server,
+        |it| &it.replication_user,
+        "replication-password",
+    )?;
     psql.args(["-d", "replication=true", "-v", "VERBOSITY=sqlstate", "-c"]);
     let finished = process::finish(psql.arg(format!("DROP_REPLICATION_SLOT \"{slot}\"")))?;
     let cause = finished.stderr.trim();

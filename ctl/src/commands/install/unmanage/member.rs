@@ -17,7 +17,7 @@ use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::install::host::config::Effective;
 use crate::commands::install::host::{config_path, files, refused, systemd};
 use crate::commands::install::init::{UNFINISHED, adopt};
-use crate::commands::install::patroni::Migration;
+use crate::commands::install::join::standby::{self, JOIN_UNFINISHED};
 use crate::commands::local_daemon::DaemonConfig;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -41,8 +41,7 @@ pub async fn standing(
 ) -> Result<Standing, CliError> {
     let (name, saved) = (&config.name, config.state_dir.join(SAVED));
     let is_adopting = saved.exists()
-        || has_units(path)
-            && (config_path(UNFINISHED).exists() || Migration::unfinished()?.is_some());
+        || has_units(path) && (config_path(UNFINISHED).exists() || standby::is_unfinished()?);
     if let Some(postgres) = &config.postgres
         && is_adopting
         && !has_cluster_data(&config.state_dir)?
@@ -192,7 +191,8 @@ async fn terminate(socket: &Path, timeout: Duration) -> Result<(), CliError> {
 pub fn retire(plan: &Plan) -> Result<(), CliError> {
     let mut paths = vec![plan.config.clone()];
     if plan.has_units {
-        paths.extend(["guard.env", "clusterctl.toml", UNFINISHED].map(config_path));
+        paths
+            .extend(["guard.env", "clusterctl.toml", UNFINISHED, JOIN_UNFINISHED].map(config_path));
     }
     for path in paths.iter().filter(|path| path.symlink_metadata().is_ok()) {
         files::move_aside(path)?;

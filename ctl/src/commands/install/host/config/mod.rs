@@ -253,6 +253,8 @@ pub struct PostgresTable {
     pub port: u16,
     pub os_user: Option<String>,
     pub superuser: Option<String>,
+    pub replication_user: String,
+    pub rewind_user: String,
     pub app_database: Option<String>,
     pub app_user: Option<String>,
     pub app_password_file: Option<PathBuf>,
