@@ -21,6 +21,22 @@ use crate::{
 /// A cleanly stopped server has nothing to recover; this allows for a slow disk.
 const SINGLE_USER_LIMIT: Duration = Duration::from_secs(300);
 
+/// A manually installed PostgreSQL may need the library path. Restores and `restore_command` must
+/// reach the repository in the same way as the daemon.
+const INHERITED: &[&str] = &[
+    "LD_LIBRARY_PATH",
+    "ALL_PROXY",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "all_proxy",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
+];
+
 /// The result of a short tool.
 #[derive(Clone, Debug)]
 pub struct ToolOutput {
@@ -43,10 +59,8 @@ pub fn environment() -> Vec<(String, String)> {
     .iter()
     .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
     .collect();
-    // A manually installed PostgreSQL may need the operator's library path.
-    if let Ok(path) = std::env::var("LD_LIBRARY_PATH") {
-        env.push(("LD_LIBRARY_PATH".to_owned(), path));
-    }
+    let inherited = |name: &&str| Some(((*name).to_owned(), std::env::var(name).ok()?));
+    env.extend(INHERITED.iter().filter_map(inherited));
     env
 }
 
