@@ -836,6 +836,24 @@ fn bootstrap_may_use_another_clusters_backup() {
     assert_has(&problems, "bootstrap.restore.lsn", "five");
     assert_has(&problems, "bootstrap.restore", "more than one");
 
+    let used = Fixture::new();
+    let text = as_this_user(used.good());
+    let data = used
+        .load(&text, NO_ENVIRONMENT)
+        .expect("good")
+        .postgres
+        .expect("a database")
+        .data_dir;
+    std::fs::create_dir_all(&data).expect("created");
+    std::fs::write(
+        data.join(cluster_backup::local::layout::MANUAL_START_CONF),
+        "",
+    )
+    .expect("written");
+    let table = "[bootstrap.restore]\nrepository = \"/srv/old\"\nidentity = \"/nowhere/key\"\n";
+    used.load(&format!("{text}\n{table}"), NO_ENVIRONMENT)
+        .expect("a finished restore needs no key");
+
     let table = "[bootstrap.restore]\nrepository = \"/srv/old\"\nto = \"2026-11-21 10:00:00+00\"\n";
     let config = fixture.load(&format!("{file}\n{table}"), NO_ENVIRONMENT);
     let command = config

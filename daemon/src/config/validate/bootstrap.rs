@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_backup::local::layout::MANUAL_START_CONF;
 use cluster_core::model::{Lsn, MemberKind};
 use cluster_postgres::BootstrapOptions;
 
@@ -56,7 +57,10 @@ impl Validator<'_> {
         }
         self.command("bootstrap.command", &table.command);
         self.command("bootstrap.post_command", &table.post_command);
-        for file in &table.post_sql {
+        // The files that created the data may be gone, and must not prevent a later start.
+        let data_dir = file.postgres.as_ref().map(|table| &table.data_dir);
+        let has_data = data_dir.is_some_and(|path| path.join(MANUAL_START_CONF).exists());
+        for file in table.post_sql.iter().filter(|_| !has_data) {
             self.readable("bootstrap.post_sql", file);
         }
         let limits = Duration::from_secs(1)..=MAX_TIME_LIMIT;
@@ -68,7 +72,7 @@ impl Validator<'_> {
             post_command: table.post_command.clone(),
             time_limit: self.duration_in("bootstrap.time_limit", &table.time_limit, limits),
             restore: match &table.restore {
-                Some(table) => self.restore(table, file.backup.as_ref()),
+                Some(table) => self.restore(table, file.backup.as_ref(), has_data),
                 None => Vec::new(),
             },
         }
@@ -79,15 +83,18 @@ impl Validator<'_> {
         &mut self,
         table: &BootstrapRestoreTable,
         backup: Option<&BackupTable>,
+        has_data: bool,
     ) -> Vec<String> {
         let location = &table.repository;
-        self.repository("bootstrap.restore", location, table.credentials.as_deref());
+        if !has_data {
+            self.repository("bootstrap.restore", location, table.credentials.as_deref());
+        }
         if backup.is_some_and(|backup| is_same_location(&backup.repository, location)) {
             let text = "same as backup.repository; the new cluster must not write to the old cluster's \
              repository (use a different repository for backups)";
             self.problem("bootstrap.restore.repository", text);
         }
-        if let Some(file) = &table.identity {
+        if let Some(file) = table.identity.as_ref().filter(|_| !has_data) {
             self.private_file("bootstrap.restore.identity", file);
         }
         if let Some(text) = &table.to
