@@ -10,6 +10,7 @@ pub mod disk_space;
 mod error;
 pub mod executable;
 pub mod files;
+pub mod formats;
 pub mod installation;
 pub mod manual;
 pub mod memory;

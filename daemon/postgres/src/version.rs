@@ -1,4 +1,4 @@
-//! Differences between the supported major versions, 13 to 18. Version checks belong here.
+//! Differences between the supported major versions, 13 to 19. Version checks belong here.
 
 use std::fmt;
 
@@ -110,6 +110,11 @@ impl Major {
 
     /// An upgrade to this version keeps most planner statistics.
     pub fn keeps_statistics_in_upgrade(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// `ANALYZE ONLY` exists.
+    pub fn has_analyze_only(self) -> bool {
         self.0 >= 18
     }
 

@@ -15,6 +15,8 @@ pub enum BackupError {
     Task(#[from] tokio::task::JoinError),
     #[error(transparent)]
     Postgres(#[from] cluster_postgres::Error),
+    #[error(transparent)]
+    UnknownMajor(#[from] cluster_host::formats::UnknownMajor),
     /// Copying the data directory failed.
     #[error(transparent)]
     Capture(#[from] Failure),

@@ -1,6 +1,7 @@
 //! Property tests for backup manifests and `pg_control`.
 
-use super::limits::RecordedSettings;
+use cluster_host::formats::Control;
+
 use super::manifest;
 use crate::mutation::{bytes, check};
 
@@ -58,12 +59,37 @@ fn a_manifest_with_an_impossible_size_is_refused() {
 fn a_control_file_is_read_only_with_its_layout_intact() {
     let float_format = 1_234_567_f64.to_ne_bytes();
     let mut sample = vec![0; 296];
+    sample[8..12].copy_from_slice(&1300_u32.to_ne_bytes());
     sample[208..216].copy_from_slice(&float_format);
     sample[228..232].copy_from_slice(&(16_u32 << 20).to_ne_bytes());
-    let read = RecordedSettings::parse(&sample).expect("a valid sample");
+    let read = Control::parse(&sample).expect("a valid sample");
     assert_eq!(read.segment_bytes, 16 << 20);
     check(2000, bytes(vec![sample]), |file| {
-        let is_intact = file.len() >= 232 && file[208..216] == float_format;
-        assert_eq!(RecordedSettings::parse(&file).is_some(), is_intact);
+        let has_version = |version: u32| file[8..12] == version.to_ne_bytes();
+        let is_intact = file.len() >= 232
+            && file[208..216] == float_format
+            && [1300, 1700, 1800].into_iter().any(has_version);
+        assert_eq!(Control::parse(&file).is_ok(), is_intact);
     });
+}
+
+#[test]
+fn a_control_file_is_read_by_its_own_version() {
+    // The start of the file after `initdb --wal-segsize=2` of PostgreSQL 19.
+    let sample = "1f135491a846366b710700008d95130c0100000000000000aa46366b0000000008ff940000000000\
+        08ff9400000000000100000001000000010000000100000000000000000000009602000000000000\
+        aa3500000100000001000000000000008e020000010000000100000001000000aa46366b00000000\
+        00000000000000000000000000000000e80300000000000000000000000000000000000000000000\
+        0000000000000000000000000000000000000000010000000000000064000000080000000a000000\
+        000000008000000000000000080000000000000087d6324100200000000002002000000000200000\
+        0000200040000000";
+    let mut file = hex::decode(sample).expect("hexadecimal");
+    let control = Control::parse(&file).expect("a known version");
+    assert_eq!(
+        (control.limits, control.segment_bytes),
+        ([100, 8, 10, 0, 128], 2 << 20)
+    );
+    file[8..12].copy_from_slice(&2000_u32.to_ne_bytes());
+    let error = Control::parse(&file).expect_err("an unknown version");
+    assert!(error.to_string().contains("version 2000"), "{error}");
 }

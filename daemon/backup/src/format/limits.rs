@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use cluster_host::formats::Control;
+
 use crate::Error;
 
 /// In the order of `ControlFileData` and `xl_parameter_change`.
@@ -12,12 +14,6 @@ const NAMES: [&str; 5] = [
     "max_prepared_transactions",
     "max_locks_per_transaction",
 ];
-
-/// Offsets in `pg_control`, the same from PostgreSQL 13 to 18 on 64-bit hosts.
-const LIMITS: usize = 180;
-const TRACK_COMMIT_TIMESTAMP: usize = 200;
-const FLOAT_FORMAT: usize = 208;
-const WAL_SEGMENT_SIZE: usize = 228;
 
 /// The values of the five parameters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,27 +56,12 @@ pub struct RecordedSettings {
 impl RecordedSettings {
     /// Reads the control file of a data directory.
     pub fn read(data: &Path) -> Result<RecordedSettings, Error> {
-        let path = data.join("global/pg_control");
-        std::fs::read(&path)
-            .and_then(|bytes| {
-                Self::parse(&bytes).ok_or_else(|| std::io::Error::other("unknown format"))
-            })
-            .map_err(Error::file("read", &path))
-    }
-
-    pub(super) fn parse(bytes: &[u8]) -> Option<RecordedSettings> {
-        // This constant follows the limits, so it confirms the layout.
-        if !bytes
-            .get(FLOAT_FORMAT..)?
-            .starts_with(&1_234_567_f64.to_ne_bytes())
-        {
-            return None;
-        }
-        Some(RecordedSettings {
-            system: u64::from_ne_bytes(*bytes.first_chunk()?),
-            limits: Limits::parse(&bytes[LIMITS..])?,
-            tracks_commit_timestamps: bytes[TRACK_COMMIT_TIMESTAMP] != 0,
-            segment_bytes: u32::from_ne_bytes(*bytes.get(WAL_SEGMENT_SIZE..)?.first_chunk()?),
+        let control = Control::read(data).map_err(Error::file("read the control file in", data))?;
+        Ok(RecordedSettings {
+            system: control.system,
+            limits: Limits(control.limits),
+            tracks_commit_timestamps: control.tracks_commit_timestamps,
+            segment_bytes: control.segment_bytes,
         })
     }
 }

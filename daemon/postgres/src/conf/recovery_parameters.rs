@@ -101,7 +101,7 @@ impl ConfigFiles {
             let configured = match wanted.get(*name) {
                 Some(value) => value.parse::<u32>().ok(),
                 // A parameter that is no longer set returns to its default.
-                None => Some(recovery_default(name)),
+                None => Some(recovery_default(name, self.binaries.major())),
             };
             if let Some(configured) = configured.filter(|configured| configured < minimum) {
                 lowered.insert(*name, configured);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use cluster_core::model::cluster::postgres::Stopped;
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::Error;
+use crate::{Error, Major};
 
 /// The WAL segment sizes that PostgreSQL supports.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (1 << 20)..=(1 << 30);
@@ -25,6 +25,8 @@ pub struct ControlData {
     pub redo: Lsn,
     /// `Latest checkpoint's TimeLineID`.
     pub checkpoint_timeline: TimelineId,
+    /// `Latest checkpoint's NextXID`.
+    pub next_xid: String,
     /// `Minimum recovery ending location`.
     pub min_recovery_end: Lsn,
     /// `Min recovery ending loc's timeline`; none when zero.
@@ -55,12 +57,13 @@ pub const RECOVERY_PARAMETERS: [(&str, &str); 5] = [
     ("max_locks_per_transaction", "max_locks_per_xact setting"),
 ];
 
-/// The default of one of [`RECOVERY_PARAMETERS`]. Source: PostgreSQL's manual, versions 13 to 18.
-pub fn recovery_default(name: &str) -> u32 {
+/// The default of one of [`RECOVERY_PARAMETERS`]. Source: PostgreSQL's manual, versions 13 to 19.
+pub fn recovery_default(name: &str, major: Major) -> u32 {
     match name {
         "max_connections" => 100,
         "max_worker_processes" => 8,
         "max_wal_senders" => 10,
+        "max_locks_per_transaction" if major >= Major(19) => 128,
         "max_locks_per_transaction" => 64,
         _ => 0,
     }
@@ -115,6 +118,7 @@ impl ControlData {
             checkpoint: lsn("Latest checkpoint location")?,
             redo: lsn("Latest checkpoint's REDO location")?,
             checkpoint_timeline: timeline("Latest checkpoint's TimeLineID")?,
+            next_xid: get("Latest checkpoint's NextXID")?.to_owned(),
             min_recovery_end: lsn("Minimum recovery ending location")?,
             min_recovery_timeline: (min_timeline.0 != 0).then_some(min_timeline),
             backup_end_required: flag("End-of-backup record required", "yes", "no")?
@@ -162,6 +166,7 @@ Database cluster state:               shut down in recovery
 Latest checkpoint location:           0/3000060
 Latest checkpoint's REDO location:    0/3000028
 Latest checkpoint's TimeLineID:       2
+Latest checkpoint's NextXID:          0:740
 Minimum recovery ending location:     0/30000D8
 Min recovery ending loc's timeline:   2
 Backup start location:                0/0

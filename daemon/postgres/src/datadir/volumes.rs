@@ -4,9 +4,8 @@
 //! recreates a tablespace in a bare mount point. So a file in the state directory records the mount
 //! of each location, as last seen while the server ran with all of them.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -14,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use cluster_backup::local::layout::{Layout, Location, Obstacle, Part};
 use cluster_backup::local::mounts::{is_mount_point, mount_point_of};
 use cluster_core::model::cluster::volumes::{MissingVolume, REPORTED_WITHIN};
+use cluster_host::formats::Control;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -27,11 +27,6 @@ const FILE: &str = "volumes.json";
 const DROP_GRACE: Duration = Duration::from_secs(2);
 /// How long an observation waits for the volumes before it uses the previous result.
 const OBSERVE_LIMIT: Duration = Duration::from_millis(100);
-/// The offsets of `state` and `checkPoint` in `pg_control`, and the state of a primary. Source:
-/// `pg_control.h`, versions 13 to 18.
-const STATE_OFFSET: u64 = 16;
-const CHECKPOINT_OFFSET: u64 = 32;
-const IN_PRODUCTION: u32 = 6;
 
 #[derive(Default)]
 struct History {
@@ -194,9 +189,11 @@ impl Volumes {
     ) -> Result<Option<MissingVolume>, Error> {
         let data = &self.options.data_dir;
         // Read in this order, so that what is recorded predates the finding that nothing is missing.
-        let checkpoint = control_field(data, CHECKPOINT_OFFSET)
-            .ok()
-            .map(u64::from_ne_bytes);
+        let checkpoint = match Control::read(data) {
+            // The mounts of an unknown major version are recorded too.
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Some(0),
+            read => read.ok().map(|it| it.checkpoint),
+        };
         let obstacles = lock(&self.obstacles).clone();
         let layout = self.data.layout()?.including(obstacles);
         let locations = layout.locations().iter();
@@ -362,7 +359,7 @@ fn misses_changes(
         return Ok(false);
     }
     if bare.part != Part::Wal {
-        return Ok(control_field(data, CHECKPOINT_OFFSET)? != checkpoint.to_ne_bytes());
+        return Ok(Control::read(data)?.checkpoint != checkpoint);
     }
     // A primary's pages may be ahead of the WAL on the volume. A standby has its minimum recovery point.
     let started = data.join("postmaster.opts").metadata()?.modified()?;
@@ -371,13 +368,6 @@ fn misses_changes(
         entry.file_name().as_encoded_bytes().starts_with(b"0")
             && !modified.is_ok_and(|at| at < started)
     };
-    let is_primary = control_field(data, STATE_OFFSET)? == IN_PRODUCTION.to_ne_bytes();
+    let is_primary = Control::read(data)?.is_in_production;
     Ok(is_primary && bare.path.read_dir()?.flatten().any(is_new_segment))
-}
-
-/// Read directly, because running `pg_controldata` at every observation would cost too much.
-fn control_field<const N: usize>(data: &Path, offset: u64) -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    File::open(data.join("global/pg_control"))?.read_exact_at(&mut bytes, offset)?;
-    Ok(bytes)
 }

@@ -9,6 +9,7 @@ use cluster_core::decide::leader::upgrade::{cannot_undo, plan};
 use cluster_core::model::RequestId;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::operations::upgrade::{Upgrade, UpgradeStage};
+use cluster_host::formats::Formats;
 
 use super::OpError;
 use super::handle::{ClusterHandle, request_id};
@@ -27,6 +28,7 @@ pub(crate) async fn begin(
     }
     let spec = status.with_view(now, |view| plan(view, to, copies, by));
     let command = UpgradeCommand::Begin(spec.map_err(OpError::Refused)?);
+    Formats::of(to).map_err(|error| OpError::Refused(error.to_string()))?;
     cluster.change(command.of(&id), false).await?;
     Ok(id)
 }

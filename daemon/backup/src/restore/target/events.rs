@@ -1,6 +1,6 @@
 //! Decodes the WAL records that matter for a recovery target.
 //!
-//! The layouts are those of `xlogrecord.h`, `xact.h` and `pg_control.h` in PostgreSQL 13 to 18.
+//! The layouts are those of `xlogrecord.h`, `xact.h` and `pg_control.h` in PostgreSQL 13 to 19.
 
 use std::ffi::OsStr;
 use std::io;
@@ -8,10 +8,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use cluster_core::model::Lsn;
+use cluster_host::formats::Formats;
 use jiff::Timestamp;
 
 use crate::format::limits::Limits;
 use crate::wal::wal_reader::Record;
+use crate::wal::wal_reader::body::{Block, first_block, main_data, u32_at};
 
 /// Resource managers and record types.
 const XACT: u8 = 1;
@@ -34,9 +36,6 @@ const ABORT_PREPARED: u8 = 0x40;
 const GLOBAL_TABLESPACE: u32 = 1664;
 /// 2000-01-01, PostgreSQL's epoch, in Unix microseconds.
 const EPOCH: i64 = 946_684_800_000_000;
-
-/// Tablespace, database, relation file and block number.
-type Block = [u8; 16];
 
 #[derive(Clone, Debug)]
 pub(super) struct Event {
@@ -102,7 +101,7 @@ pub(super) fn decode(record: &Record, major: u32) -> io::Result<Option<Event>> {
             }
             _ => return Err(invalid()),
         },
-        _ => content(record, major).ok_or_else(invalid)?,
+        _ => content(record, Formats::of(major).map_err(io::Error::other)?).ok_or_else(invalid)?,
     };
     Ok(Some(Event {
         start,
@@ -122,11 +121,11 @@ pub(super) fn commit_time(record: &Record) -> Option<Timestamp> {
     Timestamp::from_microsecond(microseconds.checked_add(EPOCH)?).ok()
 }
 
-fn content(record: &Record, major: u32) -> Option<(Option<Timestamp>, Kind)> {
+fn content(record: &Record, formats: Formats) -> Option<(Option<Timestamp>, Kind)> {
     let data = main_data(&record.body)?;
     let time_at =
         |offset| Timestamp::from_microsecond(i64_at(data, offset)?.checked_add(EPOCH)?).ok();
-    let checkpoint_time = || Timestamp::from_second(i64_at(data, 64)?).ok();
+    let checkpoint_time = || Timestamp::from_second(i64_at(data, formats.checkpoint_time)?).ok();
     let (time, kind) = match record.kind() {
         PARAMETER_CHANGE => return Some((None, Kind::Limits(Limits::parse(data)?))),
         CHECKPOINT_SHUTDOWN => (checkpoint_time(), Kind::Restart),
@@ -143,56 +142,28 @@ fn content(record: &Record, major: u32) -> Option<(Option<Timestamp>, Kind)> {
             COMMIT => (time_at(0), Kind::Commit(record.xid())),
             ABORT => (time_at(0), Kind::Abort(record.xid())),
             PREPARE => (time_at(16), Kind::Prepare),
-            COMMIT_PREPARED => (time_at(0), Kind::Commit(prepared_xid(data, major)?)),
-            _ => (time_at(0), Kind::Abort(prepared_xid(data, major)?)),
+            COMMIT_PREPARED => (time_at(0), Kind::Commit(prepared_xid(data, formats)?)),
+            _ => (time_at(0), Kind::Abort(prepared_xid(data, formats)?)),
         },
     };
     Some((Some(time?), kind))
 }
 
-/// The main data of a record without block references.
-fn main_data(mut body: &[u8]) -> Option<&[u8]> {
-    loop {
-        body = match body.first()? {
-            255 => return body.get(2..), // XLR_BLOCK_ID_DATA_SHORT
-            254 => return body.get(5..), // XLR_BLOCK_ID_DATA_LONG
-            253 => body.get(3..)?,       // XLR_BLOCK_ID_ORIGIN
-            252 => body.get(5..)?,       // XLR_BLOCK_ID_TOPLEVEL_XID
-            _ => return None,
-        };
-    }
-}
-
 /// The first block that a record refers to, if it belongs to a shared catalog.
 fn shared_block(body: &[u8]) -> Option<Block> {
-    const HAS_IMAGE: u8 = 0x10;
-    const HAS_HOLE: u8 = 0x01;
-    let mut offset = 4;
-    if body.get(1)? & HAS_IMAGE != 0 {
-        // The image's flags differ between versions. Besides HAS_HOLE and APPLY there is only the
-        // compression method, with which the length of a hole is stored too.
-        let flags = body.get(8)?;
-        offset += if flags & HAS_HOLE != 0 && flags.count_ones() > 2 {
-            7
-        } else {
-            5
-        };
-    }
-    let block = *body.get(offset..)?.first_chunk()?;
-    (u32_at(body, offset)? == GLOBAL_TABLESPACE).then_some(block)
+    first_block(body).filter(|block| u32_at(block, 0) == Some(GLOBAL_TABLESPACE))
 }
 
 /// The XID of a prepared transaction follows the optional parts that `xinfo` lists.
-fn prepared_xid(data: &[u8], major: u32) -> Option<u32> {
+fn prepared_xid(data: &[u8], formats: Formats) -> Option<u32> {
     const HAS_DBINFO: u32 = 1;
     let xinfo = u32_at(data, 8)?;
     let mut offset = if xinfo & HAS_DBINFO == 0 { 12 } else { 20 };
-    let statistics = if major >= 18 { 16 } else { 12 };
     // Subtransactions, relation files, dropped statistics, invalidation messages.
     for (flag, item_bytes) in [
         (1 << 1, 4),
         (1 << 2, 12),
-        (1 << 8, statistics),
+        (1 << 8, formats.statistics_item),
         (1 << 3, 16),
     ] {
         if xinfo & flag != 0 {
@@ -202,17 +173,13 @@ fn prepared_xid(data: &[u8], major: u32) -> Option<u32> {
     u32_at(data, offset)
 }
 
-fn u32_at(data: &[u8], offset: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(*data.get(offset..)?.first_chunk()?))
-}
-
 fn i64_at(data: &[u8], offset: usize) -> Option<i64> {
     Some(i64::from_ne_bytes(*data.get(offset..)?.first_chunk()?))
 }
 
 #[cfg(test)]
 mod fuzz {
-    use super::{Record, decode, main_data, prepared_xid, shared_block};
+    use super::{Formats, Record, decode, main_data, prepared_xid, shared_block};
     use crate::mutation::{bytes, check};
 
     #[test]
@@ -221,11 +188,11 @@ mod fuzz {
         let words = [0_u32, 0, 1 << 1, 1, 7, 42].map(u32::to_ne_bytes).concat();
         let body = [vec![255, 88], words, vec![0; 64]].concat();
         let data = main_data(&body).expect("a valid sample");
-        assert_eq!(prepared_xid(data, 15), Some(42));
+        assert_eq!(prepared_xid(data, Formats::of(15).unwrap()), Some(42));
         check(3000, bytes(vec![body]), |body| {
             let _ = shared_block(&body);
             let data = main_data(&body).unwrap_or_default();
-            assert!(prepared_xid(data, 18).is_none() || data.len() >= 16);
+            assert!(prepared_xid(data, Formats::of(18).unwrap()).is_none() || data.len() >= 16);
             let has_time = data.len() >= 72;
             let mut checkpoint = Record::default();
             checkpoint.body.extend(body);

@@ -2,8 +2,9 @@
 //!
 //! WAL ends where recovery would end: before the first record that is incomplete or invalid. An I/O
 //! error is never that end, and neither is an invalid record with a written segment after it.
-//! The layout is that of `xlogrecord.h`, unchanged from PostgreSQL 13 to 18 on 64-bit hosts.
+//! The layout is that of `xlogrecord.h`, unchanged from PostgreSQL 13 to 19 on 64-bit hosts.
 
+pub(crate) mod body;
 mod pages;
 #[cfg(test)]
 mod tests;
@@ -124,6 +125,25 @@ pub(crate) fn visit_range(
         }
     }
     Ok(reader.position >= end)
+}
+
+/// Visits the complete records in `range`, which must begin at a record. Returns where the next one
+/// begins.
+pub(crate) fn visit_records(
+    segments: &Segments,
+    range: Range<u64>,
+    visit: &mut dyn FnMut(&Record),
+) -> io::Result<u64> {
+    let mut next = range.start;
+    if let Some(mut reader) = Reader::at(segments, next)? {
+        while next < range.end
+            && let Some(record) = reader.read_record()?
+        {
+            visit(&record);
+            next = record.end;
+        }
+    }
+    Ok(next)
 }
 
 struct Reader<'a> {
@@ -247,6 +267,8 @@ pub(crate) struct Record {
     pub end: u64,
     /// Empty unless it was requested, because it may be a gigabyte long.
     pub body: Vec<u8>,
+    /// The start of the body, padded with zeros. It includes the first block reference.
+    pub head: [u8; 32],
     length: usize,
     read: usize,
     header: [u8; RECORD_HEADER],
@@ -279,6 +301,10 @@ impl Record {
         let (header, body) = data.split_at(unfilled.len().min(data.len()));
         unfilled[..header.len()].copy_from_slice(header);
         self.body_crc = crc32c::crc32c_append(self.body_crc, body);
+        if let Some(unfilled) = self.head.get_mut(self.read.saturating_sub(RECORD_HEADER)..) {
+            let length = unfilled.len().min(body.len());
+            unfilled[..length].copy_from_slice(&body[..length]);
+        }
         let (manager, kind) = self.kind();
         if keeps_body(manager, kind) {
             self.body.extend_from_slice(body);

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use cluster_core::model::{Lsn, TimelineId};
+use cluster_host::formats::Formats;
 use cluster_host::wal::{SegmentName, segments_in};
 
 /// Sizes of a page header. The first page of a segment has the long one.
@@ -19,7 +20,6 @@ const XLP_SEG_SIZE: usize = 32;
 const XLP_XLOG_BLCKSZ: usize = 36;
 /// Flags in `xlp_info`.
 const FIRST_IS_CONTRECORD: u16 = 1;
-const FIRST_IS_OVERWRITE_CONTRECORD: u16 = 8;
 const ALL_FLAGS: u16 = 0xF;
 
 /// The segment files of one timeline.
@@ -84,6 +84,7 @@ pub(super) struct Pages<'a> {
     segments: &'a Segments,
     fetch: Fetch<'a>,
     magic: [u8; 2],
+    overwrite_flag: u16,
     file: File,
     file_number: u64,
     buffer: Vec<u8>,
@@ -117,6 +118,7 @@ impl<'a> Pages<'a> {
             segments,
             fetch,
             magic: field(&header, 0),
+            overwrite_flag: Formats::of_wal(u16::from_ne_bytes(field(&header, 0))).overwrite_flag,
             file,
             file_number,
             buffer: vec![0; page_size as usize],
@@ -163,7 +165,7 @@ impl<'a> Pages<'a> {
                 0 => 0,
                 _ => u32::from_ne_bytes(field(page, XLP_REM_LEN)) as usize,
             },
-            overwrites_continuation: flags & FIRST_IS_OVERWRITE_CONTRECORD != 0,
+            overwrites_continuation: flags & self.overwrite_flag != 0,
         }))
     }
 

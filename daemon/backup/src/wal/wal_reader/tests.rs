@@ -195,6 +195,13 @@ fn wal_continues_after_a_record_abandoned_by_crash_recovery() {
     wal.page_header(8, 0);
     let end = wal.record(0xD0, 16);
     assert_eq!(wal.end(START), Some(end));
+
+    // PostgreSQL 19 has another value for the flag.
+    for page in [SEGMENT, SEGMENT + PAGE] {
+        wal.bytes[page..page + 2].copy_from_slice(&0xD122_u16.to_ne_bytes());
+    }
+    wal.bytes[SEGMENT + PAGE + 2..][..2].copy_from_slice(&4_u16.to_ne_bytes());
+    assert_eq!(wal.end(START), Some(end));
 }
 
 #[test]
