@@ -255,3 +255,81 @@ fn a_tablespace_created_during_a_backup_is_restored() -> Result<()> {
     copy.remove()?;
     cluster.finish()
 }
+
+/// Takes a backup on `member`, and runs `change` once that is under way.
+fn back_up_during(
+    cluster: &Cluster,
+    member: usize,
+    change: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let mut create = cluster.ctl_command(&[
+        "backup",
+        "create",
+        "--member",
+        &cluster.members[member].name,
+    ])?;
+    let mut running = create
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    wait_resumable(cluster)?;
+    ensure!(running.try_wait()?.is_none(), "the backup ended too early");
+    change()?;
+    let output = running.wait_with_output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let log = fs::read_to_string(cluster.members[member].log())?;
+    ensure!(
+        log.contains("retrying the base backup"),
+        "the backup did not notice the change"
+    );
+    cluster.wait_archived()
+}
+
+#[test]
+fn a_database_copied_during_a_backup_on_15_is_restored() -> Result<()> {
+    let cluster = ClusterBuilder::new("copied-database")
+        .major(15)
+        .members(1, 0)
+        .repository_with(SLOW)
+        .start()?;
+    // Databases are read in the order of their OIDs as text.
+    cluster.sql(0, &ROWS.replace("200000", "500000"))?;
+    cluster.sql(0, "CREATE DATABASE shop OID 99999")?;
+    cluster.sql_in(
+        0,
+        "shop",
+        "CREATE TABLE orders AS SELECT generate_series(1, 100)",
+    )?;
+    cluster.sql(0, "CREATE EXTENSION dblink")?;
+    back_up_during(&cluster, 0, || {
+        cluster.sql(0, "CREATE DATABASE clone TEMPLATE shop STRATEGY file_copy")?;
+        cluster.sql_in(0, "shop", "TRUNCATE orders").map(drop)
+    })?;
+    let copy = cluster.restore("copy", &["--latest"])?;
+    let rows = "SELECT n FROM dblink('dbname=clone host=' || current_setting('data_directory'), \
+                'SELECT count(*) FROM orders') AS result (n int)";
+    assert_eq!(copy.sql(rows)?, ["100"]);
+    copy.remove()?;
+    cluster.finish()
+}
+
+#[test]
+fn a_backup_of_the_primary_continues_across_a_switchover() -> Result<()> {
+    let cluster = ClusterBuilder::new("backup-switchover")
+        .members(2, 1)
+        .repository_with(SLOW)
+        .start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    cluster.sql(primary, &ROWS.replace("200000", "700000"))?;
+    back_up_during(&cluster, primary, || {
+        cluster.ctl(&["switchover", "--yes"]).map(drop)
+    })?;
+    let copy = cluster.restore("copy", &["--latest"])?;
+    assert_eq!(copy.sql("SELECT count(*) FROM filler")?, ["700000"]);
+    copy.remove()?;
+    cluster.finish()
+}

@@ -138,6 +138,9 @@ pub enum Error {
     /// The backup's files do not match its `tablespace_map`.
     #[error("a tablespace was created or dropped during the backup")]
     TablespacesChanged,
+    /// Replay would not reproduce the copy of this database.
+    #[error("the database with OID {0} was moved, or copied and then changed, during the backup")]
+    DatabaseCopied(u32),
     /// A manifest is damaged or has an unknown format.
     #[error("could not parse manifest `{name}`: {reason}")]
     BadManifest {

@@ -171,7 +171,7 @@ pub struct Failure {
 pub enum Cause {
     /// A page is invalid, or the disk could not read it.
     UnreadableData,
-    /// The server's role, timeline or tablespaces changed, or it ended backup mode.
+    /// The server's role, timeline or tablespaces changed, it copied a database, or it ended backup mode.
     ServerChanged,
     /// The store failed, and the credentials file has been replaced since it was read.
     CredentialsRenewed,

@@ -22,8 +22,9 @@ use crate::storage::chunks::FileWriter;
 use crate::storage::damage;
 use crate::storage::renewal::Hold;
 use crate::storage::tasks::blocking;
+use crate::wal::database_copies::DatabaseCopies;
 use crate::{Error, Manifest, Options, Repository};
-use messages::{Cause, Failure, Request, ServerEvent, Stored, WorkerEvent};
+use messages::{Cause, Failure, Request, ServerEvent, Stored, WalPosition, WorkerEvent};
 use own_wal::OwnWal;
 pub use parent::interrupted_at;
 
@@ -148,7 +149,9 @@ fn classify(error: &Error, otherwise: Cause) -> Failure {
         Error::File { source, .. } if Errno::from_io_error(source) == Some(Errno::IO) => {
             Cause::UnreadableData
         }
-        Error::TablespacesChanged | Error::WalLost(_) => Cause::ServerChanged,
+        Error::TablespacesChanged | Error::DatabaseCopied(_) | Error::WalLost(_) => {
+            Cause::ServerChanged
+        }
         Error::Store { .. } | Error::WrongRepository(_) if !error.is_missing() => {
             Cause::Interrupted
         }
@@ -177,7 +180,7 @@ async fn store(
     let (send, dir) = (server.send, source.data.join("pg_wal"));
     let wal = OwnWal::new(capture.file(OWN_WAL)?, dir.clone(), size, started.start);
     let copying = blocking(move || {
-        copy_wal(wal, server).map_err(|error| {
+        copy_wal(wal, DatabaseCopies::new(started.start), server).map_err(|error| {
             error
                 .downcast()
                 .unwrap_or_else(Error::file("copy WAL from", &dir))
@@ -211,12 +214,23 @@ async fn store(
 }
 
 /// Follows the server's WAL until backup mode ends.
-fn copy_wal(mut wal: OwnWal<FileWriter>, mut server: Server) -> io::Result<Ended> {
+fn copy_wal(
+    mut wal: OwnWal<FileWriter>,
+    mut copies: DatabaseCopies,
+    mut server: Server,
+) -> io::Result<Ended> {
     let stopped = loop {
         match server.events.blocking_recv() {
             Some(ServerEvent::Wal(position)) => {
                 while let Some(end) = wal.copy_finished(position)? {
-                    (server.send)(WorkerEvent::WalCopied(end));
+                    wal.check(
+                        &mut copies,
+                        WalPosition {
+                            lsn: end,
+                            ..position
+                        },
+                    )?;
+                    (server.send)(WorkerEvent::WalCopied(end.min(copies.position())));
                 }
             }
             Some(ServerEvent::Stopped(stopped)) => break stopped,
@@ -225,6 +239,12 @@ fn copy_wal(mut wal: OwnWal<FileWriter>, mut server: Server) -> io::Result<Ended
     };
     // Rounded up, so that the completion time is never too early.
     let ended_unix_ms = now_signed_ms() + 1;
+    let lsn = stopped.wal.lsn.max(stopped.end);
+    wal.check(&mut copies, WalPosition { lsn, ..stopped.wal })?;
+    if copies.position() < stopped.end {
+        let cause = format!("the record at {} is missing or invalid", copies.position());
+        return Err(io::Error::other(Error::WalLost(cause)));
+    }
     let (file, wal_ranges) = wal.finish(stopped.end, stopped.wal)?;
     Ok(Ended {
         label: stopped.label,

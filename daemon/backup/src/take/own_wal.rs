@@ -15,6 +15,8 @@ use super::messages::WalPosition;
 use crate::Error;
 use crate::blocks::{WalRange, tar_header};
 use crate::format::lineage::{self, Histories, Segment, SegmentSize};
+use crate::wal::database_copies::DatabaseCopies;
+use crate::wal::wal_reader::Segments;
 
 /// The offset of `xlp_pageaddr` in a WAL page.
 const PAGE_ADDRESS: u64 = 8;
@@ -70,6 +72,19 @@ impl<W: Write> OwnWal<W> {
         }
         let ranges = self.ranges(self.copied.timeline, end)?;
         Ok((self.archive.into_inner()?, ranges))
+    }
+
+    /// Lets `copies` read the server's WAL up to `valid`.
+    pub fn check(&self, copies: &mut DatabaseCopies, valid: WalPosition) -> io::Result<()> {
+        for range in self.ranges(valid.timeline.max(self.copied.timeline), valid.lsn)? {
+            let segments = Segments {
+                directory: self.dir.clone(),
+                timeline: range.timeline,
+                size: self.size.bytes(),
+            };
+            copies.read(&segments, range.end)?;
+        }
+        copies.require_unchanged().map_err(io::Error::other)
     }
 
     /// Oldest first. There are several if a standby changed timelines after its last restartpoint.

@@ -19,9 +19,10 @@ use cluster_core::decide::leader::runner::CopyJob;
 use cluster_core::model::backup::run::FailedBackup;
 use cluster_core::model::operations::open::ManualJob;
 use cluster_core::model::progress::Progress;
-use cluster_core::model::{ClusterState, MemberName, RunKind};
+use cluster_core::model::{ClusterState, MemberName, PostgresStatus, RunKind};
 use cluster_host::clock::{now_signed_ms, now_unix_ms};
 use cluster_host::error_chain;
+use cluster_host::formats::Formats;
 use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
@@ -41,6 +42,10 @@ const CACHE: &str = "backup-previous";
 const MAX_RETRIES: u32 = 3;
 /// After a restart or an election, the members' versions take a moment to arrive.
 const REPORTS_LIMIT: Duration = Duration::from_secs(5);
+
+/// How long a retry waits for the end of a switchover, failover or restart.
+const SETTLE_LIMIT: Duration = Duration::from_secs(300);
+const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Takes and lists base backups.
 #[derive(Clone)]
@@ -111,6 +116,7 @@ impl Backups {
             .system_identifier
             .ok_or(BackupError::NotBootstrapped)?;
         // Check before anything is copied.
+        Formats::of(self.postgres.major().0)?;
         require_own_repository(&state, self.verifier.location())?;
         self.postgres.volumes().require_all().await?;
         let findings =
@@ -225,11 +231,31 @@ impl Backups {
         Ok(backups)
     }
 
+    /// Waits until the server runs in a role that is not about to change.
+    async fn await_settled(&self) {
+        loop {
+            // The published status may be from before the change.
+            let has_role = match Box::pin(self.postgres.observe()).await {
+                PostgresStatus::Primary(primary) => primary.is_open,
+                PostgresStatus::Standby(standby) => standby.follows.is_some(),
+                _ => false,
+            };
+            if has_role && self.status.borrow().state.moving_request().is_none() {
+                return;
+            }
+            tokio::time::sleep(SETTLE_INTERVAL).await;
+        }
+    }
+
     /// Each attempt has its own process and backup mode, and continues the one before it.
     async fn take_native(&self, mut request: Request) -> Result<Stored, BackupError> {
         let mut cancelled = self.cancelled_by.subscribe();
         self.progress.send_replace(Some(Progress::default()));
         let mut retries = 0;
+        let was_running = matches!(
+            self.status.borrow().own.postgres,
+            PostgresStatus::Primary(_) | PostgresStatus::Standby(_)
+        );
         loop {
             self.require_database(request.database)?;
             request.id = manifest::id_of(now_signed_ms(), &self.me, rand::random());
@@ -253,7 +279,12 @@ impl Backups {
                 // A long backup may outlive many short-lived credentials.
                 Cause::CredentialsRenewed => continue,
                 _ if retries == MAX_RETRIES => return result,
-                Cause::ServerChanged => {}
+                Cause::ServerChanged if !was_running => return result,
+                Cause::ServerChanged => tokio::select! {
+                    () = self.await_settled() => {}
+                    () = tokio::time::sleep(SETTLE_LIMIT) => return result,
+                    _ = cancelled.changed() => return Err(BackupError::Cancelled(self.cancelled_by.borrow().clone())),
+                },
                 Cause::NotResumable => request.may_resume = false,
                 Cause::BadParent => {
                     (request.may_resume, request.full_because) = (false, Some(why.clone()))

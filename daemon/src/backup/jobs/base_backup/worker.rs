@@ -93,7 +93,8 @@ impl Worker {
                     } else {
                         tracing::info!(id, kind, "copying the data directory");
                     }
-                    let begun = postgres.sessions().start_backup_mode(&id).await?;
+                    let begun = postgres.sessions().start_backup_mode(&id).await;
+                    let begun = begun.map_err(changed)?;
                     self.send(&ServerEvent::Started(begun.started)).await?;
                     (mode, is_scanning) = (Some(begun), true);
                 }
