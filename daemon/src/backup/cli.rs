@@ -17,6 +17,7 @@ use cluster_core::model::backup::run::{BackupOutcome, Verification};
 use cluster_core::model::settings::recovery::{RecoverySettings, VerifyLevel};
 use cluster_core::model::{AuditFindings, CataloguedBackup, ClusterState};
 use cluster_host::clock::now_unix_ms;
+use cluster_postgres::datadir::side_copies;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{ChildStderr, Command};
@@ -60,6 +61,8 @@ pub enum CliError {
     Failed(String),
     #[error("clusterd-backup exited with {0}")]
     Exited(ExitStatus),
+    #[error("{}", cluster_host::error_chain(.0))]
+    Scratch(cluster_postgres::Error),
 }
 
 /// The arguments common to all invocations of `clusterd-backup`.
@@ -81,6 +84,8 @@ pub struct BackupCli {
     pub server: String,
     /// Directory reserved for verification restores.
     pub scratch: PathBuf,
+    /// The data directory, whose volume may hold the temporary copies.
+    pub data_dir: PathBuf,
     /// The flags for this member's jobs and bandwidth limit.
     pub limits: Vec<String>,
 }
@@ -120,6 +125,9 @@ impl BackupCli {
         settings: &RecoverySettings,
         arguments: &[&str],
     ) -> Result<Report, CliError> {
+        side_copies::place(&self.scratch, &self.data_dir)
+            .await
+            .map_err(CliError::Scratch)?;
         let mut command = self.command("verify", self.read_credentials.as_ref(), database);
         command.args(arguments);
         command.args(["--json", "--clear-scratch", "--while-stdin"]);

@@ -19,6 +19,7 @@ use cluster_core::model::{ClusterState, Lsn, PostgresStatus};
 use cluster_host::clock::{millis, now_unix_ms};
 use cluster_host::error_chain;
 use cluster_postgres::Postgres;
+use cluster_postgres::datadir::side_copies;
 use tokio::process::Command;
 use tokio::sync::watch;
 
@@ -152,6 +153,9 @@ impl CopyDrills {
             .and_then(|lag| lag.ms);
         let (rpo_ms, rpo_basis) = site_rpo(lag_ms, standby.replayed_at_unix_ms.and_then(age_ms));
         let limit = Duration::from_millis(state.settings.recovery.verify_timeout_ms);
+        let scratch = self.postgres.state_dir().join(SCRATCH);
+        let placed = side_copies::place(&scratch, &self.postgres.options().data_dir).await;
+        placed.map_err(CliError::Scratch)?;
         let mut command = self.promote_command(limit);
         let copy: PromotedCopy =
             cli::run(&mut command, limit.saturating_add(CLEANUP_GRACE)).await?;

@@ -21,6 +21,7 @@ use cluster_core::model::{
 };
 use cluster_host::{error_chain, files};
 use cluster_postgres::Postgres;
+use cluster_postgres::datadir::side_copies;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
@@ -126,10 +127,10 @@ impl RestoreControl for RestorePlanner {
         let status = Arc::clone(&self.status.borrow());
         let database = self.cli.database(&status.state)?;
         reject_future_target(&status, target)?;
-        let into = self
-            .cli
-            .sandboxes()
-            .join(format!("{:08x}", rand::random::<u32>()));
+        let sandboxes = self.cli.sandboxes();
+        let placed = side_copies::place(&sandboxes, &self.cli.data_dir).await;
+        placed.map_err(super::BackupError::from)?;
+        let into = sandboxes.join(format!("{:08x}", rand::random::<u32>()));
         let mut command = self
             .cli
             .restore_command("sandbox", Some(database), target, &into);

@@ -140,6 +140,7 @@ fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::Ba
         ),
         limits: config.backup_sources.own.options.limit_arguments(),
         scratch: config.state_dir.join("postgres/verify"),
+        data_dir: postgres.data_dir.clone(),
     })
 }
 

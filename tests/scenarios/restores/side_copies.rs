@@ -115,6 +115,15 @@ fn a_restore_continues_and_replaces_only_what_it_may() -> Result<()> {
     let output = site.restore_copy(&["--delta", "--yes"])?;
     ensure!(output.contains("is damaged"), "{output}");
     assert_eq!(site.in_copy("postgres", ROWS)?, "1,2,3");
+
+    // No archive has what this promoted copy writes.
+    site.in_copy("postgres", "CREATE TABLE last_words ()")?;
+    site.pg_ctl(&copy, "stop")?;
+    site.restore_copy(&["--delta", "--yes"])?;
+    let mut grep = std::process::Command::new("grep");
+    grep.args(["-rq", "last_words"])
+        .arg(copy.join("clusterd-unarchived-wal"));
+    ensure!(grep.status()?.success(), "the unarchived WAL is lost");
     site.pg_ctl(&copy, "stop")?;
     site.0.finish_with(&["archive-audit"])
 }

@@ -26,6 +26,8 @@ pub(crate) enum DataDirSlot {
     Package,
     /// The scratch database with which an upgrade is checked.
     Rehearsal,
+    /// The temporary copies of verifications, drills and sandboxes.
+    Copies,
 }
 
 impl DataDirSlot {
@@ -38,6 +40,7 @@ impl DataDirSlot {
             DataDirSlot::Upgraded => "upgraded",
             DataDirSlot::Package => "package",
             DataDirSlot::Rehearsal => "rehearsal",
+            DataDirSlot::Copies => "copies",
         }
     }
 

@@ -62,6 +62,11 @@ impl Postgres {
                 "it contains a copy of diverged data, which pg_rewind would delete",
             ));
         }
+        if self.data().contains_side_copy() {
+            return Err(Error::needs_clone(
+                "it contains a sandbox or a test restore, which pg_rewind would delete",
+            ));
+        }
         if !control.is_clean() {
             return Err(Error::needs_clone(format!(
                 "the server was not shut down cleanly (state `{}`)",

@@ -18,6 +18,7 @@ mod duration;
 mod operator;
 mod ownership;
 mod recovery;
+mod space;
 mod tool;
 
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use tokio::process::Command;
 
 /// The number of output lines that an error repeats.
-const LINES: usize = 20;
+pub const LINES: usize = 20;
 
 /// Runs a command to completion, and kills it if cancelled.
 pub async fn output(command: &mut Command) -> Result<Output> {

@@ -37,7 +37,8 @@ pub async fn run(flags: &Flags) -> Result<()> {
     // The directory is removed at the end, so it must be new.
     ensure!(!into.exists(), "{} already exists", into.display());
     let result = tokio::select! {
-        result = restore_and_serve(flags) => result,
+        result = Box::pin(restore_and_serve(flags)) => result,
+        error = crate::space::runs_out(into) => Err(error),
         _ = crate::abort::requested(true)? => Ok(()),
     };
     let stopped = recovery::stop(&flags.copy.bin_dir, into, "immediate").await;
@@ -64,6 +65,9 @@ async fn restore_and_serve(flags: &Flags) -> Result<()> {
     crate::operator::release().await;
     recovery.disconnect(&copy.bin_dir).await?;
     recovery.run(&copy.bin_dir, &mut |_| {}).await?;
+    if recovery.holds_locks().await != Some(false) {
+        recovery.release_locks(&copy.bin_dir).await?;
+    }
     emit(&RestoreMessage::Stands(RunningSandbox {
         folder: flags.copy.into.display().to_string(),
         backup: state.backup,

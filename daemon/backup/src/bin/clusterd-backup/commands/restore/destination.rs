@@ -25,7 +25,7 @@ const STATE_FILE: &str = "state.json";
 /// The postmaster exits before recovery if a directory has the name of this file.
 const START_BARRIER: &str = "postmaster.opts";
 /// The entries that unpacking must leave alone.
-pub const OWN_ENTRIES: [&str; 2] = [UNFINISHED_DIR, START_BARRIER];
+pub const OWN_ENTRIES: [&str; 3] = [UNFINISHED_DIR, START_BARRIER, super::unarchived::DIRECTORY];
 /// How long the server of an interrupted run may take to write its buffers and exit.
 const STOP_LIMIT: Duration = Duration::from_secs(600);
 

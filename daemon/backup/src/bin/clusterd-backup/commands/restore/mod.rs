@@ -3,6 +3,7 @@
 mod destination;
 mod flags;
 mod replay;
+mod unarchived;
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -85,7 +86,13 @@ pub async fn run(flags: &Flags) -> Result<()> {
         println!("Dry run: nothing was changed.");
         return Ok(());
     }
+    let unarchived = match content {
+        Content::Data(database) => unarchived::find(&repository, database, &flags.into).await?,
+        Content::Nothing | Content::Unfinished(_) => Vec::new(),
+    };
     let mut destination = claim(flags, &plan, &content).await?;
+    unarchived::save(&destination.data, &unarchived)
+        .context("could not save the unarchived WAL")?;
     let outcome = Box::pin(complete(flags, &repository, plan, limit, &mut destination)).await;
     // A copy that is started by hand needs the archive until the lease expires.
     if !flags.start && outcome.is_ok() {
@@ -120,7 +127,7 @@ fn confirm_replacement(flags: &Flags, plan: &Plan) -> Result<()> {
         );
     }
     println!(
-        "Everything in {} will be replaced, including its configuration and unarchived WAL. This cannot be undone.",
+        "Everything in {} will be replaced, including its configuration. Only unarchived WAL is saved. This cannot be undone.",
         flags.into.display()
     );
     for location in Layout::read(&flags.into)?.locations() {

@@ -98,6 +98,12 @@ async fn replay(recovery: &mut Recovery, bin_dir: &Path, plan: &Plan) -> Result<
         recovery::stop(bin_dir, &plan.into, "fast").await?;
         bail!("{}", losses.join("; "));
     }
+    if recovery.log.is_paused && recovery.holds_locks().await == Some(true) {
+        recovery.release_locks(bin_dir).await?;
+        println!(
+            "Transactions held exclusive locks at the target, so all open and prepared ones were rolled back."
+        );
+    }
     Ok(())
 }
 

@@ -6,26 +6,20 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use clap::{Args, Subcommand};
 use cluster_backup::verify::promotion::PromotedCopy;
 use cluster_backup::verify::report::{Findings, Level};
-use cluster_core::model::units::show_bytes;
 use cluster_core::model::wal::timeline::parse_history;
 use cluster_core::model::{Lsn, TimelineId};
 use cluster_host::clock::millis;
-use cluster_host::disk_space::FreeSpace;
 use tokio::time::Instant;
 
 use super::inspection::{self, Inspection};
 use super::scratch;
 use super::standby_copy::Standby;
 use crate::recovery::{self, Recovery};
-
-/// The free space below which the drill is aborted. The volume also holds the member's Raft log,
-/// and perhaps the standby's data.
-const RESERVE_BYTES: u64 = 256 << 20;
-const SPACE_INTERVAL: Duration = Duration::from_millis(100);
+use crate::space;
 
 #[derive(Subcommand)]
 pub enum DrillCommand {
@@ -76,11 +70,11 @@ async fn promote_and_remove(flags: &PromoteFlags) -> Result<PromotedCopy> {
     let (directory, bin_dir) = (&flags.location.scratch, &flags.location.bin_dir);
     scratch::create(directory)?;
     scratch::clear_leftovers(bin_dir, directory).await?;
-    require_space(directory, flags.standby.bytes()?)?;
+    space::require(directory, flags.standby.bytes()?)?;
     let copy = scratch::copy_in(directory);
     let result = tokio::select! {
         result = Box::pin(promote(&flags.standby, bin_dir, &copy)) => result,
-        error = space_runs_out(directory) => Err(error),
+        error = space::runs_out(directory) => Err(error),
         () = tokio::time::sleep(flags.timeout) => Err(anyhow!("the drill timed out after {:?}", flags.timeout)),
         how = crate::abort::requested(true)? => Err(anyhow!("the drill was {how}")),
     };
@@ -119,26 +113,4 @@ fn switch_point(copy: &Path, timeline: TimelineId) -> Result<Lsn> {
     let text = std::fs::read_to_string(&path).with_context(unreadable)?;
     let lines = parse_history(&text).with_context(unreadable)?;
     Ok(lines.last().with_context(unreadable)?.end)
-}
-
-fn require_space(directory: &Path, bytes: u64) -> Result<()> {
-    let free = FreeSpace::of(directory)?.bytes;
-    let needed = bytes.saturating_add(RESERVE_BYTES);
-    ensure!(
-        free >= needed,
-        "not enough disk space in {}: {} available, but the drill needs {}",
-        directory.display(),
-        show_bytes(free),
-        show_bytes(needed)
-    );
-    Ok(())
-}
-
-async fn space_runs_out(directory: &Path) -> anyhow::Error {
-    loop {
-        tokio::time::sleep(SPACE_INTERVAL).await;
-        if let Err(error) = require_space(directory, 0) {
-            return error;
-        }
-    }
 }

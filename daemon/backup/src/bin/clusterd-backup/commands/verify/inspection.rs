@@ -10,23 +10,22 @@ use cluster_host::clock::millis;
 use tokio::process::Command;
 use tokio::time::Instant;
 
+use crate::commands::verify::amcheck::Finding;
 use crate::commands::verify::digests;
 use crate::recovery::Recovery;
-use crate::tool::{lines, output, require_success};
+use crate::tool::{LINES, output, require_success};
 
 /// The superuser that is created in the copy, and the one database that users cannot have changed.
 const ROLE: &str = "clusterd_verify";
 const DATABASE: &str = "template0";
 
-/// `pg_amcheck` exits with 2 for corruption, but also after these errors of the verifying host.
-const HOST_FAULTS: [&str; 6] = [
-    "could not access file",
-    "could not load library",
-    "could not write",
-    "out of memory",
-    "server closed the connection",
-    "terminating connection",
-];
+/// The indexes that call functions other than PostgreSQL's own, named as by `pg_amcheck`.
+const CUSTOM_INDEXES: &str = "SELECT concat_ws('.', current_database(), nspname, relname) \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'i' AND c.oid IN \
+    (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass \
+    AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))";
+const DATABASES: &str =
+    "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
 
 const WRITE: &str =
     "CREATE SCHEMA clusterd_verify; CREATE TABLE clusterd_verify.probe AS SELECT 1 AS written";
@@ -110,8 +109,35 @@ impl<'a> Inspection<'a> {
             return Ok(false);
         }
         let began = Instant::now();
-        let mut command = Command::new(&binary);
-        command.args(["--all", "--install-missing", "--heapallindexed", "-w"]);
+        let mut found = self.amcheck(&binary, &["--heapallindexed"]).await?;
+        if !found.is_empty() {
+            // Their functions may depend on the application's `search_path`, time zone or libraries.
+            let custom = self.custom_indexes().await?;
+            let is_unsure = |it: &mut Finding| custom.iter().any(|name| it.is_of_index(name));
+            let unsure: Vec<_> = found.extract_if(.., is_unsure).collect();
+            if found.is_empty() {
+                found = self.amcheck(&binary, &[]).await?;
+            }
+            findings.skipped.extend(unsure.iter().map(|it| {
+                format!("an index on a user-defined function was not compared with its table: {it}")
+            }));
+        }
+        if found.is_empty() {
+            findings.checked.push(format!(
+                "pg_amcheck: every table and B-tree index of every database, in {} ms",
+                millis(began.elapsed())
+            ));
+        }
+        let shown = found.iter().take(LINES);
+        findings
+            .problems
+            .extend(shown.map(|it| format!("pg_amcheck: {it}")));
+        Ok(found.iter().any(Finding::is_corruption))
+    }
+
+    async fn amcheck(&self, binary: &Path, options: &[&str]) -> Result<Vec<Finding>> {
+        let mut command = Command::new(binary);
+        command.args(["--all", "--install-missing", "--verbose", "-w"]);
         command.args(["--maintenance-db", DATABASE, "--exclude-database", DATABASE]);
         command
             .args(["-U", ROLE, "-p", "5432", "-h"])
@@ -120,18 +146,22 @@ impl<'a> Inspection<'a> {
         for variable in ["PGHOSTADDR", "PGSERVICE", "PGOPTIONS"] {
             command.env_remove(variable);
         }
-        let result = output(&mut command).await?;
-        if result.status.success() {
-            findings.checked.push(format!(
-                "pg_amcheck: every table and B-tree index of every database, in {} ms",
-                millis(began.elapsed())
-            ))
-        } else {
-            findings.problems.extend(lines("pg_amcheck", &result))
+        Finding::all_in(&output(command.args(options).env("LC_ALL", "C")).await?)
+    }
+
+    async fn custom_indexes(&self) -> Result<Vec<String>> {
+        let (login, mut names) = (self.login(), Vec::new());
+        for database in digests::connect(&login, None)
+            .await?
+            .query(DATABASES, &[])
+            .await?
+        {
+            let session = digests::connect(&login, Some(database.try_get(0)?)).await?;
+            for index in session.query(CUSTOM_INDEXES, &[]).await? {
+                names.push(index.try_get(0)?);
+            }
         }
-        let printed = String::from_utf8_lossy(&result.stdout);
-        Ok(result.status.code() == Some(2)
-            && !HOST_FAULTS.iter().any(|words| printed.contains(words)))
+        Ok(names)
     }
 
     pub async fn query_text(&self, sql: &str) -> Result<String> {
