@@ -49,6 +49,7 @@ mod liveness;
 mod lost_wal;
 mod lowering;
 mod major_upgrade;
+mod major_upgrade_hazards;
 mod majors;
 mod membership;
 mod monitoring;

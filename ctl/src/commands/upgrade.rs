@@ -214,7 +214,8 @@ async fn undo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
         Some(since) => format!(
             "Return to PostgreSQL {} with the data on {}. Every transaction committed since {since} \
              is discarded. Sessions are terminated, and the members that shared files with the new \
-             version are cloned; until then there may be no synchronous standby.",
+             version are cloned; until then there may be no synchronous standby. Subscriptions are \
+             disabled, because their publishers do not resend the discarded changes.",
             upgrade.from, upgrade.keeper
         ),
     };
@@ -367,6 +368,10 @@ fn report(upgrade: Option<&v1::Upgrade>) -> Report {
         };
         let _ = writeln!(human, "planner statistics: {state}");
         human.extend(upgrade.notes.iter().map(|note| format!("note: {note}\n")));
+    }
+    if upgrade.stage == "undone" {
+        human += "note: subscriptions that the new version ran are disabled (see pg_subscription); empty \
+                  their tables and create them again\n";
     }
     if let Some(next) = &upgrade.next_step {
         let _ = writeln!(human, "next: {next}");

@@ -50,6 +50,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("journeys::integrations", &[Chromium, CheckPatroni, Haproxy]),
     ("major_upgrade::a_subscriber", &[Major(16), Major(18)]),
     ("major_upgrade::backups", &[Major(17), Major(18)]),
+    ("major_upgrade_hazards::", &[Major(17), Major(18)]),
     ("majors::postgres_14", &[Major(14)]),
     ("majors::postgres_16", &[Major(16)]),
     ("majors::postgres_17", &[Major(17)]),

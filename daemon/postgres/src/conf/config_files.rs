@@ -21,6 +21,7 @@ use clusterd_guard::mutants::{self, Mutant};
 use super::conf_file::{name_of, quote_setting};
 use super::conninfo::{self, PASSFILE};
 use crate::datadir::control_data::RecoveryParameters;
+use crate::datadir::start_barrier::UPGRADE_BARRIER;
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{ConfigInputs, FENCE, Gate};
 use crate::{ConfigFiles, DataDir, Error, durable_file, lock, logging};
@@ -383,11 +384,24 @@ impl DataDir {
         Ok(!removed.is_empty())
     }
 
-    fn remove_auto_conf_lines(
+    /// Durably adds [`UPGRADE_BARRIER`], which stays for as long as `standby.signal` is missing.
+    pub(crate) fn add_upgrade_barrier(&self) -> Result<(), Error> {
+        let mut content = read_auto_conf(&self.options.data_dir)?;
+        if !content.ends_with(b"\n") {
+            content.push(b'\n');
+        }
+        content.extend(UPGRADE_BARRIER.as_bytes());
+        self.write(AUTO_CONF, &content)
+    }
+
+    pub(crate) fn remove_auto_conf_lines(
         &self,
         should_remove: impl Fn(&str) -> bool,
     ) -> Result<Vec<String>, Error> {
         let content = read_auto_conf(&self.options.data_dir)?;
+        let should_remove = |line: &str| {
+            should_remove(line) && (line != UPGRADE_BARRIER || self.has_standby_signal())
+        };
         let (removed, kept): (Vec<&[u8]>, Vec<&[u8]>) = content
             .split_inclusive(|byte| *byte == b'\n')
             .partition(|line| should_remove(&String::from_utf8_lossy(line)));

@@ -20,6 +20,11 @@ const OPTIONS: &str = "postmaster.opts";
 /// Holds the real file meanwhile, which `pg_ctl status` and `pg_ctl restart` read.
 const SAVED_OPTIONS: &str = "postmaster.opts.clusterd";
 
+/// The barrier during `pg_upgrade`, which must itself start the server: a line of
+/// `postgresql.auto.conf` that names no file, and that its command line overrides.
+pub(crate) const UPGRADE_BARRIER: &str =
+    "hba_file = '/nonexistent/clusterd-is-upgrading-this-directory'\n";
+
 impl DataDir {
     /// Durably blocks every start until [`DataDir::write_standby_signal`]. A running server is not
     /// affected. A failure is only logged, because it must not leave the cluster without a primary.

@@ -49,7 +49,7 @@ impl DataDir {
     /// file.
     pub(crate) fn kind_by_files(&self) -> Result<Option<DataDirKind>, Error> {
         if let Some(marker) = self.state_dir.any_marker() {
-            let why = format!("an earlier {} was interrupted", marker.as_str());
+            let why = format!("the {} has not finished", marker.as_str());
             return Ok(Some(unusable(why, true)));
         }
         let data_dir = &self.options.data_dir;

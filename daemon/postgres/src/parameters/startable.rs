@@ -89,7 +89,7 @@ impl ConfigFiles {
         Ok((existing.as_ref() != Some(&problem)).then_some(problem))
     }
 
-    fn start_check(&self, inputs: &ConfigInputs) -> Result<StartCheck, Error> {
+    pub(crate) fn start_check(&self, inputs: &ConfigInputs) -> Result<StartCheck, Error> {
         let options = &self.options;
         let mut parameters = self.user_parameters(inputs);
         // Built-in TLS turns `ssl` on, and with it the user's `ssl_ca_file` and similar parameters.

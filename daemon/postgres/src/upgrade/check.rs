@@ -21,7 +21,7 @@ use crate::{Error, Major, Postgres, Tools, durable_file};
 pub(super) const QUERY_LIMIT: Duration = Duration::from_secs(120);
 const MAX_NAMES: usize = 5;
 
-const DATABASES: &str =
+pub(super) const DATABASES: &str =
     "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
 const LIBRARIES: &str = "SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin IS NOT NULL \
     AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')";
@@ -44,7 +44,7 @@ pub(super) struct Contents {
     unlogged: Vec<String>,
 }
 
-async fn column(session: &Session, query: &str) -> Result<Vec<String>, Error> {
+pub(super) async fn column(session: &Session, query: &str) -> Result<Vec<String>, Error> {
     let rows = session.query(QUERY_LIMIT, query, &[]).await?;
     Ok(rows.iter().map(|row| row.get::<_, Text>(0).0).collect())
 }
@@ -81,10 +81,17 @@ impl Postgres {
         let contents = self.contents(&session).await?;
         if is_source {
             findings.losses = self.losses(&session, &contents).await?;
+            let what = "until it is confirmed, undoing the upgrade disables these subscriptions";
+            findings
+                .notes
+                .extend(listing(what, &column(&session, SUBSCRIPTIONS).await?));
         }
         drop(session);
         self.clear_rehearsal().await?;
-        let result = Box::pin(self.rehearse(&new, &contents, is_source, &mut findings)).await;
+        let mut result = Box::pin(self.rehearse(&new, &contents, is_source, &mut findings)).await;
+        if result.is_ok() {
+            result = Box::pin(self.rehearse_start(&new, &obsolete)).await;
+        }
         self.clear_rehearsal().await?;
         result.map(|()| findings)
     }
@@ -199,21 +206,5 @@ impl Postgres {
         let what = "subscriptions are disabled, and forget the state of their tables";
         losses.extend(listing(what, &column(session, SUBSCRIPTIONS).await?));
         Ok(losses)
-    }
-
-    /// Collects the planner statistics that `pg_upgrade` does not carry over.
-    ///
-    /// # Errors
-    /// `vacuumdb` failed.
-    pub async fn analyze_upgraded(&self) -> Result<(), Error> {
-        let mut args = self.login_arguments();
-        args.extend(["--all", "--analyze-in-stages"].map(str::to_owned));
-        if self.major().keeps_statistics_in_upgrade() {
-            args.push("--missing-stats-only".to_owned());
-        }
-        let options = format!("{} -c lock_timeout=0", self.session_options());
-        self.tools()
-            .run_in("/".as_ref(), &[("PGOPTIONS", &options)], "vacuumdb", args)
-            .await
     }
 }

@@ -54,13 +54,24 @@ impl Postgres {
         let config = self.upgrade_dir().join("postgresql.conf");
         durable_file::replace(&config, self.upgrade_config()?.as_bytes(), self.owner())?;
         let config = shell::quote(&text(&config));
+        let hba = shell::quote(&text(&self.upgrade_dir().join("pg_hba.conf")));
         let options = [
+            format!("--old-options=-c hba_file={hba}"),
             format!("--old-options={SERVER_OPTIONS} {OLD_SERVER_OPTIONS} -c config_file={config}"),
             format!("--socketdir={}", self.upgrade_dir().display()),
         ];
+        let data = self.data().clone();
+        let before = durable_file::blocking(move || package::OldFiles::of(&data)).await??;
+        self.data().add_upgrade_barrier()?;
         durable_file::remove(&self.data().join(STANDBY_SIGNAL))?;
         self.run_pg_upgrade(&new, &staged, &options).await?;
         self.data().reenable()?;
+        // The new database would assign the same transaction IDs again.
+        if self.control().read().await?.next_xid != old.next_xid {
+            return Err(refusal(
+                "a transaction wrote to the database while pg_upgrade ran",
+            ));
+        }
 
         let control = new.control_data_in(&staged).await?;
         let segments = Segments {
@@ -70,7 +81,7 @@ impl Postgres {
         };
         let data = self.data().clone();
         let end = durable_file::blocking(move || {
-            let manifest = package::Manifest::of(&data, old.checkpoint)?;
+            let manifest = package::Manifest::of(&data, &before, old.checkpoint)?;
             data.stage_tablespaces()?;
             package::write(&data, &manifest)?;
             if copies {

@@ -2,6 +2,8 @@
 //!
 //! The result has the form of a restored copy, so the same steps move it into place and back.
 
+mod afterwards;
+mod carry_over;
 mod check;
 mod convert;
 mod package;
@@ -12,15 +14,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster_backup::local::{layout, volume};
-use cluster_core::model::backup::tablespace::{is_ignorable, work_dir};
+use cluster_core::model::backup::tablespace::work_dir;
 use cluster_host::files;
 use cluster_host::installation::{self, VERSION_FILE};
 use cluster_host::pid_file::PID_FILE;
 
 use crate::conf::conf_file;
-use crate::conf::config_files::{MANUAL_START_CONF, unmanaged_auto_conf};
+use crate::conf::config_files::unmanaged_auto_conf;
 use crate::datadir::control_data::RECOVERY_PARAMETERS;
 use crate::datadir::slot::DataDirSlot;
+use crate::datadir::start_barrier::UPGRADE_BARRIER;
 use crate::datadir::state::{AUTO_CONF, STANDBY_SIGNAL};
 use crate::datadir::tablespaces;
 use crate::datadir::tree::remove_tree;
@@ -41,19 +44,6 @@ const STRUCTURAL: &[&str] = &[
     "shared_preload_libraries",
     "track_commit_timestamp",
     "wal_level",
-];
-
-/// Prefixes of the files in the old data directory that belong to its server or its version.
-const LEFT_BEHIND: &[&str] = &[
-    "autoprewarm.",
-    "backup_",
-    "core",
-    "current_logfiles",
-    "postgresql.",
-    "postmaster.",
-    "tablespace_map",
-    MANUAL_START_CONF,
-    VERSION_FILE,
 ];
 
 const CLUSTER_LOCALE: &str = "SELECT pg_encoding_to_char(encoding)::text, datcollate::text, \
@@ -225,25 +215,6 @@ impl DataDir {
         DataDirSlot::Package.path_for(&self.options.data_dir)
     }
 
-    /// Copies the operator's files, such as certificates and access rules, from the old data directory.
-    fn carry_over(&self, staged: &Path) -> Result<(), Error> {
-        let old = &self.options.data_dir;
-        for name in files::names(old).map_err(Error::file("list", old))? {
-            let (from, to) = (old.join(&name), staged.join(&name));
-            let is_left = is_ignorable(&name) || LEFT_BEHIND.iter().any(|it| name.starts_with(it));
-            if is_left || !from.is_file() {
-                continue;
-            }
-            remove_tree(&to)?;
-            let copied = match fs::read_link(&from) {
-                Ok(target) => std::os::unix::fs::symlink(target, &to),
-                Err(_) => fs::copy(&from, &to).and_then(|_| self.owner.chown(&to)),
-            };
-            copied.map_err(Error::file("copy", &from))?;
-        }
-        Ok(())
-    }
-
     /// Keeps anyone from starting the previous data directory, which shares its files with the new one.
     ///
     /// # Errors
@@ -262,6 +233,7 @@ impl DataDir {
             return Ok(());
         }
         self.write_standby_signal()?;
+        self.remove_auto_conf_lines(|line| line == UPGRADE_BARRIER)?;
         if self.join(CONTROL_FILE).exists() {
             return Ok(());
         }

@@ -50,21 +50,27 @@ pub(super) struct Manifest {
     others: Vec<PathBuf>,
 }
 
-/// Every directory and file of the data directory's own version, relative to it.
-fn walk(data: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
+/// Every directory and file of the data directory's own version, relative to it. `is_wanted` selects
+/// the top-level entries.
+fn walk(data: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
     let version = format!("PG_{}_", cluster_host::installation::data_major(data)?);
     let is_own = |entry: &walkdir::DirEntry| {
         let name = entry.file_name().to_string_lossy();
         let relative = entry.path().strip_prefix(data).unwrap_or(entry.path());
-        let is_in_tablespace = relative.starts_with("pg_tblspc") && entry.depth() == 3;
+        let is_in_tablespace = relative.starts_with("pg_tblspc") && entry.depth() == 2;
         !is_ignorable(&name) && (!is_in_tablespace || name.starts_with(&version))
     };
     let mut found = Vec::new();
-    let entries = WalkDir::new(data)
-        .min_depth(1)
-        .follow_links(true)
-        .into_iter();
-    for entry in entries.filter_entry(is_own) {
+    let roots = cluster_host::files::list(data)?
+        .into_iter()
+        .filter(|root| is_wanted(root));
+    let below = |root| {
+        WalkDir::new(root)
+            .follow_links(true)
+            .into_iter()
+            .filter_entry(is_own)
+    };
+    for entry in roots.flat_map(below) {
         let entry = entry?;
         let relative = entry.path().strip_prefix(data).map_err(io::Error::other)?;
         found.push((relative.to_owned(), entry.metadata()?));
@@ -92,18 +98,62 @@ fn used_bytes(path: &Path, bytes: u64) -> io::Result<u64> {
     Ok(used)
 }
 
+/// The files of the databases in a data directory.
+fn database_files(data: &Path) -> io::Result<impl Iterator<Item = (PathBuf, fs::Metadata)>> {
+    let all = walk(data, |root| {
+        root.ends_with("base") || root.ends_with("pg_tblspc")
+    })?;
+    Ok(all.into_iter().filter(|(_, file)| file.is_file()))
+}
+
+/// The old database's files before `pg_upgrade` runs, by device and inode.
+pub(super) struct OldFiles(HashMap<(u64, u64), (PathBuf, fs::Metadata)>);
+
+impl OldFiles {
+    pub(super) fn of(data: &DataDir) -> Result<OldFiles, Error> {
+        let path = &data.options.data_dir;
+        OldFiles::read(path).map_err(Error::file("list", path))
+    }
+
+    fn read(data: &Path) -> io::Result<OldFiles> {
+        let files = database_files(data)?.map(|(name, it)| ((it.dev(), it.ino()), (name, it)));
+        Ok(OldFiles(files.collect()))
+    }
+}
+
+/// Fails if a server wrote to a relation, which no standby would learn.
+fn require_unchanged(name: &Path, before: &fs::Metadata, after: &fs::Metadata) -> io::Result<()> {
+    /// `pg_dump` sets hint bits in `pg_largeobject_metadata`, which is linked from version 19 on.
+    const LARGE_OBJECTS: [&str; 2] = ["2995", "2996"];
+    let is_read = name
+        .file_stem()
+        .is_some_and(|stem| LARGE_OBJECTS.iter().any(|it| stem == *it));
+    if before.len() == after.len() && (is_read || before.modified()? == after.modified()?) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "{} was modified while pg_upgrade ran",
+        name.display()
+    )))
+}
+
 impl Manifest {
     /// Compares the two directories after `pg_upgrade --link`.
-    pub(super) fn of(data: &DataDir, checkpoint: Lsn) -> Result<Manifest, Error> {
+    pub(super) fn of(
+        data: &DataDir,
+        before: &OldFiles,
+        checkpoint: Lsn,
+    ) -> Result<Manifest, Error> {
         let (old, new) = (&data.options.data_dir, data.upgraded_path());
-        let manifest = Manifest::compare(old, &new).map_err(Error::file("compare", &new))?;
+        let manifest =
+            Manifest::compare(old, before, &new).map_err(Error::file("compare", &new))?;
         Ok(Manifest {
             checkpoint,
             ..manifest
         })
     }
 
-    fn compare(old: &Path, new: &Path) -> io::Result<Manifest> {
+    fn compare(old: &Path, before: &OldFiles, new: &Path) -> io::Result<Manifest> {
         let mut manifest = Manifest::default();
         let homes = layout::tablespaces(old)?;
         for (oid, home) in layout::tablespaces(new)? {
@@ -113,17 +163,9 @@ impl Manifest {
                 .tablespaces
                 .insert(oid.to_string(), old_oid.to_string());
         }
-        let shared = |data: &Path| -> io::Result<Vec<_>> {
-            let mut all = walk(data)?;
-            all.retain(|(_, file)| file.is_file() && file.nlink() > 1);
-            Ok(all)
-        };
-        let by_inode = shared(old)?
-            .into_iter()
-            .map(|(name, it)| ((it.dev(), it.ino()), name));
-        let by_inode: HashMap<_, _> = by_inode.collect();
-        for (name, file) in shared(new)? {
-            let Some(source) = by_inode.get(&(file.dev(), file.ino())) else {
+        // The inode of a file that the old server has removed may be in use again.
+        for (name, file) in database_files(new)?.filter(|(_, file)| file.nlink() > 1) {
+            let Some((source, earlier)) = before.0.get(&(file.dev(), file.ino())) else {
                 continue;
             };
             let is_main = !name
@@ -135,6 +177,7 @@ impl Manifest {
                 manifest.others.push(name);
                 continue;
             }
+            require_unchanged(source, earlier, &file)?;
             manifest.links.push(Link {
                 old: source.clone(),
                 used_bytes: used_bytes(&new.join(&name), file.len())?,
@@ -175,7 +218,7 @@ fn pack(new: &Path, manifest: &Manifest, package: &Path) -> io::Result<()> {
     header.set_size(json.len() as u64);
     archive.append_data(&mut header, MANIFEST, &*json)?;
     let linked: BTreeSet<_> = manifest.links.iter().map(|link| &link.new).collect();
-    for (name, _) in walk(new)? {
+    for (name, _) in walk(new, |_| true)? {
         // A standby's copies of logical slots are synchronized later.
         let is_slot = name
             .parent()
@@ -245,7 +288,9 @@ impl Link {
         let (from, to) = (below(old, &self.old)?, below(new, &self.new)?);
         let found = cluster_host::files::if_exists(from.metadata())?.map(|file| file.len());
         let bytes = found.unwrap_or(0);
-        if !(self.used_bytes..=self.bytes).contains(&bytes) {
+        // A former primary has empty pages of its own.
+        let has_more = bytes > self.bytes && used_bytes(&from, bytes)? > self.bytes;
+        if bytes < self.used_bytes || has_more {
             let (name, wanted) = (self.old.display(), self.bytes);
             return Err(io::Error::other(format!(
                 "{name} has {bytes} bytes, but {wanted} on the primary"
@@ -351,12 +396,19 @@ mod tests {
         fs::write(old.join("PG_VERSION"), "14")?;
         fs::write(new.join("PG_VERSION"), "18")?;
         put(&standby, "base/4/100", pages);
+        symlink("missing", old.join("dangling"))?;
+        let before = OldFiles::read(&old)?;
         let manifest = Manifest {
             checkpoint: Lsn(7),
-            ..Manifest::compare(&old, &new)?
+            ..Manifest::compare(&old, &before, &new)?
         };
         pack(&new, &manifest, &package)?;
         unpack(&package, &standby, &result, Lsn(checkpoint))?;
+        File::open(new.join("base/5/100"))?.set_modified(std::time::UNIX_EPOCH)?;
+        assert!(
+            Manifest::compare(&old, &before, &new).is_err(),
+            "a write went unnoticed"
+        );
         let mut names = cluster_host::files::names(&result.join("base/5"))?;
         names.sort();
         assert_eq!(names, ["100", "100_vm", "1259", "200_init"]);
@@ -368,7 +420,11 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_may_lack_only_empty_pages() {
+    fn a_standby_may_differ_only_by_empty_pages() {
+        assert_eq!(
+            relink(&[1, 2, 0, 0], 7).expect("a former primary"),
+            [1, 2, 0, 0]
+        );
         assert_eq!(relink(&[1, 2, 0], 7).expect("the same file"), [1, 2, 0]);
         assert_eq!(
             relink(&[1, 2], 7).expect("an empty page is added"),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_core::model::operations::upgrade::UpgradeFindings;
+use cluster_core::model::settings::access;
 use cluster_host::clock::millis;
 use tokio::time::{Instant, sleep};
 
@@ -14,7 +15,7 @@ use super::check::{Contents, QUERY_LIMIT, listing};
 use super::{NO_WORKERS, refusal, text};
 use crate::datadir::slot::DataDirSlot;
 use crate::session::{Session, superuser_options};
-use crate::{Error, Postgres, Tools, limits};
+use crate::{Error, Postgres, Tools, durable_file, limits};
 
 /// The scratch server has only a socket in a private directory, so any port will do.
 const PORT: u16 = 50432;
@@ -82,6 +83,32 @@ impl Postgres {
             ended = server => ended.and_then(|_| Err(refusal("the new version's server stopped"))),
             result = work => result,
         }
+    }
+
+    /// Tests this member's own files, parameters and access rules with the new version.
+    pub(super) async fn rehearse_start(
+        &self,
+        new: &Tools,
+        obsolete: &[String],
+    ) -> Result<(), Error> {
+        let (data, scratch) = (self.data().clone(), self.rehearsal_path());
+        self.stop_private_server(&scratch).await?;
+        let inputs = self.config().inputs();
+        let mut check = self.config().start_check(&inputs)?;
+        (check.bin_dir, check.major) = (new.binaries.dir(), new.binaries.major());
+        (check.data_dir, check.scratch) = (scratch.clone(), self.upgrade_dir().join("s"));
+        check.parameters.retain(|name, _| !obsolete.contains(name));
+        durable_file::blocking(move || data.carry_over(&scratch)).await??;
+        let rules = self.config().hba(&inputs);
+        let rules = rules.lines().filter(|line| !access::refers_to_file(line));
+        let rules: Vec<String> = rules.map(str::to_owned).collect();
+        let problem = check
+            .config_problem()
+            .await?
+            .or(check.hba_problem(&rules).await?);
+        problem.map_or(Ok(()), |why| {
+            Err(refusal(format!("the new version would not start: {why}")))
+        })
     }
 
     async fn connect_to_scratch(&self) -> Result<Session, Error> {

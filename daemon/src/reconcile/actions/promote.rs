@@ -8,6 +8,7 @@ use cluster_core::change::Command;
 use cluster_core::decide::Reason;
 use cluster_core::decide::sync::standby_names::first_value;
 use cluster_core::model::cluster::view::DurableState;
+use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::site::RoleSetup;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
 use cluster_postgres::{ConfigInputs, WantedSlot};
@@ -144,7 +145,8 @@ impl ActionExecutor {
         has_slots: bool,
         state: &ClusterState,
     ) -> (ActionOutcome, bool) {
-        let prepared = if has_slots && state.role_setup(epoch) == RoleSetup::Nothing {
+        let is_undo = state.upgrade_in(UpgradeStage::Reverting).is_some();
+        let prepared = if has_slots && !is_undo && state.role_setup(epoch) == RoleSetup::Nothing {
             self.prepared(epoch, state)
         } else {
             match self.prepare(epoch, state).await {
@@ -256,6 +258,7 @@ impl ActionExecutor {
         epoch: Epoch,
         state: &ClusterState,
     ) -> Result<ActionOutcome, Error> {
+        self.stop_outdated_subscriptions(epoch, state).await?;
         let roles = self.postgres.roles();
         let created = match state.role_setup(epoch) {
             RoleSetup::Nothing => Ok(()),

@@ -11,7 +11,7 @@ use cluster_core::model::operations::upgrade::{
     Conversion, ConversionState, Converted, Upgrade, UpgradeStage,
 };
 use cluster_core::model::text::shortened;
-use cluster_core::model::{Epoch, Incarnation};
+use cluster_core::model::{ClusterState, Epoch, Incarnation};
 use cluster_host::error_chain;
 use cluster_postgres::Major;
 
@@ -226,6 +226,27 @@ impl ActionExecutor {
         })
         .await?;
         Ok(DATA_DIR_REPLACED)
+    }
+
+    /// Runs on the first primary after an undo. A publisher does not resend what the new version has
+    /// confirmed, so a subscription would continue after a gap.
+    pub(super) async fn stop_outdated_subscriptions(
+        &self,
+        epoch: Epoch,
+        state: &ClusterState,
+    ) -> Result<(), Error> {
+        let undone = state.upgrade_in(UpgradeStage::Reverting);
+        if undone.is_none_or(|it| it.spec.epoch.next() == epoch) {
+            return Ok(());
+        }
+        let disabled = self.postgres.disable_subscriptions().await;
+        for subscription in disabled.map_err(failed_to("disable the subscriptions"))? {
+            tracing::warn!(
+                subscription,
+                "disabled a subscription, because the undo has discarded changes that it received"
+            );
+        }
+        Ok(())
     }
 
     /// Changes the binaries, also for the next start of the daemon.
