@@ -342,6 +342,8 @@ impl ClusterStore {
             .take();
         if let Some(ticker) = ticker {
             ticker.abort();
+            // A tick that is still running would report the shutdown as a failure.
+            let _ = ticker.await;
         }
         if let Err(error) = self.shared.raft.shutdown().await {
             tracing::warn!(%error, "could not shut down Raft cleanly");
