@@ -107,9 +107,15 @@ async fn wait_until_verified(
         let standby = &with_newest_timeline(first, latest.standby()?);
         let own_fork = context.postgres.wal().fork_of(standby.timeline)?;
         let state = context.store.state().state.clone();
+        let origin = context.postgres.wal().origin_of(standby.timeline)?;
+        let is_own_timeline = state
+            .identity
+            .iter()
+            .any(|it| Some(&it.id.0) == origin.as_ref());
         let local = LocalEvidence {
             own_fork,
-            follows_primary: follows_primary(&state, standby).await,
+            follows_primary: is_own_timeline && standby.is_streaming
+                || follows_primary(&state, standby).await,
         };
         match check_wal(&state.ledger, standby, local) {
             WalCheck::Verified if standby.replayed > before => return Ok(latest),
@@ -153,7 +159,7 @@ enum WalCheck {
 struct LocalEvidence {
     /// The fork LSN of its timeline, according to its own history file.
     own_fork: Option<Lsn>,
-    /// Whether it is streaming from the address of the cluster's primary.
+    /// Whether it is streaming from the address of the cluster's primary, or a timeline that names the cluster.
     follows_primary: bool,
 }
 

@@ -112,36 +112,52 @@ fn a_standby_keeps_streaming_and_joins_with_its_data() -> Result<()> {
     let machines = Machines::from_template(&format!(
         "DEBIAN_FRONTEND=noninteractive apt-get install --yes {PACKAGE}"
     ))?;
-    let (db1, db2) = (machines.add("db1")?, machines.add("db2")?);
-    db1.sh("cd /etc/postgresql/*/main; echo \"listen_addresses = '*'\" >>postgresql.conf; \
+    let (db1, db2, db3) = (
+        machines.add("db1")?,
+        machines.add("db2")?,
+        machines.add("db3")?,
+    );
+    for host in [&db1, &db2] {
+        host.sh("cd /etc/postgresql/*/main; echo \"listen_addresses = '*'\" >>postgresql.conf; \
             echo 'host replication replicator samenet scram-sha-256' >>pg_hba.conf; systemctl restart 'postgresql@*'")?;
+    }
     sql(
         &db1,
         "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'old'",
     )?;
-    db2.sh(&format!(
-        "cd /var/lib/postgresql/[0-9]*; version=${{PWD##*/}}; systemctl stop postgresql@$version-main; rm -r main; \
+    for (standby, upstream) in [(&db2, &db1), (&db3, &db2)] {
+        standby.sh(&format!("cd /var/lib/postgresql/[0-9]*; version=${{PWD##*/}}; systemctl stop postgresql@$version-main; rm -r main; \
          sudo -u postgres pg_basebackup -RC -S old -c fast -D main -d 'host={} user=replicator password=old'; \
          sudo -u postgres touch main/kept; systemctl start postgresql@$version-main",
-        db1.address()
-    ))?;
+        upstream.address()))?;
+    }
 
     let result = json(&db1, "clusterctl init --adopt")?;
     sql(&db1, "CREATE TABLE orders AS SELECT 1 AS id")?;
     wait_until("the standby streams", WAIT_TIMEOUT, || {
-        sql(&db2, ORDERS).map_err(|error| format!("{error:#}"))
+        sql(&db3, ORDERS).map_err(|error| format!("{error:#}"))
     })?;
     let string = result["join_string"].as_str().context("no join string")?;
-    db2.sh(&format!(
-        "clusterctl join {string} --adopt; test -e /var/lib/postgresql/*/main/kept"
-    ))?;
-    assert_eq!(
-        sql(
-            &db1,
-            "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'old'"
-        )?,
-        "0"
-    );
+    for standby in [&db2, &db3] {
+        wait_until("the standby streams again", WAIT_TIMEOUT, || {
+            match sql(standby, "SELECT status FROM pg_stat_wal_receiver") {
+                Ok(status) if status == "streaming" => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })?;
+        standby.sh(&format!(
+            "clusterctl join {string} --adopt; test -e /var/lib/postgresql/*/main/kept"
+        ))?;
+    }
+    for upstream in [&db1, &db2] {
+        assert_eq!(
+            sql(
+                upstream,
+                "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'old'"
+            )?,
+            "0"
+        );
+    }
     db1.sh("clusterctl switchover --to db2 --yes")?;
     sql(&db2, "INSERT INTO orders VALUES (2)")?;
     assert_eq!(sql(&db2, ORDERS)?, "2|3");

@@ -189,6 +189,15 @@ impl WalDir {
         Ok(self.history_of(timeline)?.last().map(|line| line.end))
     }
 
+    /// The id of the cluster that began a timeline, if its history file records one.
+    ///
+    /// # Errors
+    /// The file could not be read.
+    pub fn origin_of(&self, timeline: TimelineId) -> Result<Option<String>, Error> {
+        let text = durable_file::read_lossy(&self.history_path(timeline))?;
+        Ok(text.and_then(|text| parse_switches(&text)?.pop()?.cluster))
+    }
+
     /// The ancestors of a timeline, oldest first. Empty if it has no history file.
     pub(crate) fn history_of(&self, timeline: TimelineId) -> Result<Vec<HistoryLine>, Error> {
         let path = self.history_path(timeline);

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 
-use cluster_core::model::cluster::address::Address;
+use cluster_core::model::wal::timeline::parse_switches;
 use cluster_proto::v1;
 
 use super::member;
@@ -16,8 +16,8 @@ use crate::commands::install::patroni::{Migration, remote};
 use crate::exit::{CliError, ExitKind};
 use crate::output::confirm;
 
-const UPSTREAM: &str = "SELECT sender_port || ' ' || sender_host FROM pg_stat_wal_receiver \
-                        WHERE status = 'streaming'";
+const HISTORY: &str = "SELECT pg_read_file(format('pg_wal/%s.history', lpad(upper(to_hex(received_tli)), 8, '0')), \
+    0, 1 << 20, true) FROM pg_stat_wal_receiver WHERE status = 'streaming'";
 const CLONE_INSTEAD: &str = "To clone the primary instead, stop and disable its service, stop \
                              PostgreSQL, empty the data directory and omit --adopt";
 
@@ -32,10 +32,12 @@ pub(super) fn review(
     let (server, primary) = (standby.server()?, primary_address(status)?);
     let bin_dir = adopt::inspect(host, &server, member, standby.patroni())?;
     let path = server.data_dir.display();
-    let upstream = server.query(&bin_dir, "template1", UPSTREAM)?;
-    let upstream = upstream.split_once(' ');
-    let upstream = upstream.and_then(|(port, host)| Address::new(host, port.parse().ok()?).ok());
-    if !upstream.is_some_and(|upstream| is_same(&upstream.to_string(), primary)) {
+    // A standby may stream through another standby, a virtual IP address or a proxy.
+    let history = parse_switches(&server.query(&bin_dir, "template1", HISTORY)?);
+    let origin = history.and_then(|mut switches| switches.pop()?.cluster);
+    let is_direct =
+        standby::upstream(&server, &bin_dir)?.is_some_and(|it| is_same(&it.to_string(), primary));
+    if !is_direct && origin.as_ref() != Some(&status.cluster_id) {
         return Err(refused(format!(
             "the server in {path} does not stream from the cluster's primary at {primary}, so its \
              WAL cannot be verified; correct its primary_conninfo and reload it. {CLONE_INSTEAD}"
@@ -89,7 +91,7 @@ pub(super) async fn finish(global: &Global, host: &Host, client: &Client) -> Res
             Err(error) => Some(format!("{awaited} ({})", error.message)),
         }
     };
-    Box::pin(host.wait(client, name, unmet)).await?;
+    let status = Box::pin(host.wait(client, name, unmet)).await?;
     if note.exists() {
         let text = format!(
             "the takeover failed; correct the cause in {}, and repeat this command",
@@ -103,15 +105,26 @@ pub(super) async fn finish(global: &Global, host: &Host, client: &Client) -> Res
         return Box::pin(migration.finish(global, host, client, &existing)).await;
     }
     let record = config_path(JOIN_UNFINISHED);
-    // The slot would retain the primary's WAL forever.
-    if let Some(slot) = files::read(&record)?.filter(|slot| !slot.is_empty()) {
+    let text = files::read(&record)?.unwrap_or_default();
+    // The slot would retain its server's WAL forever.
+    if let Some((slot, upstream)) = text.split_once(' ').filter(|(slot, _)| !slot.is_empty()) {
         host.step(&format!("drop the replication slot {slot}"), || Ok(()))?;
-        let unmet = |status: &v1::Status| {
-            let dropped =
-                primary_address(status).and_then(|at| remote::drop_slot(&existing, at, &slot));
-            dropped.err().map(|error| error.message)
+        let failure = || {
+            remote::drop_slot(&existing, upstream, slot)
+                .err()
+                .map(|error| error.message)
         };
-        Box::pin(host.wait(client, name, unmet)).await?;
+        if status
+            .members
+            .iter()
+            .any(|it| is_same(upstream, &it.addresses().postgres))
+        {
+            Box::pin(host.wait(client, name, |_| failure())).await?;
+        } else if failure().is_some() {
+            eprintln!(
+                "clusterctl: warning: could not drop the slot; run SELECT pg_drop_replication_slot('{slot}') on {upstream}"
+            );
+        }
     }
     files::remove(&record)
 }

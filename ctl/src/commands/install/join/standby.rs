@@ -1,5 +1,8 @@
 //! The running standby that `join --adopt` takes over, and the record of that takeover.
 
+use std::path::Path;
+
+use cluster_core::model::cluster::address::Address;
 use cluster_host::pid_file::PidFile;
 
 use crate::cli::install::HostArgs;
@@ -10,7 +13,7 @@ use crate::commands::install::init::adopt;
 use crate::commands::install::patroni::{Migration, Patroni};
 use crate::exit::CliError;
 
-/// Exists until a standby without Patroni has been taken over. It holds the name of its old slot.
+/// Exists until a standby without Patroni has been taken over. It holds its old slot and upstream.
 pub const JOIN_UNFINISHED: &str = "join-unfinished";
 
 pub(super) enum Standby {
@@ -102,8 +105,21 @@ impl Standby {
             "template1",
             "SHOW primary_slot_name",
         )?;
-        files::write(&path, &slot, 0o644)
+        let upstream = upstream(server, &database.postgres.bin_dir)?;
+        let upstream = upstream
+            .ok_or_else(|| refused("the standby has stopped streaming; repeat this command"))?;
+        files::write(&path, &format!("{slot} {upstream}"), 0o644)
     }
+}
+
+/// The server that a standby streams from.
+pub(super) fn upstream(server: &Server, bin_dir: &Path) -> Result<Option<Address>, CliError> {
+    const UPSTREAM: &str = "SELECT sender_port || ' ' || sender_host FROM pg_stat_wal_receiver \
+                            WHERE status = 'streaming'";
+    let row = server.query(bin_dir, "template1", UPSTREAM)?;
+    Ok(row
+        .split_once(' ')
+        .and_then(|(port, host)| Address::new(host, port.parse().ok()?).ok()))
 }
 
 /// Whether the takeover of a standby, or of any server of Patroni, has steps left.
