@@ -197,6 +197,16 @@ fn feature_version_11() -> Result<()> {
 }
 
 #[test]
+fn feature_version_13() -> Result<()> {
+    use model::backup::origin::{RestoreSource, SavedConfiguration};
+    check::<change::StampedCommand>("feature-13/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-13/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-13/member_report", Policy::Extensible)?;
+    check::<RestoreSource>("feature-13/restore_source", Policy::Extensible)?;
+    check::<SavedConfiguration>("feature-13/saved_configuration", Policy::Extensible)
+}
+
+#[test]
 fn feature_version_12() -> Result<()> {
     check::<change::StampedCommand>("feature-12/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-12/cluster_state", Policy::Exact)?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::cluster::member::{chown_to_postgres, fingerprint};
+use cluster_tests::cluster::member::chown_to_postgres;
 use cluster_tests::{Cluster, ClusterBuilder, Runbook, WAIT_TIMEOUT, wait_until};
 
 /// Runs a binary as the PostgreSQL user.
@@ -19,6 +19,13 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     cluster.sql(primary, "CREATE TABLE kept (number int PRIMARY KEY)")?;
     cluster.sql(primary, "INSERT INTO kept SELECT generate_series(1, 100)")?;
     cluster.ctl(&["backup", "create"])?;
+    cluster.ctl(&[
+        "settings",
+        "set",
+        "parameters.work_mem=17MB",
+        "keep_at_least=5",
+        "--yes",
+    ])?;
     // Creates a second timeline, and rows that are in no backup.
     cluster.members[primary].kill_host()?;
     let primary = cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
@@ -34,7 +41,6 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     let mut book =
         Runbook::read("runbooks/lost-site.md")?.section("Restore from the repository")?;
     book.set("/srv/matriarch", old);
-    book.set("12h", "2min");
     let listed = book.run(
         &cluster,
         "clusterd-backup list --repository /srv/matriarch",
@@ -51,28 +57,12 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
         "{audited}"
     );
 
-    // Step 3: a new repository for the new cluster, which bootstraps from the old one. The
-    // directory of its released lease may remain in the old one.
-    let old_repository = cluster.repository();
-    let files = || -> Result<Vec<String>> {
-        let print = fingerprint(&old_repository)?;
-        let files = print.lines().filter(|line| !line.starts_with('.'));
-        Ok(files.map(str::to_owned).collect())
-    };
-    let before = files()?;
-    let new = cluster.folder.join("repository-2");
-    std::fs::create_dir(&new)?;
-    chown_to_postgres(&new)?;
+    // Steps 3 and 4 for a manual installation. `install::restore` runs `init`.
+    let table = format!("{}\n[[members]]", book.block("[bootstrap.restore]")?);
     for member in 0..3 {
-        let words = format!("repository = \"{old}\"");
-        cluster.edit_config(member, &words, "")?;
-        let first = format!("{}\n[[members]]", book.block("[bootstrap.restore]")?);
-        cluster.edit_config(member, "[[members]]", &first)?;
+        cluster.edit_config(member, "[[members]]", &table)?;
     }
-
-    // Step 4: one member restores.
     cluster.start_all()?;
-    book.run(&cluster, "clusterctl wait --healthy --timeout 12h", &[])?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let count = "SELECT count(*) FROM kept";
     let rows = cluster.sql(primary, count)?;
@@ -88,24 +78,21 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
         })?;
     }
 
-    // Steps 5 and 6: the settings and a verified backup; the old repository is unchanged.
-    let setting = ["parameters.work_mem=16MB", "--yes"];
-    book.run(&cluster, "clusterctl settings set", &setting)?;
-    book.set("NEW", new.to_str().context("a path")?);
-    book.run(&cluster, "clusterctl backup enable NEW", &["--yes"])?;
+    assert_eq!(cluster.sql(primary, "SHOW work_mem")?, ["17MB"]);
+
+    // Step 5: the old backup and the WAL of both clusters restore the latest row.
     cluster.wait_archived()?;
     book.run(&cluster, "clusterctl dr drill restore", &["--yes"])?;
     book.run(&cluster, "clusterctl dr status", &[])?;
-    book.require_all_executed(&[])?;
-    let program = cluster.backup_program();
-    let new = new.to_str().context("a path")?;
-    let audited = run(&cluster, &program, &["audit", "--repository", new])?;
-    println!("{audited}");
-    ensure!(
-        audited.starts_with("Point-in-time recovery is possible"),
-        "{audited}"
-    );
-    ensure!(files()? == before, "the old repository was modified");
+    assert_eq!(cluster.restore("copy", &["--latest"])?.sql(count)?, ["201"]);
+    book.run(
+        &cluster,
+        "clusterd-backup audit --repository /srv/matriarch",
+        &[],
+    )?;
+    book.require_all_executed(&[
+        "clusterctl init --restore /srv/matriarch --take-over --timeout 12h",
+    ])?;
     cluster.finish()
 }
 

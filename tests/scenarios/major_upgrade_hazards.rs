@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::Member;
+use cluster_tests::faults::network::Cut;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 const UPGRADE: [&str; 4] = ["upgrade", "--to", "18", "--yes"];
@@ -122,5 +123,65 @@ fn a_write_or_a_crash_during_pg_upgrade_leaves_one_primary_of_the_old_version() 
     ensure!(log.contains("clusterd-is-upgrading"), "{log}");
     cluster.members[0].start()?;
     wait_value(&cluster, 0, "SELECT count(*) FROM t", "1")?;
+    cluster.finish()
+}
+
+#[test]
+fn the_new_version_returns_if_the_keeper_is_lost_during_an_undo() -> Result<()> {
+    const ROWS: &str = "SELECT left(current_setting('server_version'), 2) || ':' || sum(i) FROM t";
+    let mut cluster = ClusterBuilder::new("upgrade-keeper")
+        .major(17)
+        .repository()
+        .start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    cluster.sql(primary, "CREATE TABLE t AS SELECT 1 AS i")?;
+    cluster.ctl(&UPGRADE)?;
+    let keeper = if primary == 2 { 1 } else { 2 };
+    cluster.sql(
+        cluster.wait_replicating(2 * WAIT_TIMEOUT)?,
+        "INSERT INTO t VALUES (2)",
+    )?;
+    ensure!(cluster.ctl(&["upgrade", "redo", "--yes"]).is_err());
+
+    // The keeper fails just after it has moved the old data back.
+    let endpoint = format!("--endpoints={}", cluster.members[primary].grpc());
+    let mut undo = cluster.ctl_command(&[&endpoint, "upgrade", "undo", "--yes"])?;
+    let undo = undo.stderr(std::process::Stdio::piped()).spawn()?;
+    sh(
+        &cluster.members[keeper],
+        "timeout 60 sh -c \"while test -d $PWD.aside; do sleep 0.01; done\"",
+    )?;
+    cluster.members[keeper].kill_host()?;
+    let output = undo.wait_with_output()?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        !output.status.success() && text.contains("stays on PostgreSQL 18"),
+        "{text}"
+    );
+    wait_value(&cluster, cluster.wait_primary(WAIT_TIMEOUT)?, ROWS, "18:3")?;
+
+    // It returns, and the second undo loses it for good before any member has cloned it.
+    cluster.members[keeper].start()?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
+    cluster.members[keeper].cut(&Cut::PeersPort(cluster.peers_of(keeper), 5432))?;
+    cluster.ctl(&["upgrade", "undo", "--yes"])?;
+    wait_value(&cluster, keeper, ROWS, "17:1")?;
+    cluster.members[keeper].wipe_disk()?;
+    cluster.members[keeper].heal()?;
+    wait_until("the remedy", 2 * WAIT_TIMEOUT, || {
+        let status = format!("{:?}", cluster.status());
+        status.contains("upgrade redo").then_some(()).ok_or(status)
+    })?;
+    cluster.ctl(&["upgrade", "redo", "--yes"])?;
+    cluster.sql(
+        cluster.wait_primary(WAIT_TIMEOUT)?,
+        "INSERT INTO t VALUES (4)",
+    )?;
+    cluster.ctl(&["members", "replace", &cluster.members[keeper].name, "--yes"])?;
+    cluster.members[keeper].start()?;
+    cluster.ctl(&["upgrade", "confirm", "--yes"])?;
+    (0..3).try_for_each(|member| wait_value(&cluster, member, ROWS, "18:7"))?;
+    cluster.wait_archived()?;
+    assert_eq!(cluster.restore("copy", &["--latest"])?.sql(ROWS)?, ["18:7"]);
     cluster.finish()
 }

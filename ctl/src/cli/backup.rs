@@ -28,6 +28,9 @@ pub struct EnableBackups {
     /// Give every member the copy's options and credentials in this TOML file
     #[arg(long, value_name = "FILE", requires = "copy")]
     pub copy_credentials: Option<PathBuf>,
+    /// Take the repository and its copies from the cluster that owns them, which must be gone for good
+    #[arg(long)]
+    pub take_over: bool,
     /// Dry run, reason and timeout.
     #[command(flatten)]
     pub rollout: Rollout,

@@ -30,6 +30,35 @@ pub struct HostArgs {
     pub timeout: Duration,
 }
 
+/// The arguments of `init --restore`.
+#[derive(Clone, Debug, Args, serde::Serialize)]
+pub struct RestoreArgs {
+    /// Restore the data and the settings from this backup repository; without --take-over, it is
+    /// only read
+    #[arg(id = "restore", long = "restore", value_name = "REPOSITORY", conflicts_with_all = ["adopt", "follow"])]
+    pub repository: Option<String>,
+    /// Restore up to this time, e.g. "2026-11-21 10:00:00 UTC" (default: the end of the archive)
+    #[arg(long, value_name = "TIME", requires = "restore")]
+    pub to: Option<String>,
+    /// Replace the lost cluster, and continue its backups in the same repository
+    #[arg(long, requires = "restore")]
+    pub take_over: bool,
+    /// Read the object store's options and credentials, or pgBackRest's configuration, from this file
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    #[serde(skip)]
+    pub credentials: Option<PathBuf>,
+    /// Decrypt the repository with the private key in this file
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    #[serde(skip)]
+    pub identity: Option<PathBuf>,
+    /// Restore the database with this system identifier, if the repository has several
+    #[arg(long, value_name = "IDENTIFIER", requires = "restore")]
+    pub database: Option<u64>,
+    /// Stop where WAL is missing before the target, and discard the later commits
+    #[arg(long, requires = "restore")]
+    pub stop_at_gap: bool,
+}
+
 /// Arguments of `init`.
 #[derive(Clone, Debug, Args)]
 pub struct Init {
@@ -56,6 +85,9 @@ pub struct Init {
         conflicts_with = "adopt"
     )]
     pub follow: Option<String>,
+    /// The backup to start from.
+    #[command(flatten)]
+    pub restore: RestoreArgs,
     /// The options shared with `join`.
     #[command(flatten)]
     pub host: HostArgs,

@@ -39,6 +39,8 @@ pub enum UpgradeCommand {
     Status(WatchArgs),
     /// Cancel the upgrade, or return to the old version and its data
     Undo(ChangeArgs),
+    /// Return to the new version, if the only copy of the old data was lost during an undo
+    Redo(ChangeArgs),
     /// Keep the new version and delete the old data directories
     Confirm {
         /// Dry run and reason.

@@ -1,4 +1,4 @@
-//! `upgrade`: a new major version of PostgreSQL, and its `status`, `undo` and `confirm` subcommands.
+//! `upgrade`: a new major version of PostgreSQL, and its subcommands.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -36,6 +36,7 @@ pub async fn run(context: &Context, args: &Upgrade) -> Result<(), CliError> {
             context.show(*watch, show).await
         }
         Some(UpgradeCommand::Undo(change)) => undo(context, change).await,
+        Some(UpgradeCommand::Redo(change)) => redo(context, change).await,
         Some(UpgradeCommand::Confirm { change, timeout }) => keep(context, change, *timeout).await,
     }
 }
@@ -54,11 +55,11 @@ async fn wait(
     context: &Context,
     id: &str,
     timeout: Duration,
-    is_over: impl Fn(&str) -> bool,
+    is_over: impl Fn(&v1::Upgrade) -> bool,
 ) -> Result<v1::Upgrade, CliError> {
     let poll = async || {
         Ok(match get(context).await?.filter(|it| it.id == id) {
-            Some(upgrade) if is_over(&upgrade.stage) => Progress::Done(upgrade),
+            Some(upgrade) if is_over(&upgrade) => Progress::Done(upgrade),
             Some(upgrade) if upgrade.stage == "checked" => Progress::Stale,
             Some(upgrade) => Progress::Stage(upgrade.stage),
             None => Progress::Stale,
@@ -96,7 +97,8 @@ async fn start(context: &Context, args: &Upgrade) -> Result<(), CliError> {
             checked.id
         }
     };
-    let is_over = |stage: &str| {
+    let is_over = |upgrade: &v1::Upgrade| {
+        let stage = upgrade.stage.as_str();
         let has_ended = REVERTED.contains(&stage) || matches!(stage, "unconfirmed" | "confirmed");
         has_ended || args.no_wait && RUNNING.contains(&stage)
     };
@@ -122,7 +124,7 @@ async fn check(context: &Context, args: &Upgrade) -> Result<v1::Upgrade, CliErro
     let call =
         |channel, request| async move { UpgradesClient::new(channel).check_upgrade(request).await };
     let id = context.client.change_on(None, message, call).await?.id;
-    let upgrade = wait(context, &id, args.timeout, |stage| stage != "checking").await?;
+    let upgrade = wait(context, &id, args.timeout, |it| it.stage != "checking").await?;
     if upgrade.stage != "checked" {
         let text = format!(
             "the checks did not pass, and nothing was changed: {}",
@@ -223,10 +225,65 @@ async fn undo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
         return Ok(());
     }
     send_undo(context, &upgrade, change, false).await?;
-    let upgrade = wait(context, &upgrade.id, FINISH_TIMEOUT, |stage| {
-        REVERTED.contains(&stage)
-    })
-    .await?;
+    let has_failed = |it: &v1::Upgrade| {
+        it.stage == "unconfirmed" && it.last_switch_unix_ms > upgrade.last_switch_unix_ms
+    };
+    let is_over = |it: &v1::Upgrade| REVERTED.contains(&&*it.stage) || has_failed(it);
+    let ended = wait(context, &upgrade.id, FINISH_TIMEOUT, is_over).await?;
+    if has_failed(&ended) {
+        let text = format!(
+            "the cluster stays on PostgreSQL {}: {}",
+            ended.to,
+            ended.cause()
+        );
+        return Err(CliError::new(ExitKind::Failed, text));
+    }
+    context.write(&report(Some(&ended)))
+}
+
+async fn redo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
+    let upgrade = latest(context, change).await?;
+    let discarded_since = upgrade
+        .last_switch_unix_ms
+        .filter(|_| upgrade.stage == "undone");
+    let send = async |dry_run| {
+        let message = v1::RedoUpgradeRequest {
+            id: upgrade.id.clone(),
+            discard_commits: discarded_since.is_some(),
+            by: requester(change.reason.as_deref()),
+            dry_run,
+        };
+        let call = |channel, request| async move {
+            UpgradesClient::new(channel).redo_upgrade(request).await
+        };
+        context.client.change_on(None, message, call).await
+    };
+    send(true).await?;
+    let mut effect = format!(
+        "Return to PostgreSQL {} with the data from before the undo.",
+        upgrade.to
+    );
+    if let Some(since) = discarded_since.map(format_timestamp) {
+        let _ = write!(
+            effect,
+            " Every transaction committed since {since} is discarded."
+        );
+    }
+    if !ask(context, change, &upgrade, &effect)? {
+        return Ok(());
+    }
+    send(false).await?;
+    let poll = async || {
+        let status = context.status().await?;
+        let is_open = status.primary().is_some() && status.reign.iter().any(|it| it.is_activated);
+        Ok(match get(context).await? {
+            Some(upgrade) if is_open && upgrade.stage == "unconfirmed" => Progress::Done(upgrade),
+            _ => Progress::Stage("waiting for a primary".to_owned()),
+        })
+    };
+    let unfinished =
+        |_: &str| "the new version has no primary yet; see `clusterctl status`".to_owned();
+    let upgrade = follow(Deadline::after(FINISH_TIMEOUT), poll, unfinished).await?;
     context.write(&report(Some(&upgrade)))
 }
 
@@ -266,8 +323,8 @@ async fn keep(context: &Context, change: &ChangeArgs, timeout: Duration) -> Resu
         return Ok(());
     }
     send(false).await?;
-    let upgrade = wait(context, &upgrade.id, FINISH_TIMEOUT, |stage| {
-        stage == "confirmed"
+    let upgrade = wait(context, &upgrade.id, FINISH_TIMEOUT, |it| {
+        it.stage == "confirmed"
     })
     .await?;
     context.write(&report(Some(&upgrade)))

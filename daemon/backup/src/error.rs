@@ -201,8 +201,13 @@ pub enum Error {
     /// The repository is absent, or is not the expected one.
     #[error("{0}")]
     WrongRepository(String),
+    /// Another cluster archives this database at that location.
+    #[error("{0} belongs to another cluster that has the same database")]
+    ForeignRepository(String),
     /// A quorum recovery has replaced the caller's Raft generation.
-    #[error("the repository belongs to a later generation of this cluster; nothing was deleted")]
+    #[error(
+        "the repository belongs to a later generation of this cluster; nothing was deleted or stored"
+    )]
     EarlierGeneration,
     /// A quorum recovery has marked the repository with this generation, and the caller named none.
     #[error(

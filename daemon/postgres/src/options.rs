@@ -225,6 +225,8 @@ pub struct BootstrapOptions {
     /// A `clusterd-backup` command line with the backup source and recovery target. Empty if the
     /// cluster is not bootstrapped from a backup.
     pub restore: Vec<String>,
+    /// Whether `[backup]` decides on encryption, so that the restored recipients do not apply.
+    pub has_own_encryption: bool,
     /// SQL files to run on the new cluster, in order.
     pub post_sql: Vec<PathBuf>,
     /// A hook and its leading arguments to run after the SQL files. Empty for none.

@@ -24,6 +24,7 @@ use tokio::process::{ChildStderr, Command};
 
 use super::error::BackupError;
 use crate::config::MirrorTarget;
+use crate::status::model::LocalStatus;
 
 /// The directory, beside the scratch directory, for records of damage on their way to the repository.
 pub(super) const DAMAGE_SPOOL: &str = "backup-damage";
@@ -92,9 +93,14 @@ pub struct BackupCli {
 
 impl BackupCli {
     /// The system identifier, if this cluster may use the repository, which others may share.
-    pub(crate) fn database(&self, state: &ClusterState) -> Result<u64, BackupError> {
-        super::require_own_repository(state, &self.repository)?;
-        state.system_identifier.ok_or(BackupError::NotBootstrapped)
+    pub(crate) fn database(&self, status: &LocalStatus) -> Result<u64, BackupError> {
+        if status.own.health.has_foreign_repository {
+            return Err(cluster_backup::Error::ForeignRepository(self.repository.clone()).into());
+        }
+        status
+            .state
+            .system_identifier
+            .ok_or(BackupError::NotBootstrapped)
     }
 
     /// Verifies the latest backup of this database.

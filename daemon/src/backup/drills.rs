@@ -29,7 +29,6 @@ use crate::status::site;
 
 use super::cli::{self, BackupCli, CLEANUP_GRACE, CliError};
 use super::error::BackupError;
-use super::require_own_repository;
 
 /// The directory for the copies, below the PostgreSQL state directory.
 const SCRATCH: &str = "drill";
@@ -102,10 +101,8 @@ impl CopyDrills {
 
     async fn restore(&self, state: &ClusterState) -> Result<DrillResult, DrillError> {
         let repository = self.repository.as_ref().ok_or(DrillError::NoRepository)?;
-        require_own_repository(state, &repository.repository)?;
-        let database = state.system_identifier;
-        let database = database.ok_or(BackupError::NotBootstrapped)?;
         let status = Arc::clone(&self.status.borrow());
+        let database = repository.database(&status)?;
         let rpo_ms = recoverable_unix_ms(&status).and_then(age_ms);
         let settings = RecoverySettings {
             verify_level: VerifyLevel::Start,

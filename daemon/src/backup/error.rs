@@ -31,15 +31,6 @@ pub enum BackupError {
         segment: String,
         source: std::io::Error,
     },
-    #[error(
-        "{repository} is the repository of cluster {cluster}, from whose snapshot {snapshot} this \
-         cluster was restored; configure a different [backup] repository"
-    )]
-    ForeignRepository {
-        repository: String,
-        cluster: String,
-        snapshot: String,
-    },
     #[error("this server was not granted an epoch")]
     NoEpoch,
     #[error("the cluster's system identifier is not known yet")]

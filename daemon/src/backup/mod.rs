@@ -15,6 +15,7 @@ mod identity;
 mod inheritance;
 pub(crate) mod jobs;
 mod lazy_repository;
+mod ownership;
 mod restore;
 mod restore_worker;
 pub mod snapshot;
@@ -26,9 +27,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use cluster_core::model::MemberName;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::ArchiveReport;
-use cluster_core::model::{ClusterState, MemberName};
 use cluster_postgres::{FlushWatch, Postgres};
 use tokio::sync::watch;
 
@@ -50,35 +51,9 @@ pub use jobs::catalog::{CatalogUpdater, CatalogUpdates};
 pub use jobs::mirror::MirrorTask;
 pub use jobs::schedule_runner::ScheduleRunner;
 use lazy_repository::LazyRepository;
+pub(crate) use ownership::{FOREIGN_REMEDY, entitlement, require_not_source};
 pub use restore::{RestorePlanner, RestoreRunner, StandbySource};
 pub use wal_archive::{ArchiveLocation, WalArchive, stopped_wal_end};
-
-/// Rejects the repository of the cluster that this one was restored from. Both have the same system
-/// identifier and may reuse the same epoch and timeline numbers, so they must not share an archive.
-///
-/// # Errors
-/// `repository` belongs to the original cluster.
-pub(crate) fn require_own_repository(
-    state: &ClusterState,
-    repository: &str,
-) -> Result<(), BackupError> {
-    let normalize = |location: &str| location.trim_end_matches('/').to_owned();
-    let Some(origin) = &state.origin else {
-        return Ok(());
-    };
-    let mut foreign = origin
-        .repositories
-        .iter()
-        .map(|location| normalize(location));
-    if foreign.any(|location| location == normalize(repository)) {
-        return Err(BackupError::ForeignRepository {
-            repository: repository.to_owned(),
-            cluster: origin.cluster.to_string(),
-            snapshot: origin.snapshot.to_string(),
-        });
-    }
-    Ok(())
-}
 
 /// The inputs to `start`.
 pub struct BackupContext {
@@ -86,7 +61,9 @@ pub struct BackupContext {
     pub me: MemberName,
     /// Location of the repository.
     pub repository: String,
-    /// Options for writing to it.
+    /// The repository of the cluster that this one follows.
+    pub upstream: Option<String>,
+    /// Options for writing to its own.
     pub options: cluster_backup::Options,
     /// Options for reading from it.
     pub read_options: cluster_backup::Options,
@@ -130,6 +107,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         writer: LazyRepository::new(context.repository, context.options),
         postgres: context.postgres.clone(),
         status: context.status.clone(),
+        upstream: context.upstream,
         verified: tokio::sync::Mutex::default(),
         stanza_database: tokio::sync::Mutex::default(),
     });
@@ -147,6 +125,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         context.durable.clone(),
     ));
     runtime.spawn(jobs::succession::record_upgrades(Arc::clone(&verifier)));
+    runtime.spawn(jobs::configuration::save_changes(Arc::clone(&verifier)));
     let archiver = Archiver {
         progress: Arc::clone(&progress),
         verifier: Arc::clone(&verifier),

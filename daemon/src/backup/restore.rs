@@ -108,7 +108,7 @@ impl RestoreControl for RestorePlanner {
         backup: Option<&str>,
     ) -> Result<Planned, RestoreError> {
         let status = Arc::clone(&self.status.borrow());
-        let database = self.cli.database(&status.state)?;
+        let database = self.cli.database(&status)?;
         reject_future_target(&status, target)?;
         self.require_replaceable().await?;
         let mut command = self.command(database, target, backup);
@@ -125,7 +125,7 @@ impl RestoreControl for RestorePlanner {
         by: &str,
     ) -> Result<RunningSandbox, RestoreError> {
         let status = Arc::clone(&self.status.borrow());
-        let database = self.cli.database(&status.state)?;
+        let database = self.cli.database(&status)?;
         reject_future_target(&status, target)?;
         let sandboxes = self.cli.sandboxes();
         let placed = side_copies::place(&sandboxes, &self.cli.data_dir).await;
@@ -261,7 +261,7 @@ impl RestoreRunner {
         state: &ClusterState,
         restore: &Restore,
     ) -> Result<Option<Rebuilt>, RestoreError> {
-        let database = self.planner.cli.database(state)?;
+        let database = self.planner.cli.database(&self.planner.status.borrow())?;
         self.planner.require_replaceable().await?;
         let request = &restore.spec;
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
@@ -339,7 +339,11 @@ impl StandbySource {
         let database = if self.is_upstream {
             state.system_identifier
         } else {
-            Some(self.cli.database(state)?)
+            Some(
+                state
+                    .system_identifier
+                    .ok_or(super::BackupError::NotBootstrapped)?,
+            )
         };
         let target = request
             .restored_end

@@ -98,6 +98,9 @@ tables! {
         /// If WAL is missing before the target, stop at the gap and discard the commits after it.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub stop_at_gap: bool,
+        /// Replace the cluster that wrote the repository, and take the repository from it.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub take_over: bool,
     }
 
     /// `[backup]`.

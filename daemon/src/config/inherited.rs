@@ -56,10 +56,6 @@ pub enum InvalidSetup {
         "backup_repository: recipients, copies and a stream interval are not supported with pgBackRest"
     )]
     PgBackRest,
-    #[error(
-        "{0} belongs to the cluster that this one follows or was restored from (use another location)"
-    )]
-    Foreign(String),
 }
 
 /// Checks what does not depend on a member, and returns the recipients.
@@ -96,8 +92,6 @@ pub fn validate(setup: &BackupSetup) -> Result<Vec<Recipient>, InvalidSetup> {
 pub struct BackupSources {
     /// `[backup]`. Its repository is empty if the file names none.
     pub(crate) own: BackupConfig,
-    /// The repositories of other clusters that the file names.
-    pub(super) foreign: Vec<String>,
     /// Where the inherited configuration and the credentials are kept.
     pub directory: PathBuf,
     /// What this process was started with.
@@ -175,9 +169,6 @@ impl BackupSources {
         let Some(store) = setup.store() else {
             return Ok(None);
         };
-        if self.foreign.iter().any(|location| store.is_at(location)) {
-            return Err(InvalidSetup::Foreign(store.location.clone()));
-        }
         let mut config = self.own.clone();
         // The credentials of one repository are never sent to another.
         let keeps_own =

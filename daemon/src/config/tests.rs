@@ -632,7 +632,7 @@ fn all_repository_errors_are_reported_at_once() {
 }
 
 #[test]
-fn remote_cluster_archive_must_differ_from_own() {
+fn remote_cluster_archive_is_validated() {
     let fixture = Fixture::new();
     let with = |own: &str, other: &str| {
         let good = fixture.good();
@@ -640,11 +640,7 @@ fn remote_cluster_archive_must_differ_from_own() {
     };
     let same = "repository = \"/srv/a/\"\nidentity = \"/nowhere/key\"";
     let problems = fixture.problems(&with("/srv/a", same));
-    assert_has(
-        &problems,
-        "standby_cluster.repository",
-        "use a different repository",
-    );
+
     assert_has(&problems, "standby_cluster.identity", "/nowhere/key");
     let text = with("/srv/b", "repository = \"/srv/a\"");
     let config = fixture
@@ -868,6 +864,7 @@ fn bootstrap_may_use_another_clusters_backup() {
     let wanted = [
         "rebuild",
         "--unattended",
+        "--new-cluster=copy",
         "--repository",
         "/srv/old",
         "--to",

@@ -147,7 +147,7 @@ impl RepositoryOperations {
     fn repository(&self) -> Result<(BackupCli, u64), OpError> {
         let cli = self.restores.as_deref().map(RestoreControl::repository);
         let cli = cli.ok_or_else(|| no_repository(&self.cluster))?;
-        let database = cli.database(&self.cluster.local_status().state);
+        let database = cli.database(&self.cluster.local_status());
         Ok((cli.clone(), database.map_err(|error| self.refusal(error))?))
     }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use cluster_backup::codec::keys;
 use cluster_backup::storage::identity;
+use cluster_backup::storage::owner::{self, Entitlement};
 use cluster_backup::storage::probe::{self, SharedToken};
-use cluster_backup::{Options, Put, Repository};
+use cluster_backup::{Error, Options, Put, Repository};
 use cluster_core::model::cluster::check::{BACKUP_CONFIGURATION, REPOSITORY};
 use cluster_core::model::cluster::member::RepositoryIdentity;
 use cluster_core::model::settings::repository::{BackupSetup, Destination};
@@ -20,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::OpError;
-use crate::backup::{access_remedy, require_own_repository};
+use crate::backup::{FOREIGN_REMEDY, access_remedy, entitlement, require_not_source};
 use crate::config::BackupConfig;
 use crate::config::inherited::BackupSources;
 use crate::status::model::LocalStatus;
@@ -70,7 +71,6 @@ impl RepositorySetup {
             .resolve(&setup)?
             .context("no repository was given")?;
         let status = Arc::clone(&self.status.borrow());
-        require_own_repository(&status.state, &config.repository)?;
         let mut secrets = self.sources.secrets()?;
         for given in &request.secrets {
             let location = given.location.trim_end_matches('/').to_owned();
@@ -92,6 +92,18 @@ impl RepositorySetup {
             return Ok(v1::PrepareRepositoryReply::default());
         }
         keys::require_match(config.read.identity.as_deref(), &config.options.recipients)?;
+        let main = (
+            &config.repository,
+            &config.read.credentials,
+            &config.options.credentials,
+        );
+        let mirrors = copies
+            .clone()
+            .map(|(location, file)| (location, file, file));
+        let mut is_transfer = false;
+        for store in std::iter::once(main).chain(mirrors) {
+            is_transfer |= Box::pin(require_ownership(store, request, &status)).await?;
+        }
         if request.dry_run {
             for (location, credentials) in
                 std::iter::once((&config.repository, &config.options.credentials)).chain(copies)
@@ -101,7 +113,11 @@ impl RepositorySetup {
                 tested.map_err(|error| anyhow!("cannot use {location}: {error:#}; {remedy}"))?;
             }
         }
-        Box::pin(self.initialize(&config, request, &status)).await
+        let reply = Box::pin(self.initialize(&config, request, &status)).await?;
+        Ok(v1::PrepareRepositoryReply {
+            is_transfer,
+            ..reply
+        })
     }
 
     /// Inspects the repository and, except in a dry run, gives a new one its marker.
@@ -153,6 +169,7 @@ impl RepositorySetup {
             }
         }
         Ok(v1::PrepareRepositoryReply {
+            is_transfer: false,
             can_read: config.is_readable(),
             has_content: status
                 .state
@@ -242,6 +259,46 @@ impl RepositorySetup {
         let cause = failure.map_or("see PostgreSQL's log".to_owned(), |failure| failure.why);
         Err(anyhow!("WAL is not archived: {cause}"))
     }
+}
+
+/// Returns whether the repository is taken from another cluster, and records that except in a dry run.
+async fn require_ownership(
+    (location, read, write): (&String, &Option<PathBuf>, &Option<PathBuf>),
+    request: &v1::PrepareRepositoryRequest,
+    status: &LocalStatus,
+) -> Result<bool> {
+    let entitlement = if request.takes_over {
+        Entitlement::TakeOver
+    } else {
+        entitlement(status, location)
+    };
+    let checked = async {
+        let reader = open(location, read)?;
+        if reader.stanza().is_some() && identity::read(&reader).await?.is_none() {
+            return Ok(owner::Claim::default());
+        }
+        match owner::check(&reader, &status.state, entitlement).await {
+            Err(Error::NotInitialized) => Ok(owner::Claim::default()),
+            Err(error) if error.is_denied() && !request.takes_over => {
+                require_not_source(&status.state, None, location)?;
+                Ok(owner::Claim::default())
+            }
+            checked => anyhow::Ok(checked?),
+        }
+    };
+    let claim = match checked.await {
+        Ok(claim) => claim,
+        Err(error) if matches!(error.downcast_ref(), Some(Error::ForeignRepository(_))) => {
+            anyhow::bail!("{error}; {FOREIGN_REMEDY}")
+        }
+        // The test of the access follows, and has a remedy for it.
+        Err(_) if request.dry_run && !request.takes_over => return Ok(false),
+        Err(error) => return Err(error),
+    };
+    if claim.is_transfer && !request.dry_run {
+        claim.store(&open(location, write)?).await?;
+    }
+    Ok(claim.is_transfer)
 }
 
 async fn test_access(

@@ -82,6 +82,10 @@ impl<'a> Components<'a> {
                     repository: backup.repository.clone(),
                     options: backup.options.clone(),
                     read_options: read_options(backup),
+                    upstream: config
+                        .upstream_repository
+                        .as_ref()
+                        .map(|it| it.repository.clone()),
                     binary: config.backup_binary.clone(),
                     stream_interval: backup.stream_interval,
                     state_dir: config.state_dir.clone(),

@@ -104,10 +104,7 @@ pub fn build(
         last_change: last_change
             .filter(|change| change.kind != ChangeKind::Bootstrap)
             .map(|change| wire::primary_change(&change)),
-        blocked: local_status
-            .with_view(now, decide::blocked)
-            .as_ref()
-            .map(wire::blocked),
+        blocked: local_status.with_view(now, blocked),
         confirming: Some(wire::confirming(&confirming, state.settings.mode)),
         backups: wire::scheduled_runs(state, RunKind::Backup),
         verifications: wire::scheduled_runs(state, RunKind::Verify),
@@ -460,4 +457,13 @@ pub fn wire_role(role: Role) -> v1::Role {
         Role::StandbyLeader => v1::Role::StandbyLeader,
         Role::Witness => v1::Role::Witness,
     }
+}
+
+/// Why a failover is blocked. If no member has the old data after an undo, a redo ends that.
+fn blocked(view: &cluster_core::model::cluster::view::ClusterView) -> Option<v1::Blocked> {
+    let mut blocked = wire::blocked(&decide::blocked(view)?);
+    if decide::leader::upgrade::cannot_redo(view).is_none() {
+        "clusterctl upgrade redo".clone_into(&mut blocked.command);
+    }
+    Some(blocked)
 }

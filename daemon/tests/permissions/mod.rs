@@ -79,7 +79,7 @@ const EXPECTED: &[(&str, &str)] = &[
         "",
         "Admin/ChangeSettings Admin/AddMember Admin/RemoveMember Admin/ReplaceMember \
          Admin/Dissolve Upgrades/CheckUpgrade Upgrades/StartUpgrade Upgrades/UndoUpgrade \
-         Upgrades/ConfirmUpgrade \
+         Upgrades/RedoUpgrade Upgrades/ConfirmUpgrade \
          Access/CreateToken Access/RevokeToken Access/BindCertificate Access/UnbindCertificate \
          Access/ListCredentials Certificates/SetTlsMode Certificates/IssueCertificate \
          Certificates/RotateAuthority SiteRoles/DemoteSite Sites/DescribeSite Sites/PairSite \

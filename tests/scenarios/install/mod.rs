@@ -9,6 +9,7 @@ mod journals;
 mod package;
 mod patroni;
 mod readme;
+mod restore;
 mod rpm;
 mod sites;
 mod tutorial;

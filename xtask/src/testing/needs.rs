@@ -22,6 +22,10 @@ const TABLE: &[(&str, &[Need])] = &[
     ),
     ("databases::defaults::", &[Major(18)]),
     ("drivers::", &[Jdbc]),
+    (
+        "scenarios::differential::",
+        &[Major(16), Major(17), Major(18)],
+    ),
     ("hosts::links::in_place", &[Major(17)]),
     ("incremental::backup_chain", &[Major(15), Major(18)]),
     ("install::", &[Packaging]),
@@ -38,6 +42,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::package::lintian", &[Lintian]),
     ("install::patroni::", &[Debian13Image]),
     ("install::readme::", &[Image]),
+    ("install::restore::", &[Image]),
     ("install::rpm::", &[Image, Rpmbuild, Major(17), Major(18)]),
     ("install::sites::", &[Image]),
     (

@@ -72,7 +72,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
     if !context.global.yes {
         eprint!("{text}");
         confirm::prompt(&format!(
-            "Restore the whole cluster {} to {}.",
+            "Restore the whole cluster {} to {}. Its subscriptions are disabled.",
             status.cluster, plan.target
         ))?;
     }

@@ -91,7 +91,7 @@ pub(super) async fn run(global: &Global, args: &Init, argument: &str) -> Result<
     .await
 }
 
-fn context(global: &Global, client: Client) -> Context {
+pub(super) fn context(global: &Global, client: Client) -> Context {
     Context {
         client,
         global: global.clone(),

@@ -18,7 +18,7 @@ use tokio_util::io::SyncIoBridge;
 use crate::format::names::{self, MANIFEST, WalName};
 use crate::progress::Meter;
 use crate::storage::damage::{DamageLog, Kind, Record};
-use crate::storage::upload;
+use crate::storage::{configuration, upload};
 use crate::{Error, Repository};
 use compare::{Anchors, Comparison, Objects};
 
@@ -74,7 +74,13 @@ pub async fn copy(
     };
     // Each kind is listed before the kinds that it depends on, and copied after them.
     let mut records = Objects::new();
-    for folder in ["pin", "verification", "audit", "final"] {
+    for folder in [
+        "pin",
+        "verification",
+        "audit",
+        "final",
+        configuration::FOLDER,
+    ] {
         records.extend(run.announce(compare.folder(folder).await?));
     }
     let backups = run.missing_backups(&mut position.backups).await?;

@@ -3,12 +3,8 @@
 //! They are encrypted directly for the repository's recipients, so the `age` tool can decrypt them.
 //! A pgBackRest repository holds none.
 
-use std::io::{self, Read as _, Write as _};
-
-use crate::codec::encrypt::{EncryptingWriter, decrypt_with};
 use crate::{Error, Repository};
 
-const ENCRYPTED_SUFFIX: &str = ".age";
 /// The limit on what is read from one folder, which holds at most a few megabytes of entries.
 const MAX_FOLDER_BYTES: u64 = 32 << 20;
 
@@ -20,23 +16,7 @@ pub async fn store(repository: &Repository, name: &str, content: &[u8]) -> Resul
     if repository.stanza().is_some() {
         return Ok(());
     }
-    let stored = encrypt(repository, content).map_err(Error::stream("encrypt", name))?;
-    let name = if repository.recipients().is_empty() {
-        name.to_owned()
-    } else {
-        format!("{name}{ENCRYPTED_SUFFIX}")
-    };
-    repository.put_new(&name, stored.into()).await.map(drop)
-}
-
-fn encrypt(repository: &Repository, content: &[u8]) -> io::Result<Vec<u8>> {
-    let mut writer = EncryptingWriter::begin_for(Vec::new(), repository.recipients())?;
-    writer.write_all(content)?;
-    writer.finish()
-}
-
-fn decrypt(repository: &Repository, stored: &[u8], content: &mut Vec<u8>) -> io::Result<usize> {
-    decrypt_with(stored, repository.identities())?.read_to_end(content)
+    repository.put_private_record(name, content).await
 }
 
 /// The objects in a folder, or none if the credentials do not allow listing.
@@ -66,12 +46,7 @@ pub async fn read_all(repository: &Repository, folder: &str) -> Result<Vec<u8>, 
                 "{folder} holds more than {MAX_FOLDER_BYTES} bytes"
             )));
         }
-        let stored = repository.get(&name).await?.unwrap_or_default();
-        if name.ends_with(ENCRYPTED_SUFFIX) {
-            decrypt(repository, &stored, &mut content).map_err(Error::stream("decrypt", &name))?;
-        } else {
-            content.extend_from_slice(&stored);
-        }
+        content.extend(repository.get_record(&name).await?);
     }
     Ok(content)
 }

@@ -7,8 +7,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
+use std::path::Path;
 
 use cluster_core::model::Lsn;
+use cluster_host::wal::segments_in;
 
 use super::wal_reader::body::{first_block, main_data, u32_at};
 use super::wal_reader::{Record, Segments, visit_records};
@@ -27,6 +30,42 @@ pub struct DatabaseCopies {
     next: Lsn,
     sources: BTreeSet<u32>,
     changed: Option<u32>,
+}
+
+/// Checks the WAL of a finished backup, whose segments are in `directory`.
+///
+/// # Errors
+/// [`Error::DatabaseCopied`], or the WAL could not be read.
+pub fn check_directory(directory: &Path, wal: Range<Lsn>) -> Result<(), Error> {
+    let (failed, mut copies) = (
+        Error::file("read the WAL in", directory),
+        DatabaseCopies::new(wal.start),
+    );
+    let mut names = segments_in(directory).map_err(&failed)?;
+    names.dedup_by_key(|name| name.timeline);
+    for name in names {
+        let size = name.path_in(directory).metadata().map_err(&failed)?.len();
+        let segments = Segments {
+            directory: directory.to_owned(),
+            timeline: name.timeline,
+            size,
+        };
+        copies.read(&segments, wal.end).map_err(&failed)?;
+    }
+    copies.require_unchanged()
+}
+
+/// The same for the `pg_wal.tar` of `pg_basebackup`, which is unpacked beside it meanwhile.
+///
+/// # Errors
+/// See [`check_directory`].
+pub fn check_archive(file: &Path, wal: Range<Lsn>) -> Result<(), Error> {
+    let unpack = || {
+        let directory = tempfile::tempdir_in(file.with_file_name(""))?;
+        tar::Archive::new(std::fs::File::open(file)?).unpack(&directory)?;
+        Ok(directory)
+    };
+    check_directory(unpack().map_err(Error::file("unpack", file))?.path(), wal)
 }
 
 impl DatabaseCopies {

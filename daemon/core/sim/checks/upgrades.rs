@@ -3,14 +3,14 @@
 //! - U1: the new database is built from a checkpoint that follows every acknowledged commit.
 //! - U2: old data is not used once the files that it shares with the new database have changed.
 //! - U3: a server starts only on data of its own major version.
-//! - U4: an undo discards commits only with consent.
+//! - U4: an undo or redo discards commits only with consent.
 
 use std::collections::BTreeMap;
 
 use cluster_core::change::command::UpgradeCommand;
-use cluster_core::model::ClusterState;
 use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::site::WalEnd;
+use cluster_core::model::{ClusterState, Epoch, Lsn, TimelineId};
 
 use crate::world::World;
 use crate::world::postgres::initial_data;
@@ -25,6 +25,10 @@ pub struct UpgradeHistory {
     pub origins: BTreeMap<u64, WalEnd>,
     /// Whether the latest undo may discard commits.
     has_consent: bool,
+    /// What the new database had acknowledged when the latest undo switched back.
+    before_undo: BTreeMap<Epoch, (TimelineId, Lsn)>,
+    /// The epochs whose losses had been accepted then.
+    accepted_loss: Vec<Epoch>,
 }
 
 impl World {
@@ -36,6 +40,25 @@ impl World {
         let (last, converted) = (upgrade.spec.epoch, upgrade.converted?);
         let origin = *history.upgrades.origins.get(&converted.system_identifier)?;
         match (upgrade.stage, command) {
+            (
+                _,
+                UpgradeCommand::Redo {
+                    discards_commits, ..
+                },
+            ) => {
+                let undone_at = history.undone.pop()?.1;
+                let new = std::mem::take(&mut history.upgrades.before_undo);
+                let mut old = std::mem::replace(&mut history.acknowledged, new);
+                old.retain(|epoch, _| *epoch <= last);
+                history.acknowledged_before.push((last, old));
+                history
+                    .accepted_loss
+                    .extend(history.upgrades.accepted_loss.drain(..));
+                history.undone.push((undone_at, after.epoch()));
+                if !discards_commits && self.activated.last() > Some(&undone_at) {
+                    self.violated("U4: a redo discards commits without consent");
+                }
+            }
             (UpgradeStage::Starting, _) => {
                 let mut acknowledged = std::mem::take(&mut history.acknowledged);
                 let old = acknowledged.insert(last, (origin.timeline, origin.lsn));
@@ -56,7 +79,9 @@ impl World {
             }
             (UpgradeStage::Reverting, _) => {
                 // A restore cannot begin while the upgrade is open.
-                history.acknowledged = history.acknowledged_before.pop()?.1;
+                let old = history.acknowledged_before.pop()?.1;
+                history.upgrades.before_undo = std::mem::replace(&mut history.acknowledged, old);
+                history.upgrades.accepted_loss = Vec::from_iter(history.accepted_loss.clone());
                 history.undone.push((last, after.epoch()));
                 history.accepted_loss.retain(|epoch| *epoch <= last);
                 if !history.upgrades.has_consent && self.activated.last() > Some(&last) {

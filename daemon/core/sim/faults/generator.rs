@@ -351,11 +351,6 @@ impl FaultGenerator {
         if is_holder || !is_well || is_open || !others_up || world.ready_leader() == Some(node) {
             return Vec::new();
         }
-        // An undo that begins just before or after the loss of the keeper has no data to return to.
-        let upgrade = state.open_upgrade().and(state.upgrades.latest.as_ref());
-        if upgrade.is_some_and(|it| it.spec.keeper == world.names[node]) {
-            return Vec::new();
-        }
         let wiped = Fault {
             kind: FaultKind::Wiped(node),
             lasts: Some(self.random.between(500 * MS, 3 * SECOND)),

@@ -4,7 +4,7 @@
 
 use cluster_core::change::Command;
 use cluster_core::change::command::UpgradeCommand;
-use cluster_core::decide::leader::upgrade::{cannot_undo, plan};
+use cluster_core::decide::leader::upgrade::{cannot_redo, cannot_undo, plan};
 use cluster_core::model::operations::upgrade::UpgradeStage::{self, *};
 use cluster_core::model::{BackupOutcome, RunKind};
 
@@ -281,6 +281,54 @@ fn an_undo_waits_for_a_member_with_every_commit() {
         }
         must_converge_alone(world);
     });
+}
+
+#[test]
+fn the_new_version_returns_if_the_keeper_is_lost_during_an_undo() {
+    let redone_in = std::cell::RefCell::new(Vec::new());
+    for_each_cluster(180, |world, _, seed| {
+        if world.nodes.len() < 3 {
+            return;
+        }
+        world.upgrade_until(Unconfirmed, seed % 4 == 0);
+        world.run_until(world.now + 8 * SECOND);
+        let upgrade = world.log.newest().upgrades.latest.clone();
+        let keeper = world
+            .index_of(&upgrade.expect("an upgrade").spec.keeper)
+            .expect("a member");
+        assert!(world.undo_upgrade(true), "seed {seed}");
+        let delay = world.random.between(20 * MS, 3 * SECOND);
+        world.run_until(world.now + delay);
+        world.inject(FaultKind::HostLost(keeper));
+        world.run_until(world.now + 20 * SECOND);
+        let stage = world.stage();
+        if stage == Some(Undone) && world.query_leader(cannot_redo) == Some(None) {
+            let cause = "by the operator".to_owned();
+            world.command_upgrade(UpgradeCommand::Redo {
+                cause,
+                discards_commits: true,
+            });
+        }
+        world.run_until(world.now + 60 * SECOND);
+        // In `strict` mode, one remaining database admits no clients.
+        let is_promoted = world
+            .log
+            .newest()
+            .granted()
+            .is_some_and(|it| it.fork.is_some());
+        match world.stage() {
+            Some(Unconfirmed) if is_promoted => redone_in.borrow_mut().extend(stage),
+            // Another member has cloned the old database.
+            Some(Undone) => {}
+            _ => world.violated("the new version has no primary"),
+        }
+        world.must_converge();
+    });
+    let redone_in = redone_in.into_inner();
+    assert!(
+        redone_in.contains(&Reverting) && redone_in.contains(&Undone),
+        "{redone_in:?}"
+    );
 }
 
 #[test]

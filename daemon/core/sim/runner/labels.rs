@@ -57,7 +57,7 @@ pub fn command(command: &Command) -> &'static str {
         Command::ReportMissing(..) => "ReportMissing",
         Command::SetStandbyLeader { .. } => "SetStandbyLeader",
         Command::SetFirstTimeline { .. } => "SetFirstTimeline",
-        Command::Restored { .. } => "Restored",
+        Command::Restored { .. } | Command::RestoredBackup { .. } => "Restored",
         Command::BeginRestore { .. } => "BeginRestore",
         Command::RestoreCopied { .. } => "RestoreCopied",
         Command::FailRestore { .. } => "FailRestore",

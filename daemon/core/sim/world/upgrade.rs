@@ -272,9 +272,10 @@ impl World {
                 Some(SHORT)
             }
             _ => {
-                let unusable = (major != upgrade.spec.from).then_some(Marker::Clone);
+                let id = upgrade.id_for_data_of(major);
+                let unusable = id.is_none().then_some(Marker::Clone);
                 durable.previous_data = Some(PreRestoreData {
-                    restore: upgrade.id.clone(),
+                    restore: id.unwrap_or_else(|| upgrade.id.clone()),
                     incarnation: durable.incarnation.take(),
                     promoted: std::mem::take(&mut durable.promoted),
                     line: durable.line.take(),

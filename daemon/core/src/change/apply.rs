@@ -11,7 +11,7 @@ use super::conflicts::{self, Start};
 use super::context::{Applied, EntryContext, changed, member_mut, record_history};
 use super::handlers::{
     backup, bootstrap, catalog, dissolve, drill, epoch, integrity, maintenance, members,
-    missing_members, requests, restore, schedule, security, settings, site, snapshot,
+    missing_members, origin, requests, restore, schedule, security, settings, site, snapshot,
     standby_cluster, sync_bypass, sync_quorum,
 };
 
@@ -199,7 +199,12 @@ fn dispatch(
             member,
             origin,
             settings,
-        } => snapshot::restored(state, at, member, origin, settings),
+        } => origin::from_snapshot(state, at, member, origin, settings),
+        Command::RestoredBackup {
+            member,
+            origin,
+            settings,
+        } => origin::from_backup(state, at, member, origin, settings),
         Command::BeginRestore { id, spec } => {
             standby_cluster::check_no_demotion(state)?;
             restore::begin(state, at, id, spec)

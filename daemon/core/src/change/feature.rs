@@ -14,7 +14,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 12;
+pub const FEATURE_VERSION: u32 = 13;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -52,6 +52,10 @@ pub const ENDPOINT: u32 = 11;
 
 /// From this version on, members take part in a major upgrade and can change their address.
 pub const LIFECYCLE: u32 = 12;
+
+/// From this version on, the undo of an upgrade can be reversed, and a new cluster records the backup
+/// that it was restored from.
+pub const REDO_AND_REBUILD: u32 = 13;
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
@@ -132,6 +136,8 @@ impl Command {
             Command::Site(command) if command.stores_exchange() => SITE_CONTINUITY,
             Command::Grant(grant) if grant.last_write_unix_ms.is_some() => SITE_CONTINUITY,
             Command::Security(_) => SECURITY,
+            Command::Upgrade(_, command) if command.involves_redo() => REDO_AND_REBUILD,
+            Command::RestoredBackup { .. } => REDO_AND_REBUILD,
             Command::Upgrade(..) => LIFECYCLE,
             Command::Dissolve { .. } => LIFECYCLE,
             Command::Drill(_) => DRILLS,
@@ -268,6 +274,10 @@ fn proven_version(state: &ClusterState) -> u32 {
         (ENDPOINT, state.settings.endpoint.is_some()),
         (LIFECYCLE, site.other_database.is_some()),
         (LIFECYCLE, !state.upgrades.is_empty()),
+        (
+            REDO_AND_REBUILD,
+            state.upgrades.latest.iter().any(|it| it.spec.can_redo),
+        ),
     ];
     let proven = evidence.into_iter().filter(|(_, holds)| *holds);
     let versions = proven.map(|(version, _)| version);

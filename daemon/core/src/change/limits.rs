@@ -171,6 +171,7 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         | Command::ReportBypass(_)
         | Command::SetFirstTimeline { .. }
         | Command::Restored { .. }
+        | Command::RestoredBackup { .. }
         | Command::RestoreCopied { .. }
         | Command::BeginGeneration { .. }
         | Command::ClearCorruption { .. }

@@ -814,6 +814,7 @@ fn an_upgrade_gets_a_verified_backup_without_a_schedule() {
     cluster.commit(report(17, NOW)).expect("reported");
     let (id, old) = (RequestId("u".to_owned()), cluster.state().system_identifier);
     let begin = UpgradeCommand::Begin(UpgradeSpec {
+        can_redo: true,
         from: 17,
         to: 18,
         epoch: Epoch(1),

@@ -8,6 +8,9 @@ mod repository_identity;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cluster_backup::format::manifest::OWN_WAL;
+use cluster_backup::wal::database_copies;
+use cluster_core::model::backup::origin::SOURCE_FILE;
 use cluster_core::model::backup::snapshot::RESTORED_NOTE;
 use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
@@ -89,7 +92,7 @@ impl Postgres {
         // The server silently omits a tablespace that has vanished meanwhile.
         self.volumes().require_all().await?;
         let path = path.to_owned();
-        durable_file::blocking(move || read_manifest(&path)).await?
+        durable_file::blocking(move || checked_manifest(&path)).await?
     }
 }
 
@@ -118,7 +121,7 @@ impl DataDir {
         all.saturating_sub(bytes_below(&self.wal.path(), MAX_DEPTH))
     }
 
-    /// The file in which a restore recorded the origin of the data, if there is one.
+    /// The file in which the restore of a snapshot recorded the origin of the data, if there is one.
     ///
     /// # Errors
     /// The file could not be read.
@@ -126,11 +129,20 @@ impl DataDir {
         durable_file::read(&self.join(RESTORED_NOTE))
     }
 
-    /// Removes that file once the origin is recorded in the cluster state.
+    /// The same for the restore of a backup.
+    ///
+    /// # Errors
+    /// The file could not be read.
+    pub fn restore_source(&self) -> Result<Option<String>, Error> {
+        durable_file::read(&self.join(SOURCE_FILE))
+    }
+
+    /// Removes those files once the origin is recorded in the cluster state.
     ///
     /// # Errors
     /// The file could not be removed.
     pub fn remove_restored_note(&self) -> Result<(), Error> {
+        durable_file::remove(&self.join(SOURCE_FILE))?;
         durable_file::remove(&self.join(RESTORED_NOTE))
     }
 }
@@ -232,6 +244,21 @@ fn is_whole(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> bool 
 struct WalRanges {
     #[serde(rename = "WAL-Ranges", default)]
     ranges: Vec<serde_json::Value>,
+}
+
+/// Reads the manifest of `pg_basebackup`, and checks that replay reproduces every copied database.
+pub(crate) fn checked_manifest(path: &Path) -> Result<BaseBackup, Error> {
+    let (backup, archive) = (read_manifest(path)?, path.join(OWN_WAL));
+    let wal = backup.start..backup.end;
+    let checked = if archive.exists() {
+        database_copies::check_archive(&archive, wal)
+    } else {
+        database_copies::check_directory(&path.join("pg_wal"), wal)
+    };
+    checked.map_err(|error| Error::InvalidCopy {
+        why: cluster_host::error_chain(&error),
+    })?;
+    Ok(backup)
 }
 
 fn read_manifest(path: &Path) -> Result<BaseBackup, Error> {

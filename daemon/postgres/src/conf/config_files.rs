@@ -281,6 +281,9 @@ impl ConfigFiles {
                     .or_insert_with(|| (*value).to_owned());
             }
         }
+        if inputs.gate == Gate::Closed && inputs.upstream.is_none() {
+            self.add_subscription_hold(&mut all);
+        }
         // The cause of a failed start cannot be read back from syslog.
         if inputs.gate == Gate::Closed
             && let Some(destination) = all.get_mut("log_destination")

@@ -67,6 +67,40 @@ impl DataDir {
         self.install_staged_import()
     }
 
+    /// Imports the preloaded libraries of the cluster that this data was restored from. Returns those
+    /// that are not installed, which are left out so that the server starts.
+    ///
+    /// # Errors
+    /// The file could not be written.
+    pub fn import_libraries(&self, lists: &BTreeMap<String, String>) -> Result<Vec<String>, Error> {
+        let is_installed = |library: &&str| {
+            let name = library
+                .trim_start_matches("$libdir/")
+                .trim_end_matches(".so");
+            let directories = ["lib", "lib/postgresql", "lib64/pgsql"];
+            !name.contains('/')
+                && directories.iter().any(|it| {
+                    self.options
+                        .bin_dir
+                        .join(format!("../{it}/{name}.so"))
+                        .exists()
+                })
+        };
+        let (mut imported, mut missing) = (self.imported(), Vec::new());
+        for (name, list) in lists {
+            let libraries = list.split(',').map(|it| it.trim().trim_matches('"'));
+            let (found, absent): (Vec<_>, Vec<_>) = libraries
+                .filter(|it| !it.is_empty())
+                .partition(is_installed);
+            imported.parameters.insert(name.clone(), found.join(","));
+            missing.extend(absent.into_iter().map(str::to_owned));
+        }
+        if !lists.is_empty() {
+            self.write(FILE, &self.state_dir.encode(FILE, &imported)?)?;
+        }
+        Ok(missing)
+    }
+
     /// Moves a staged import into the data directory, just before a start.
     pub(crate) fn install_staged_import(&self) -> Result<(), Error> {
         let staged = self.state_dir.join(FILE);

@@ -12,6 +12,7 @@ pub(crate) mod pending_restart;
 pub(crate) mod recovery_parameters;
 pub(crate) mod reload;
 pub(crate) mod start_trials;
+mod subscription_hold;
 
 use std::sync::{Arc, Mutex};
 

@@ -256,7 +256,12 @@ impl Tools {
         }
         let arguments = vec!["--exit-on-error".to_owned(), clone.display().to_string()];
         match self.run("pg_verifybackup", arguments, None).await {
-            Ok(_) => Ok(()),
+            Ok(_) => {
+                let clone = clone.to_owned();
+                durable_file::blocking(move || crate::backup::checked_manifest(&clone))
+                    .await?
+                    .map(drop)
+            }
             Err(Error::ToolFailed { output, .. }) => Err(Error::InvalidCopy { why: output }),
             Err(error) => Err(error),
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::check::{DATABASES, QUERY_LIMIT, column};
 use crate::session::Text;
-use crate::{Error, Postgres, limits};
+use crate::{Error, Postgres};
 
 const ANALYZE_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
@@ -12,10 +12,6 @@ const ANALYZE_LIMIT: Duration = Duration::from_secs(24 * 3600);
 const PARTITIONED: &str = "SELECT oid::regclass::text FROM pg_class c \
     WHERE relkind = 'p' AND relpersistence <> 't' AND ($1 OR NOT relispartition) \
     AND NOT EXISTS (SELECT FROM pg_statistic WHERE starelid = c.oid)";
-
-/// `ALTER SUBSCRIPTION` would wait for a worker whose commit waits for the first synchronous standby.
-const DISABLE: &str =
-    "UPDATE pg_subscription SET subenabled = false WHERE subenabled RETURNING subname::text";
 
 impl Postgres {
     /// Collects the planner statistics that `pg_upgrade` does not carry over.
@@ -47,14 +43,5 @@ impl Postgres {
             }
         }
         Ok(())
-    }
-
-    /// Disables the enabled subscriptions of all databases, and returns their names.
-    pub async fn disable_subscriptions(&self) -> Result<Vec<String>, Error> {
-        let rows = self
-            .sessions()
-            .query(limits::STATEMENT, DISABLE, &[])
-            .await?;
-        Ok(rows.iter().map(|row| row.get::<_, Text>(0).0).collect())
     }
 }

@@ -114,7 +114,8 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Admin", "Dissolve")
         | ("Certificates", "SetTlsMode" | "IssueCertificate" | "RotateAuthority")
         | ("Repository", "PruneBackups" | "PrepareRepository" | "ConfirmArchiving")
-        | ("Upgrades", "CheckUpgrade" | "StartUpgrade" | "UndoUpgrade" | "ConfirmUpgrade")
+        | ("Upgrades", "CheckUpgrade" | "StartUpgrade" | "ConfirmUpgrade")
+        | ("Upgrades", "UndoUpgrade" | "RedoUpgrade")
         | ("SiteRoles", "DemoteSite")
         | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
         ("Access", "ListCredentials") | ("Enrollment", "Enroll") | ("Sites", "DescribeSite") => {

@@ -86,6 +86,10 @@ fn describe(status: &LocalStatus, upgrade: &Upgrade, now: BootTime) -> v1::Upgra
         by: spec.by.clone(),
         at_unix_ms: upgrade.at_unix_ms,
         switched_unix_ms: replaced.map(|it| it.until_unix_ms),
+        last_switch_unix_ms: state
+            .database_switches()
+            .next_back()
+            .map(|it| it.at_unix_ms),
         awaits_backup: upgrade.stage == UpgradeStage::Unconfirmed
             && status.with_view(now, |view| is_protection_pending(view, now_unix_ms())),
         has_standby_at_start: state.settings.wanted_k() == 0
@@ -147,6 +151,16 @@ impl v1::upgrades_server::Upgrades for UpgradeService {
         let params = attributed(request, |message| &mut message.by);
         let (now, consent) = (self.lease.now(), (params.by, params.discard_commits));
         upgrade::undo(&self.cluster, now, &params.id, consent, params.dry_run).await?;
+        Ok(self.latest())
+    }
+
+    async fn redo_upgrade(
+        &self,
+        request: Request<v1::RedoUpgradeRequest>,
+    ) -> Result<Response<v1::UpgradeReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        let (now, consent) = (self.lease.now(), (params.by, params.discard_commits));
+        upgrade::redo(&self.cluster, now, &params.id, consent, params.dry_run).await?;
         Ok(self.latest())
     }
 

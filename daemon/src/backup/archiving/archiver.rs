@@ -22,7 +22,6 @@ use super::backlog::{Backlog, Uploader};
 use super::progress::ArchiveProgress;
 use super::requests::{self, Request};
 use crate::backup::identity::RepositoryVerifier;
-use crate::backup::require_own_repository;
 
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -123,7 +122,6 @@ impl Archiver {
         let state = Arc::clone(&self.status.borrow().state);
         let database = state.database_of(epoch);
         let database = database.ok_or(BackupError::UnknownSystemIdentifier)?;
-        require_own_repository(&state, self.verifier.location())?;
         Ok(Uploader {
             repository: Box::pin(self.verifier.repository_for(database)).await?,
             database,

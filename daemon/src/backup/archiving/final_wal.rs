@@ -23,7 +23,6 @@ use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::{ClusterState, Epoch, Lsn, PostgresStatus, RequestId, TimelineId};
 
 use crate::backup::identity::RepositoryVerifier;
-use crate::backup::require_own_repository;
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
 
@@ -101,7 +100,6 @@ async fn upload(
     else {
         return Ok(());
     };
-    require_own_repository(state, verifier.location())?;
     let repository = verifier.repository().await?;
     if repository.stanza().is_some() {
         // pgBackRest cannot restore from part of a segment.

@@ -23,7 +23,6 @@ use crate::status::model::LocalStatus;
 
 use super::progress::ArchiveProgress;
 use crate::backup::identity::RepositoryVerifier;
-use crate::backup::require_own_repository;
 
 /// The task that uploads partial segments.
 pub struct Streamer {
@@ -136,7 +135,6 @@ impl Streamer {
         let state = Arc::clone(&self.status.borrow().state);
         let database = state.database_of(epoch);
         let database = database.ok_or(BackupError::UnknownSystemIdentifier)?;
-        require_own_repository(&state, self.verifier.location())?;
         let path = self.directory.join(segment.as_str());
         let read = tokio::task::spawn_blocking(move || {
             let mut content = vec![0; usize::try_from(to - from).unwrap_or(0)];

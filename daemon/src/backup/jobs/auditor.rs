@@ -84,7 +84,7 @@ impl Auditor {
             tokio::time::sleep(POLL_INTERVAL.min(interval)).await;
             let status = Arc::clone(&self.status.borrow());
             let checker = status.with_view((self.clock)(), backups::archive_checker);
-            let database = self.cli.database(&status.state).ok();
+            let database = self.cli.database(&status).ok();
             if std::mem::replace(&mut audited, database) != database {
                 // An upgrade or its undo has replaced the database.
                 (archived, outline) = (None, None);

@@ -86,8 +86,10 @@ impl MirrorTask {
         let (mut had_content, mut probed) = (false, None);
         loop {
             sleep(PROBE_INTERVAL).await;
-            let state = Arc::clone(&self.status.borrow().state);
-            let (Ok(database), None) = (self.cli.database(&state), &state.settings.standby_cluster)
+            let status = Arc::clone(&self.status.borrow());
+            let state = &status.state;
+            let (Ok(database), None) =
+                (self.cli.database(&status), &state.settings.standby_cluster)
             else {
                 job.set_obstacle(None);
                 continue;
@@ -133,7 +135,7 @@ impl MirrorTask {
         );
         let copier = status.with_view((self.clock)(), |view| backups::copier(view, &id))?;
         self.cli
-            .database(&status.state)
+            .database(&status)
             .ok()
             .filter(|_| copier == self.me)
     }

@@ -130,7 +130,7 @@ impl ScheduleRunner {
 
     /// Verifies or prunes only this cluster's database; other clusters may share the repository.
     async fn verify_or_prune(&self, state: &ClusterState, what: RunKind) -> BackupOutcome {
-        let database = match self.cli.database(state) {
+        let database = match self.cli.database(&self.status.borrow()) {
             Ok(database) => database,
             Err(error) => {
                 let why = error.to_string();

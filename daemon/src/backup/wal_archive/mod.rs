@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use cluster_backup::format::generation::ClusterGeneration;
-use cluster_backup::storage::identity;
+use cluster_backup::storage::{identity, owner};
 use cluster_backup::{Options, Repository};
 use cluster_core::decide::quorum_recovery::{ArchiveContents, ArchiveState};
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{ClusterState, Ledger, TimelineId};
 use cluster_postgres::Postgres;
 
-use super::require_own_repository;
 pub use fetch::stopped_wal_end;
 use source::Source;
 
@@ -57,17 +56,6 @@ pub struct WalArchive {
 }
 
 impl WalArchive {
-    /// The system identifier under which this cluster archives here, if it does.
-    fn database(&self, state: &ClusterState) -> Option<u64> {
-        let is_own = match &self.location {
-            ArchiveLocation::Repository { location, .. } => {
-                require_own_repository(state, location).is_ok()
-            }
-            ArchiveLocation::External { .. } => true,
-        };
-        state.system_identifier.filter(|_| is_own)
-    }
-
     /// Reads what the archive holds from `own` on, which is a position in this member's WAL and its
     /// WAL segment size.
     pub async fn inspect(
@@ -77,7 +65,7 @@ impl WalArchive {
     ) -> (ArchiveState, ArchiveContents) {
         let is_archiving = state.settings.standby_cluster.is_none();
         let (Some(database), Some(identity), true) =
-            (self.database(state), &state.identity, is_archiving)
+            (state.system_identifier, &state.identity, is_archiving)
         else {
             return (ArchiveState::Absent, ArchiveContents::default());
         };
@@ -108,6 +96,12 @@ impl WalArchive {
     ) -> (ArchiveState, ArchiveContents) {
         let scratch = self.scratch.clone();
         let read = move |source: Source| async move {
+            if let Source::Repository(repository, _) = &source
+                && !cluster.is_empty()
+                && !owner::has_belonged_to(repository, database, &cluster).await?
+            {
+                return Ok(ArchiveContents::default());
+            }
             let scratch = tempfile::tempdir_in(scratch)?;
             let inspection = inspect::Inspection {
                 source: &source,
@@ -141,12 +135,14 @@ impl WalArchive {
         let is_repository = matches!(self.location, ArchiveLocation::Repository { .. });
         let generation = ClusterGeneration::of(state).filter(|_| state.quorum_recovery.is_some());
         let (Some(database), Some(generation), true) =
-            (self.database(state), generation, is_repository)
+            (state.system_identifier, generation, is_repository)
         else {
             return Ok(());
         };
         let write = move |source: Source| async move {
-            if let Source::Repository(repository, _) = &source {
+            if let Source::Repository(repository, _) = &source
+                && may_mark(repository, database, &generation).await
+            {
                 repository.mark_generation(database, &generation).await?;
             }
             anyhow::Ok(())
@@ -209,6 +205,14 @@ impl WalArchive {
         });
         task.await?
     }
+}
+
+/// Put-only credentials cannot tell whose repository it is.
+async fn may_mark(repository: &Repository, database: u64, own: &ClusterGeneration) -> bool {
+    !matches!(
+        owner::has_belonged_to(repository, database, &own.cluster).await,
+        Ok(false)
+    )
 }
 
 fn open(location: ArchiveLocation, database: u64, is_writing: bool) -> Result<Source> {

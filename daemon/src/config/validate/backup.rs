@@ -21,12 +21,8 @@ const MIN_CHUNK_BYTES: u64 = 1 << 20;
 
 impl Validator<'_> {
     pub(super) fn archives(&mut self, file: &ConfigFile) -> Archives {
-        let upstream = file.standby_cluster.iter().map(|table| &table.repository);
-        let upstream = upstream.filter(|location| !location.is_empty());
-        let origin = file.bootstrap.restore.iter().map(|table| &table.repository);
         let mut sources = BackupSources {
             own: self.backup(&file.backup.clone().unwrap_or_default(), &file.state_dir),
-            foreign: upstream.chain(origin).cloned().collect(),
             directory: file.state_dir.clone(),
             inherited: Inherited::default(),
         };
@@ -162,12 +158,6 @@ impl Validator<'_> {
             return None;
         }
         self.repository("standby_cluster", location, table.credentials.as_deref());
-        let backup = file.backup.as_ref();
-        if backup.is_some_and(|backup| is_same_location(&backup.repository, location)) {
-            let text = "same as backup.repository; after promotion this cluster must not write to the \
-             upstream cluster's repository (use a different repository for backups)";
-            self.problem("standby_cluster.repository", text);
-        }
         if let Some(file) = &table.identity {
             self.private_file("standby_cluster.identity", file);
         }
@@ -228,7 +218,7 @@ impl Validator<'_> {
     fn mirror(&mut self, number: usize, copy: &MirrorTable, main_location: &str) -> MirrorTarget {
         let table = format!("backup.copies[{number}]");
         self.repository(&table, &copy.repository, copy.credentials.as_deref());
-        if is_same_location(&copy.repository, main_location) {
+        if copy.repository.trim_end_matches('/') == main_location.trim_end_matches('/') {
             let text = "same as backup.repository (use a different location)";
             self.problem(&format!("{table}.repository"), text);
         }
@@ -246,10 +236,6 @@ impl Validator<'_> {
             interval,
         }
     }
-}
-
-pub(super) fn is_same_location(one: &str, other: &str) -> bool {
-    one.trim_end_matches('/') == other.trim_end_matches('/')
 }
 
 /// Returns the configured `clusterd-backup` binary, or the one next to the running executable.

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use cluster_backup::local::layout::MANUAL_START_CONF;
+use cluster_backup::storage::pgbackrest::is_stanza_location;
 use cluster_core::model::{Lsn, MemberKind};
 use cluster_postgres::BootstrapOptions;
 
 use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable, ConfigFile};
 use super::Validator;
-use super::backup::{backup_binary, is_same_location};
+use super::backup::backup_binary;
 
 /// The allowed `initdb` options (PostgreSQL 13 to 18). clusterd itself controls paths, names,
 /// passwords, authentication, checksums and parameters. Options that only write to
@@ -71,6 +72,10 @@ impl Validator<'_> {
             post_sql: table.post_sql.clone(),
             post_command: table.post_command.clone(),
             time_limit: self.duration_in("bootstrap.time_limit", &table.time_limit, limits),
+            has_own_encryption: file
+                .backup
+                .iter()
+                .any(|it| !it.recipients.is_empty() || is_stanza_location(&it.repository)),
             restore: match &table.restore {
                 Some(table) => self.restore(table, file.backup.as_ref(), has_data),
                 None => Vec::new(),
@@ -88,11 +93,6 @@ impl Validator<'_> {
         let location = &table.repository;
         if !has_data {
             self.repository("bootstrap.restore", location, table.credentials.as_deref());
-        }
-        if backup.is_some_and(|backup| is_same_location(&backup.repository, location)) {
-            let text = "same as backup.repository; the new cluster must not write to the old cluster's \
-             repository (use a different repository for backups)";
-            self.problem("bootstrap.restore.repository", text);
         }
         if let Some(file) = table.identity.as_ref().filter(|_| !has_data) {
             self.private_file("bootstrap.restore.identity", file);
@@ -141,10 +141,16 @@ impl Validator<'_> {
                 backup.and_then(|backup| backup.max_rate.clone()),
             ),
         ];
+        let kind = if table.take_over {
+            "replacement"
+        } else {
+            "copy"
+        };
         let mut command = vec![
             backup_binary(backup).display().to_string(),
             "rebuild".to_owned(),
             "--unattended".to_owned(),
+            format!("--new-cluster={kind}"),
         ];
         for (flag, value) in options.into_iter().chain(targets) {
             command.extend(value.into_iter().flat_map(|value| [flag.to_owned(), value]));

@@ -5,7 +5,7 @@ pub(crate) mod runner;
 use cluster_core::change::command::UpgradeCommand;
 use cluster_core::change::conflicts::describe_obstacle;
 use cluster_core::decide::explain::jobs::missing_protection;
-use cluster_core::decide::leader::upgrade::{cannot_undo, plan};
+use cluster_core::decide::leader::upgrade::{cannot_redo, cannot_undo, plan};
 use cluster_core::model::RequestId;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::operations::upgrade::{Upgrade, UpgradeStage};
@@ -69,6 +69,26 @@ pub(crate) async fn undo(
     }
     let cause = format!("by {by}");
     let command = UpgradeCommand::Undo {
+        cause,
+        discards_commits,
+    };
+    cluster.change(command.of(&id), dry_run).await
+}
+
+/// Returns to the new version after the old data was lost.
+pub(crate) async fn redo(
+    cluster: &ClusterHandle,
+    now: BootTime,
+    id: &str,
+    (by, discards_commits): (String, bool),
+    dry_run: bool,
+) -> Result<(), OpError> {
+    let id = latest(cluster, id)?.id;
+    if let Some(reason) = cluster.local_status().with_view(now, cannot_redo) {
+        return Err(OpError::Refused(reason));
+    }
+    let cause = format!("the undo was reversed by {by}");
+    let command = UpgradeCommand::Redo {
         cause,
         discards_commits,
     };

@@ -8,7 +8,6 @@ use cluster_core::change::Command;
 use cluster_core::decide::Reason;
 use cluster_core::decide::sync::standby_names::first_value;
 use cluster_core::model::cluster::view::DurableState;
-use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::site::RoleSetup;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
 use cluster_postgres::{ConfigInputs, WantedSlot};
@@ -53,6 +52,9 @@ impl ActionExecutor {
         {
             return self.refuse(epoch).await;
         }
+        let is_outdated = context.state.has_outdated_subscriptions(epoch);
+        let held = self.postgres.config().hold_subscriptions(is_outdated);
+        held.map_err(failed_to("hold back the subscriptions"))?;
         let used = self.durable.change(move |record| {
             record.used = record.used.max(epoch);
             record.promoted = epoch;
@@ -145,8 +147,9 @@ impl ActionExecutor {
         has_slots: bool,
         state: &ClusterState,
     ) -> (ActionOutcome, bool) {
-        let is_undo = state.upgrade_in(UpgradeStage::Reverting).is_some();
-        let prepared = if has_slots && !is_undo && state.role_setup(epoch) == RoleSetup::Nothing {
+        let is_outdated = state.has_outdated_subscriptions(epoch);
+        let prepared = if has_slots && !is_outdated && state.role_setup(epoch) == RoleSetup::Nothing
+        {
             self.prepared(epoch, state)
         } else {
             match self.prepare(epoch, state).await {
@@ -258,7 +261,17 @@ impl ActionExecutor {
         epoch: Epoch,
         state: &ClusterState,
     ) -> Result<ActionOutcome, Error> {
-        self.stop_outdated_subscriptions(epoch, state).await?;
+        // After the activation, an operator may have enabled them again.
+        let is_new = state.granted().is_some_and(|it| !it.is_activated);
+        if is_new && state.has_outdated_subscriptions(epoch) {
+            let disabled = self.postgres.disable_subscriptions().await;
+            for subscription in disabled.map_err(failed_to("disable the subscriptions"))? {
+                tracing::warn!(
+                    subscription,
+                    "disabled a subscription, because its publisher does not resend the changes that this data lacks"
+                );
+            }
+        }
         let roles = self.postgres.roles();
         let created = match state.role_setup(epoch) {
             RoleSetup::Nothing => Ok(()),

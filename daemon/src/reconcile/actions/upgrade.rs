@@ -11,7 +11,7 @@ use cluster_core::model::operations::upgrade::{
     Conversion, ConversionState, Converted, Upgrade, UpgradeStage,
 };
 use cluster_core::model::text::shortened;
-use cluster_core::model::{ClusterState, Epoch, Incarnation};
+use cluster_core::model::{Epoch, Incarnation};
 use cluster_host::error_chain;
 use cluster_postgres::Major;
 
@@ -185,9 +185,10 @@ impl ActionExecutor {
             let disabled = self.postgres.data().disable_previous();
             disabled.map_err(failed_to("disable the old data directory"))?;
         }
-        let (id, major) = (upgrade.id.clone(), self.postgres.major().0);
-        // Only data of the old version can undo this upgrade.
-        let is_unusable = was_unfinished || major != upgrade.spec.from;
+        let major = self.postgres.major().0;
+        let id = upgrade.id_for_data_of(major);
+        let is_unusable = was_unfinished || id.is_none();
+        let id = id.unwrap_or_else(|| upgrade.id.clone());
         self.record(move |record| {
             record.previous_data = Some(PreRestoreData {
                 restore: id,
@@ -226,27 +227,6 @@ impl ActionExecutor {
         })
         .await?;
         Ok(DATA_DIR_REPLACED)
-    }
-
-    /// Runs on the first primary after an undo. A publisher does not resend what the new version has
-    /// confirmed, so a subscription would continue after a gap.
-    pub(super) async fn stop_outdated_subscriptions(
-        &self,
-        epoch: Epoch,
-        state: &ClusterState,
-    ) -> Result<(), Error> {
-        let undone = state.upgrade_in(UpgradeStage::Reverting);
-        if undone.is_none_or(|it| it.spec.epoch.next() == epoch) {
-            return Ok(());
-        }
-        let disabled = self.postgres.disable_subscriptions().await;
-        for subscription in disabled.map_err(failed_to("disable the subscriptions"))? {
-            tracing::warn!(
-                subscription,
-                "disabled a subscription, because the undo has discarded changes that it received"
-            );
-        }
-        Ok(())
     }
 
     /// Changes the binaries, also for the next start of the daemon.

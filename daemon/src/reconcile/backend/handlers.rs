@@ -230,6 +230,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::CompleteSnapshot { member, .. }
         | Command::EndBackup { member, .. }
         | Command::RestoreCopied { member, .. }
+        | Command::RestoredBackup { member, .. }
         | Command::Restored { member, .. } => member == from,
         Command::Site(command) => command.is_request(),
         Command::Drill(command) => command.may_come_from(from),

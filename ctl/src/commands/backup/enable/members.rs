@@ -99,6 +99,7 @@ pub(super) struct Access {
     pub can_read: bool,
     pub can_prune: bool,
     pub has_content: bool,
+    pub is_transfer: bool,
 }
 
 /// Tests the repository from every member, and reports all that cannot use it.
@@ -126,6 +127,7 @@ pub(super) async fn test_access(
                 access.can_read |= reply.can_read;
                 access.can_prune |= reply.can_read && can_delete;
                 access.has_content |= reply.has_content;
+                access.is_transfer |= reply.is_transfer;
             }
             Err(error) => problems.push(error.message),
         }

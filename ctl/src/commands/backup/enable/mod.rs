@@ -6,7 +6,7 @@ mod members;
 
 use cluster_core::model::RunKind;
 use cluster_core::model::settings::literal;
-use cluster_core::model::settings::repository::BackupSetup;
+use cluster_core::model::settings::repository::{BackupSetup, Destination};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1::{self, admin_client::AdminClient};
 use tokio::time::Instant;
@@ -54,6 +54,7 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
         settings: setup.rows().into_iter().collect(),
         secrets,
         token: rand::random(),
+        takes_over: args.take_over,
         ..v1::PrepareRepositoryRequest::default()
     };
     eprintln!("Checking {location} from every database member …");
@@ -74,10 +75,14 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
     .await?;
     plan.notes.extend(notes);
     plan.lowers = current.warnings(&setup);
+    if access.is_transfer {
+        plan.lowers.push(format!("the cluster that owns {location} or its copy can no longer archive there, and restores \
+             return the data of this cluster"));
+    }
     if access.has_content && current.store().is_none_or(|old| !old.is_at(location)) {
         plan.lowers.push(format!(
-            "{location} already has backups or WAL of this database: no other cluster or site may \
-             write there, and WAL that was not archived meanwhile is reported as a gap"
+            "{location} already has backups or WAL of this database; WAL that was not archived \
+             meanwhile is reported as a gap"
         ));
     }
     if access.has_content
@@ -118,6 +123,39 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
     report.data["backup"] = backup.into();
     report.data["segment"] = segment.into();
     context.write(&report)
+}
+
+/// Moves a repository from the only member's config file to the settings, and checks that WAL is
+/// archived. The schedules stay as they are.
+pub(in crate::commands) async fn adopt(
+    context: &Context,
+    args: &EnableBackups,
+) -> Result<(), CliError> {
+    let (status, rollout) = (context.status().await?, &args.rollout);
+    let (members, before) = (
+        members::databases(&status),
+        settings::settings(context).await?,
+    );
+    let current = current_setup(context, &before, &members, rollout).await?;
+    let (mut setup, secrets) = input::read(args, &current)?;
+    if let Destination::Store(store) = &mut setup.repository {
+        store.uses_host_role = store.is_object_store() && secrets.is_empty();
+    }
+    let preparation = v1::PrepareRepositoryRequest {
+        by: requester(rollout.change.reason.as_deref()),
+        settings: setup.rows().into_iter().collect(),
+        secrets,
+        is_first: true,
+        ..v1::PrepareRepositoryRequest::default()
+    };
+    for member in &members {
+        members::prepare(context, member, preparation.clone()).await?;
+    }
+    let revision = assign(context, rollout, &setup.rows(), None, false)
+        .await?
+        .revision;
+    await_members(context, rollout, &members, revision).await?;
+    archive_segment(context, rollout, revision).await.map(drop)
 }
 
 pub(super) async fn disable(context: &Context, rollout: &Rollout) -> Result<(), CliError> {

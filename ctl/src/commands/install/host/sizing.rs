@@ -196,6 +196,29 @@ impl Host {
         Ok(())
     }
 
+    /// Like [`Host::size_database`], unless this host is large enough for the restored parameters.
+    ///
+    /// # Errors
+    /// The host could not be measured.
+    pub fn size_restored(
+        &self,
+        member: &mut Member,
+        restored: &Parameters,
+    ) -> Result<(), CliError> {
+        let Some(postgres) = effective(member)?.postgres else {
+            return Ok(());
+        };
+        let shortages = Resources::measure(&postgres)?.shortages(restored);
+        if shortages.is_empty() {
+            return Ok(());
+        }
+        eprintln!(
+            "This host is too small for the restored parameters: {}.",
+            shortages.join("; ")
+        );
+        self.size_database(member)
+    }
+
     /// Adds the parameters that this run chose, if any, to the JSON of `report`.
     pub fn with_sizing(&self, mut report: Report) -> Report {
         report.data["parameters"] = json!(self.sized.get().cloned().unwrap_or_default());

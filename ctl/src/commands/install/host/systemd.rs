@@ -221,6 +221,26 @@ fn below(path: &Path, roots: &[&'static str]) -> Option<&'static str> {
     roots.iter().copied().find(contains)
 }
 
+/// The variables that the daemon's unit sets, and those in `clusterd.env`.
+///
+/// # Errors
+/// The file or the unit could not be read.
+pub fn daemon_environment() -> Result<Vec<(String, String)>, CliError> {
+    let file = files::read(&super::config_path("clusterd.env"))?.unwrap_or_default();
+    let unit = property(DAEMON, "Environment")?;
+    let assignments = unit
+        .split(' ')
+        .chain(file.lines())
+        .filter_map(|it| it.split_once('='));
+    let variable = |(name, value): (&str, &str)| {
+        (
+            name.trim().to_owned(),
+            value.trim().trim_matches(['"', '\'']).to_owned(),
+        )
+    };
+    Ok(assignments.map(variable).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

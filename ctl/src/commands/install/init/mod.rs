@@ -36,10 +36,20 @@ const ADOPTING: &str = "adopt\n";
 /// The start of that file during `init --follow`.
 pub(super) const FOLLOWING: &str = "follow ";
 
-/// Runs `init` without `--follow`.
+/// The start of that file during `init --restore`.
+pub(super) const RESTORING: &str = "restore ";
+
+/// Runs `init` without `--follow` or `--restore`.
 pub(super) async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
     let hba = client_rules(&args.allow)?;
     let (host, existing) = open(args)?;
+    let is_restoring =
+        files::read(&config_path(UNFINISHED))?.is_some_and(|it| it.starts_with(RESTORING));
+    if is_restoring && existing.iter().all(|it| !it.config.join_only) {
+        return Err(refused(
+            "this host has an unfinished restore; repeat `clusterctl init` with --restore",
+        ));
+    }
     let name = match existing {
         Some(existing) => existing.name,
         None => Box::pin(configure(&host, args, hba, global.yes)).await?,
@@ -197,7 +207,7 @@ async fn configure(
     Ok(name)
 }
 
-fn new_database(postgres: Postgres, clients: Vec<String>) -> Result<Database, CliError> {
+pub(super) fn new_database(postgres: Postgres, clients: Vec<String>) -> Result<Database, CliError> {
     let mut hba = vec!["local all all peer".to_owned()];
     let loopback = client_rules(&["127.0.0.1".to_owned(), "::1".to_owned()])?;
     for line in loopback.into_iter().chain(clients) {
@@ -252,7 +262,7 @@ pub(super) fn secrets() -> Result<Secrets, CliError> {
     Ok(secrets)
 }
 
-fn awaited_primary(status: &v1::Status) -> Option<String> {
+pub(super) fn awaited_primary(status: &v1::Status) -> Option<String> {
     let is_open = status.reign.as_ref().is_some_and(|it| it.is_activated);
     let is_serving = (is_open && status.primary().is_some()) || status.standby_cluster.is_some();
     if is_serving && !status.is_stale() {

@@ -103,6 +103,10 @@ enum Command {
     /// by clusterd.
     #[command(hide = true)]
     Rebuild(commands::rebuild::Flags),
+    /// Describe what a new cluster would be restored from. Started by clusterctl.
+    #[command(hide = true)]
+    #[command(mut_args(prompt))]
+    Source(commands::rebuild::source::Flags),
     /// Find how far a standby can replay the archive. Started by clusterd.
     #[command(hide = true)]
     #[command(mut_args(prompt))]
@@ -346,6 +350,9 @@ fn main() -> ExitCode {
         Command::Sandbox(flags) => run(commands::sandbox::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Rebuild(flags) => {
             run(commands::rebuild::rebuild(&flags)).map(|()| ExitCode::SUCCESS)
+        }
+        Command::Source(flags) => {
+            run(commands::rebuild::source::run(&flags)).map(|()| ExitCode::SUCCESS)
         }
         Command::Replayable(flags) => {
             run(commands::replayable::run(&flags)).map(|()| ExitCode::SUCCESS)

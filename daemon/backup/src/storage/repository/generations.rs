@@ -76,7 +76,8 @@ impl Repository {
         generation: &ClusterGeneration,
     ) -> Result<(), Error> {
         if let Some(stanza) = &self.stanza {
-            return Box::pin(stanza.mark_generation(generation)).await;
+            let name = format!("generation/{}", generation.marker());
+            return Box::pin(stanza.put_record(&name, b"")).await;
         }
         let name = format!("{}{}", folder(database), generation.marker());
         self.put_new(&name, "{}".into()).await.map(drop)

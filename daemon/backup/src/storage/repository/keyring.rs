@@ -28,6 +28,25 @@ impl Keyring {
 }
 
 impl Repository {
+    /// The public keys that can read a backup. Empty if it is not encrypted.
+    ///
+    /// # Errors
+    /// Fails on a store error, and if this handle cannot decrypt the backup.
+    pub async fn readers_of(&self, backup: &crate::Manifest) -> Result<Vec<String>, Error> {
+        let Some(key) = &backup.key else {
+            return Ok(Vec::new());
+        };
+        self.open_key(backup.database, key).await?;
+        let wrapped = self
+            .list(&names::wrapped_keys(backup.database, key))
+            .await?;
+        Ok(wrapped
+            .iter()
+            .filter_map(|name| names::reader_of(name))
+            .map(str::to_owned)
+            .collect())
+    }
+
     pub(crate) fn recipients(&self) -> &[Recipient] {
         &self.keyring.recipients
     }

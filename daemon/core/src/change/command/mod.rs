@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::model::backup::catalog::CataloguedBackup;
+use crate::model::backup::origin::BackupOrigin;
 use crate::model::backup::restore::{RestoreSpec, RestoredCopy};
 use crate::model::backup::run::{BackupOutcome, RunKind};
 use crate::model::backup::snapshot::{MemberPart, Origin, SnapshotFile};
@@ -389,6 +390,15 @@ pub enum Command {
         /// The origin of the data.
         origin: Box<Origin>,
         /// The cluster settings at the time of the snapshot.
+        settings: Box<Settings>,
+    },
+    /// Records that the initial data directory was restored from a backup.
+    RestoredBackup {
+        /// The member that supplies the data directory.
+        member: MemberName,
+        /// The origin of the data.
+        origin: Box<BackupOrigin>,
+        /// The settings to start with.
         settings: Box<Settings>,
     },
     /// Starts an in-place point-in-time recovery of the cluster. One member begins to restore a

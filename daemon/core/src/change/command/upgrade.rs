@@ -45,6 +45,13 @@ pub enum UpgradeCommand {
         /// The operator.
         by: String,
     },
+    /// Returns to the new database, because the old one was lost during the undo.
+    Redo {
+        /// The actor, or the failure.
+        cause: String,
+        /// Whether commits since the undo may be discarded.
+        discards_commits: bool,
+    },
 }
 
 impl UpgradeCommand {
@@ -59,8 +66,22 @@ impl UpgradeCommand {
         match self {
             Checked(own, _) | Staged(own, ..) | Declined(own, _) => own == member,
             Stopped(_) | Switch | SwitchBack => false,
-            Begin(_) | Proceed | Fail(_) | Undo { .. } | Analyzed | Confirm { .. } => true,
+            Begin(_)
+            | Proceed
+            | Fail(_)
+            | Undo { .. }
+            | Redo { .. }
+            | Analyzed
+            | Confirm { .. } => true,
         }
+    }
+
+    /// Whether it needs the feature version that added the redo.
+    pub(in crate::change) fn involves_redo(&self) -> bool {
+        matches!(
+            self,
+            Self::Redo { .. } | Self::Begin(UpgradeSpec { can_redo: true, .. })
+        )
     }
 
     /// The texts whose length is limited.
@@ -69,7 +90,11 @@ impl UpgradeCommand {
         match self {
             Begin(spec) => vec![&mut spec.by],
             Checked(_, found) => found.losses.iter_mut().chain(&mut found.notes).collect(),
-            Declined(_, text) | Fail(text) | Undo { cause: text, .. } | Confirm { by: text } => {
+            Declined(_, text)
+            | Fail(text)
+            | Undo { cause: text, .. }
+            | Redo { cause: text, .. }
+            | Confirm { by: text } => {
                 vec![text]
             }
             Proceed | Stopped(_) | Staged(..) | Switch | SwitchBack | Analyzed => Vec::new(),

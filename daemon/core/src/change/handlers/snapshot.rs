@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::model::EventKind;
 use crate::model::backup::snapshot::{
-    FILES_KEPT, MemberPart, Origin, SNAPSHOTS_KEPT, Snapshot, SnapshotFile, SnapshotId, Stage,
+    FILES_KEPT, MemberPart, SNAPSHOTS_KEPT, Snapshot, SnapshotFile, SnapshotId, Stage,
 };
-use crate::model::{ClusterState, MemberKind, MemberName, Settings};
+use crate::model::{ClusterState, MemberKind, MemberName};
 
 use crate::change::command::{Rejected, SnapshotSpec};
 use crate::change::context::{Applied, EntryContext, changed, record_history};
@@ -225,57 +225,5 @@ pub(in crate::change) fn lose(
         Some(&backup_member),
         text,
     );
-    Ok(Applied::Changed)
-}
-
-/// Records that `member` supplies data restored from a snapshot, and adopts the snapshot's settings
-/// if they are valid for the current members. Allowed only before the cluster is initialized.
-pub(in crate::change) fn restored(
-    state: &mut ClusterState,
-    at: EntryContext,
-    member: &MemberName,
-    origin: &Origin,
-    settings: &Settings,
-) -> Result<Applied, Rejected> {
-    if state.origin.as_ref() == Some(origin) {
-        return Ok(Applied::Unchanged);
-    }
-    if state.system_identifier.is_some() || state.origin.is_some() || state.latest_epoch.is_some() {
-        return Err(Rejected::InvalidState(
-            "the cluster is already initialized".to_owned(),
-        ));
-    }
-    if state.initializer.as_ref() != Some(member) {
-        return Err(Rejected::InvalidState(format!(
-            "{member} was not chosen to initialize the cluster"
-        )));
-    }
-    let mut next = settings.clone();
-    next.zones
-        .retain(|name, _| state.members.contains_key(name));
-    next.members
-        .retain(|name, _| state.databases().any(|(existing, _)| existing == name));
-    // The data is already local, so the new cluster does not follow a remote primary.
-    next.standby_cluster = None;
-    let problems = next.problems_among(&state.kinds());
-    let summary = match problems.as_slice() {
-        [] => {
-            if next.preset != state.settings.preset {
-                state.previous_lease = Some(state.longest_lease());
-            }
-            state.settings = next;
-            "its settings are in force".to_owned()
-        }
-        problems => format!(
-            "its settings are invalid for this cluster and were not applied: {}",
-            problems.join("; ")
-        ),
-    };
-    state.origin = Some(origin.clone());
-    let text = format!(
-        "from snapshot {} of cluster {}; {summary}",
-        origin.snapshot, origin.cluster
-    );
-    record_history(state, at, EventKind::Restored, Some(member), text);
     Ok(Applied::Changed)
 }

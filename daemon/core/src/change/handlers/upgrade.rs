@@ -10,7 +10,7 @@ use crate::change::context::{Applied, EntryContext, record_action, require_datab
 use crate::model::backup::restore::{GenerationLineage, LineageRoot};
 use crate::model::backup::succession::ChangeKind;
 use crate::model::operations::upgrade::{
-    PreUpgradeState, Predecessor, Upgrade, UpgradeSpec, UpgradeStage,
+    PreUndoState, PreUpgradeState, Predecessor, Upgrade, UpgradeSpec, UpgradeStage,
 };
 use crate::model::{
     ClusterState, EventKind, Incarnation, MemberName, RequestId, SyncQuorum, SyncQuorumId,
@@ -18,6 +18,9 @@ use crate::model::{
 };
 
 use super::restore::begin_generation;
+
+/// Each undo and redo nests the lineage, and a snapshot of the state has a limited depth.
+const MAX_UNDOS: usize = 8;
 
 pub(in crate::change) fn apply(
     state: &mut ClusterState,
@@ -151,6 +154,27 @@ fn advance(
                 "the new version has admitted clients, so an undo discards their commits",
             );
         }
+        (Undo { .. }, Starting | Unconfirmed) if earlier_undos(state) >= MAX_UNDOS => {
+            return refuse(format!(
+                "an upgrade can be undone at most {MAX_UNDOS} times"
+            ));
+        }
+        (
+            Redo {
+                discards_commits: false,
+                ..
+            },
+            Undone,
+        ) => {
+            return refuse(
+                "the old version has admitted clients, so a redo discards their commits",
+            );
+        }
+        (Redo { cause, .. }, Reverting | Undone) if !has_primary => {
+            upgrade.cause = Some(cause.clone());
+            redo(state, at, upgrade)?
+        }
+        (Redo { .. }, Starting | Unconfirmed) if upgrade.was_redone() => stage,
         (Undo { cause, .. }, Starting | Unconfirmed) => {
             upgrade.cause = Some(cause.clone());
             Undoing
@@ -201,6 +225,7 @@ fn switch(
     upgrade.before = Some(PreUpgradeState {
         base: std::mem::replace(&mut state.ledger.base, TimelineId::FIRST),
         lineage: state.lineage.take().map(Box::new),
+        epoch: None,
     });
     state.upgrades.predecessors.push(Predecessor {
         system_identifier: old,
@@ -220,7 +245,7 @@ fn switch(
 fn switch_back(
     state: &mut ClusterState,
     at: EntryContext,
-    upgrade: &Upgrade,
+    upgrade: &mut Upgrade,
 ) -> Result<(), Rejected> {
     let Some((before, old)) = upgrade
         .before
@@ -229,9 +254,17 @@ fn switch_back(
     else {
         return refuse("the upgrade has not switched");
     };
+    upgrade.before_undo = upgrade.spec.can_redo.then(|| {
+        Box::new(PreUndoState {
+            epoch: state.epoch(),
+            lineage: state.lineage.clone().map(Box::new),
+            live_quorums: state.live_quorums.clone(),
+            predecessor: old,
+        })
+    });
     state.ledger.base = before.base;
     let root = LineageRoot::Undone {
-        epoch: upgrade.spec.epoch,
+        epoch: before.epoch.unwrap_or(upgrade.spec.epoch),
         lineage: before.lineage,
     };
     let database = (old.system_identifier, old.major);
@@ -239,6 +272,62 @@ fn switch_back(
     replace_database(state, database, root, &upgrade.holders);
     state.record_database_change(ChangeKind::Undo, undone, at.unix_ms);
     Ok(())
+}
+
+fn earlier_undos(state: &ClusterState) -> usize {
+    let undos = state
+        .database_switches()
+        .filter(|it| it.kind == ChangeKind::Undo);
+    undos
+        .filter(|it| Some(it.from) == state.system_identifier)
+        .count()
+}
+
+/// Reverses [`switch_back`]. The quorums of the new database become live again, so its next primary
+/// has every acknowledged commit, as after a failover.
+fn redo(
+    state: &mut ClusterState,
+    at: EntryContext,
+    upgrade: &mut Upgrade,
+) -> Result<UpgradeStage, Rejected> {
+    let Some((saved, converted)) = state.redo_target().cloned().zip(upgrade.converted) else {
+        return refuse("the cluster can no longer return to the new version");
+    };
+    let after = state.epoch();
+    upgrade.before_undo = None;
+    upgrade.before = Some(PreUpgradeState {
+        base: std::mem::replace(&mut state.ledger.base, TimelineId::FIRST),
+        lineage: state.lineage.take().map(Box::new),
+        epoch: Some(after),
+    });
+    state.upgrades.predecessors.push(saved.predecessor);
+    state.upgrades.major = Some(upgrade.spec.to);
+    state.system_identifier = Some(converted.system_identifier);
+    state.live_quorums = saved.live_quorums;
+    let root = LineageRoot::Undone {
+        epoch: saved.epoch,
+        lineage: saved.lineage,
+    };
+    begin_generation(
+        state,
+        GenerationLineage {
+            after,
+            root,
+            copy: None,
+        },
+    );
+    let old = saved.predecessor.system_identifier;
+    state.record_database_change(ChangeKind::Upgrade, old, at.unix_ms);
+    // The quorum of the first switch is live until a primary admits clients.
+    let has_served = state
+        .live_quorums
+        .iter()
+        .all(|it| it.epoch > upgrade.spec.epoch);
+    Ok(if has_served {
+        UpgradeStage::Unconfirmed
+    } else {
+        UpgradeStage::Starting
+    })
 }
 
 /// Starts a generation whose first primary needs the seal of one of `copies`, each of which has

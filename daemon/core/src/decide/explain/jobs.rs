@@ -38,7 +38,7 @@ pub enum JobState {
     Ok,
     /// It is not late, but has never succeeded, or has verified only backups that are gone.
     Pending,
-    /// It does not run in the site's current role.
+    /// It does not run in the site's current role, or in a restored copy without a repository.
     Inactive,
     /// Its last attempt failed, or it cannot run.
     Failing(JobFailure),
@@ -232,7 +232,10 @@ fn runs(view: &ClusterView, kind: RunKind, now: u64) -> Option<Job> {
     {
         job.state = JobState::Pending;
     }
-    Some(job)
+    // The schedules that came with a backup wait for the new cluster's first repository.
+    let is_new_copy =
+        state.backup_origin.iter().any(|it| !it.takes_over) && state.catalogue.is_empty();
+    Some(job.active_if(has_repository(view) || !is_new_copy))
 }
 
 /// Why the repository does not protect the current database yet, with the remedy. `None` if it

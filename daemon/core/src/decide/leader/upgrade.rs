@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::change::Command;
 use crate::change::command::UpgradeCommand;
+use crate::change::{Command, feature};
 use crate::model::cluster::check::LAST_ACTION;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::upgrade::{Upgrade, UpgradeSpec, UpgradeStage};
@@ -23,6 +23,8 @@ const SEAL_LIMIT: Duration = Duration::from_secs(30);
 const STEP_LIMIT: Duration = Duration::from_secs(900);
 /// How long the new version may take to admit clients.
 const START_LIMIT: Duration = Duration::from_secs(120);
+/// How long an undo waits for the keeper before it returns to the new version. Longer than most reboots.
+const KEEPER_LIMIT: Duration = Duration::from_secs(60);
 /// How long finished checks remain valid.
 const CHECK_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 /// A standby that has more WAL than this to replay would prolong the outage.
@@ -104,6 +106,7 @@ pub fn plan(view: &ClusterView, to: u32, copies: bool, by: String) -> Result<Upg
         source: source.clone(),
         keeper,
         relinked: standbys,
+        can_redo: feature::check(feature::REDO_AND_REBUILD, state, view.reports).is_ok(),
         by,
     })
 }
@@ -126,6 +129,7 @@ pub fn advance(view: &ClusterView) -> Verdict {
             Err("the other site was promoted".to_owned())
         }
         (UpgradeStage::Reverting, None) if is_passive => Ok(Next::Then(UpgradeCommand::SwitchBack)),
+        (UpgradeStage::Reverting, None) => Ok(reverting(view, upgrade)),
         (UpgradeStage::Checking, _) => checking(view, upgrade),
         (UpgradeStage::Stopping, Some(_)) if view.upgrade_age < STEP_LIMIT => Ok(Next::Pass),
         (UpgradeStage::Stopping, Some(_)) => Err("the primary did not stop in time".to_owned()),
@@ -294,6 +298,63 @@ fn starting(view: &ClusterView) -> Next {
     })
 }
 
+/// No client has used the old version yet, so giving up the undo loses nothing.
+fn reverting(view: &ClusterView, upgrade: &Upgrade) -> Next {
+    let is_lost = |name: &MemberName| match view.fresh(name) {
+        Some(_) => !has_old_data(view, upgrade, name) || view.state.never_promoted(name).is_some(),
+        None => silent_for(view, name) >= SILENCE_LIMIT,
+    };
+    if view.upgrade_age < KEEPER_LIMIT
+        || !upgrade.holders.keys().all(is_lost)
+        || cannot_redo(view).is_some()
+    {
+        return Next::Pass;
+    }
+    Next::Then(UpgradeCommand::Redo {
+        cause: format!(
+            "the undo failed, because {} is unreachable or has lost the old data",
+            upgrade.spec.keeper
+        ),
+        discards_commits: false,
+    })
+}
+
+/// Why the cluster cannot return to the new version now.
+pub fn cannot_redo(view: &ClusterView) -> Option<String> {
+    let state = view.state;
+    let Some(upgrade) = state.redo_target().and(state.upgrades.latest.as_ref()) else {
+        return Some("there is no undo that can be reversed".to_owned());
+    };
+    if let Some(epoch) = state.granted() {
+        return Some(format!(
+            "{} is the primary, so the old data is not lost",
+            epoch.holder
+        ));
+    }
+    let promotable = state
+        .databases()
+        .filter(|(name, _)| state.never_promoted(name).is_none());
+    let reports: Vec<_> = promotable
+        .filter_map(|(name, _)| view.fresh(name))
+        .collect();
+    let sealed = reports
+        .iter()
+        .find(|it| it.seal.is_some() && it.system_identifier == state.system_identifier);
+    if let Some(report) = sealed.filter(|_| upgrade.stage == UpgradeStage::Undone) {
+        return Some(format!(
+            "{} has a copy of the old version; use `clusterctl failover`",
+            report.member
+        ));
+    }
+    let kept = Some(upgrade.undo_id());
+    reports
+        .iter()
+        .all(|it| it.health.keeps_previous_data != kept)
+        .then(|| {
+            "no reachable member that may be promoted has the data of the new version".to_owned()
+        })
+}
+
 /// Whether the member has the old data with every commit, moved aside or still in place.
 fn has_old_data(view: &ClusterView, upgrade: &Upgrade, member: &MemberName) -> bool {
     let report = view.fresh(member).zip(upgrade.holders.get(member));
@@ -324,6 +385,21 @@ pub fn cannot_undo(view: &ClusterView) -> Option<String> {
     })
 }
 
+/// The members that have yet to start on the data that a redo has made valid again.
+fn returning_members(view: &ClusterView, upgrade: &Upgrade) -> Vec<MemberName> {
+    let reports = view
+        .state
+        .databases()
+        .filter_map(|(name, _)| view.fresh(name));
+    let returning = reports.filter(|it| {
+        let is_in_place = it.system_identifier == view.state.system_identifier;
+        it.health.keeps_previous_data == Some(upgrade.undo_id())
+            || it.busy.is_some()
+            || is_in_place && it.seal.is_none()
+    });
+    returning.map(|it| it.member.clone()).collect()
+}
+
 /// What the next grant waits for.
 pub fn awaited(view: &ClusterView) -> Option<Reason> {
     let upgrade = view.state.upgrades.latest.as_ref()?;
@@ -333,6 +409,10 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
     }
     let is_new_generation = view.state.is_new_generation();
     let (copies, is_new) = match upgrade.stage {
+        UpgradeStage::Unconfirmed if is_new_generation && view.upgrade_age < SEAL_LIMIT => {
+            let members = returning_members(view, upgrade);
+            return (!members.is_empty()).then(|| waits(members));
+        }
         UpgradeStage::Starting if is_new_generation => (&upgrade.copies, true),
         UpgradeStage::Reverting if is_new_generation => (&upgrade.holders, false),
         // The source must start again first. It would lose its logical slots and unlogged tables in

@@ -90,7 +90,8 @@ pub fn clean_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerd
     let is_needed = restore
         .is_some_and(|restore| restore.id == previous_data.restore && restore.is_open())
         || view.state.upgrades.latest.as_ref().is_some_and(|upgrade| {
-            upgrade.id == previous_data.restore && upgrade.stage.keeps_previous_data()
+            [upgrade.id.clone(), upgrade.undo_id()].contains(&previous_data.restore)
+                && upgrade.stage.keeps_previous_data()
         });
     // A member of a standby cluster counts as following before it has received anything.
     let is_verified = view.state.settings.standby_cluster.is_none()

@@ -43,7 +43,7 @@ pub(super) fn member_step(view: &MemberView) -> Option<MemberVerdict> {
     if let Some(held) = quarantine::unreleased(view) {
         if held.phase == Phase::Revoked {
             return Some(holder::release_revoked(view, held))
-                .filter(|_| upgrade.stage == UpgradeStage::Reverting);
+                .filter(|_| upgrade.stage == UpgradeStage::Reverting || upgrade.was_redone());
         }
         // The epoch may have been granted before this member learned that the upgrade had ended.
         // Only what `pg_upgrade` has left must be discarded before the promotion.
@@ -101,10 +101,21 @@ fn change_version(view: &MemberView, upgrade: &Upgrade) -> Option<MemberVerdict>
         upgrade.stage,
         UpgradeStage::Reverting | UpgradeStage::Undone
     );
-    let returns = |it: &PreRestoreData| {
-        let is_intact = durable.intact_previous_data() == Some(&upgrade.id);
-        it.major == Some(major) && (it.is_returning || is_undone && is_intact)
+    let wanted = if is_undone {
+        Some(upgrade.id.clone())
+    } else {
+        upgrade.was_redone().then(|| upgrade.undo_id())
     };
+    let returns = |it: &PreRestoreData| {
+        let is_intact = wanted.is_some() && durable.intact_previous_data() == wanted.as_ref();
+        it.major == Some(major) && (it.is_returning || is_intact)
+    };
+    // An applied state that is older than the data must not exchange the directories again.
+    let is_stale =
+        view.state.settings.standby_cluster.is_none() && durable.line > Some(view.state.epoch());
+    if is_stale && view.major != major {
+        return Some(idle(Reason::NotCurrent));
+    }
     if previous.is_some_and(returns) {
         return Some(act(
             Action::ReinstatePreviousData,

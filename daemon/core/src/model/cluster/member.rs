@@ -245,6 +245,9 @@ pub struct Health {
     /// The backup repository that this member expects to find.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryIdentity>,
+    /// Whether its configured repository belongs to another cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_foreign_repository: bool,
     /// Its backup configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Box<crate::model::settings::repository::BackupSetupReport>>,

@@ -13,6 +13,7 @@ use super::postgres::Standby;
 use crate::model::Cause;
 use crate::model::backup::catalog::CataloguedBackup;
 use crate::model::backup::drill::Drills;
+use crate::model::backup::origin::BackupOrigin;
 use crate::model::backup::restore::{GenerationLineage, Restore};
 use crate::model::backup::run::BackupRun;
 use crate::model::backup::snapshot::{Origin, Snapshot, SnapshotId};
@@ -220,6 +221,9 @@ pub struct ClusterState {
     /// The snapshot this cluster was restored from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
+    /// The backup that this cluster was restored from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_origin: Option<Box<BackupOrigin>>,
     /// The latest in-place restore of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::backup::restore::GenerationLineage;
 use crate::model::backup::succession::DatabaseChange;
-use crate::model::{ClusterState, Epoch, Incarnation, Lsn, MemberName, RequestId, TimelineId};
+use crate::model::{
+    ClusterState, Epoch, Incarnation, Lsn, MemberName, RequestId, SyncQuorum, TimelineId,
+};
 
 /// What the cluster records about upgrades.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +62,9 @@ pub struct UpgradeSpec {
     pub relinked: BTreeSet<MemberName>,
     /// The actor and the reason.
     pub by: String,
+    /// Whether an undo can be reversed, which needs feature version 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_redo: bool,
 }
 
 /// The progress of an upgrade.
@@ -122,6 +127,23 @@ pub struct PreUpgradeState {
     pub base: TimelineId,
     /// The lineage of the previous generation.
     pub lineage: Option<Box<GenerationLineage>>,
+    /// After a redo, the latest epoch of the old database. Otherwise that is [`UpgradeSpec::epoch`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<Epoch>,
+}
+
+/// The cluster state that is needed to return to the new database after an undo.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PreUndoState {
+    /// The latest epoch of the new database.
+    pub epoch: Epoch,
+    /// Its lineage.
+    pub lineage: Option<Box<GenerationLineage>>,
+    /// The quorums that have acknowledged its commits.
+    pub live_quorums: Vec<SyncQuorum>,
+    /// The old database, with the time of the first switch.
+    pub predecessor: Predecessor,
 }
 
 /// One upgrade. Each stage adds its result.
@@ -150,6 +172,9 @@ pub struct Upgrade {
     pub declined: BTreeMap<MemberName, String>,
     /// Set at the switch.
     pub before: Option<PreUpgradeState>,
+    /// Set when an undo switches back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_undo: Option<Box<PreUndoState>>,
     /// Whether the planner statistics of the new database have been collected.
     pub is_analyzed: bool,
     /// Why the upgrade failed, or was cancelled or undone.
@@ -207,6 +232,25 @@ impl UpgradeStage {
 }
 
 impl Upgrade {
+    /// The id under which members keep the new database during an undo.
+    pub fn undo_id(&self) -> RequestId {
+        RequestId(format!("{}/undo", self.id))
+    }
+
+    /// The id under which a member keeps data of this major version. `None` if neither an undo nor a
+    /// redo could use it.
+    pub fn id_for_data_of(&self, major: u32) -> Option<RequestId> {
+        if major == self.spec.from {
+            return Some(self.id.clone());
+        }
+        (major == self.spec.to && self.before_undo.is_some()).then(|| self.undo_id())
+    }
+
+    /// Whether the cluster has returned to the new database after an undo.
+    pub fn was_redone(&self) -> bool {
+        self.before.as_ref().is_some_and(|it| it.epoch.is_some())
+    }
+
     /// An upgrade whose checks begin at this time and log index.
     pub fn new(id: RequestId, spec: UpgradeSpec, at_unix_ms: u64, stage_index: u64) -> Upgrade {
         Upgrade {
@@ -221,6 +265,7 @@ impl Upgrade {
             copies: BTreeMap::new(),
             declined: BTreeMap::new(),
             before: None,
+            before_undo: None,
             is_analyzed: false,
             cause: None,
         }
@@ -248,7 +293,19 @@ impl ClusterState {
     /// Whether the next grant is the first after an upgrade or its undo. The members of the live
     /// quorum then have every commit, also in `async` mode.
     pub fn is_switching_version(&self) -> bool {
-        self.is_new_generation() && self.open_upgrade().is_some()
+        // A redo brings back the quorums of a database that has served, and so the usual rules.
+        let is_redo = self.upgrade_stage() == Some(UpgradeStage::Unconfirmed);
+        self.is_new_generation() && self.open_upgrade().is_some() && !is_redo
+    }
+
+    /// What a redo would return to. `None` if there was no undo, or if a restore or another site has
+    /// replaced the database since.
+    pub fn redo_target(&self) -> Option<&PreUndoState> {
+        let saved = self.upgrades.latest.as_ref()?.before_undo.as_deref()?;
+        let lineage = self.lineage.as_ref()?;
+        let is_restoring = self.restore.as_ref().is_some_and(|it| it.is_open());
+        let is_active = self.settings.standby_cluster.is_none();
+        (lineage.after == saved.epoch && is_active && !is_restoring).then_some(saved)
     }
 
     /// The database members whose check has not passed yet.

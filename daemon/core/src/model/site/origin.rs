@@ -4,6 +4,7 @@
 
 use crate::model::cluster::history::EventKind;
 use crate::model::cluster::history::stored_text;
+use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::{Cause, ClusterState, Epoch, Incarnation, MemberName};
 
 /// From this feature version on, paired sites keep each other current, and every promotion of a site
@@ -43,10 +44,25 @@ impl ClusterState {
     }
 
     /// The first epoch after the data was last taken over from another cluster, by a promotion or
-    /// from a snapshot.
+    /// a restore.
     pub fn inherited_before(&self) -> Option<Epoch> {
-        let restored = self.origin.as_ref().map(|_| Epoch::NONE.next());
+        let restored = self.is_restored().then_some(Epoch::NONE.next());
         self.promoted_in().or(restored)
+    }
+
+    /// Whether the cluster was created from a snapshot or a backup.
+    pub fn is_restored(&self) -> bool {
+        self.origin.is_some() || self.backup_origin.is_some()
+    }
+
+    /// Whether the primary of `epoch` must disable its subscriptions, because its data lacks changes
+    /// that were confirmed to their publishers. They would continue after a gap, and those of a copy
+    /// would take changes away from the original.
+    pub fn has_outdated_subscriptions(&self, epoch: Epoch) -> bool {
+        let undone = self.upgrade_in(UpgradeStage::Reverting);
+        undone.is_some_and(|it| it.spec.epoch.next() != epoch)
+            || self.awaited_copy().is_some()
+            || self.is_restored() && self.role_setup(epoch) == RoleSetup::AllRoles
     }
 
     /// What the primary of `epoch` must do about the roles. An earlier epoch may have been lost

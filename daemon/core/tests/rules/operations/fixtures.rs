@@ -232,6 +232,7 @@ pub fn command(start: Start, number: u8) -> Option<Command> {
             by,
         })),
         Start::Upgrade => UpgradeCommand::Begin(UpgradeSpec {
+            can_redo: true,
             from: 17,
             to: 18,
             epoch: Epoch(1),

@@ -33,7 +33,7 @@ use crate::status::model::LocalStatus;
 
 use super::catalog::CatalogUpdates;
 use crate::backup::identity::RepositoryVerifier;
-use crate::backup::{require_own_repository, source};
+use crate::backup::source;
 use worker::Worker;
 
 /// In the state directory: the block indexes, and the record of an unfinished backup.
@@ -117,7 +117,6 @@ impl Backups {
             .ok_or(BackupError::NotBootstrapped)?;
         // Check before anything is copied.
         Formats::of(self.postgres.major().0)?;
-        require_own_repository(&state, self.verifier.location())?;
         self.postgres.volumes().require_all().await?;
         let findings =
             source::findings(&self.postgres, &self.status, CopyJob::Run(RunKind::Backup)).await?;

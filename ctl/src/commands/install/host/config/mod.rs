@@ -301,12 +301,8 @@ impl Effective {
 pub fn daemon(path: &Path) -> Result<Command, CliError> {
     let mut command = process::command(systemd::binary_dir()?.join("clusterd"));
     command.arg("--config").arg(path);
-    let variables = files::read(&Path::new(CONFIG_DIR).join("clusterd.env"))?.unwrap_or_default();
-    for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
-        if name.trim().starts_with("CLUSTERD_") {
-            command.env(name.trim(), value.trim().trim_matches(['"', '\'']));
-        }
-    }
+    let variables = systemd::daemon_environment()?.into_iter();
+    command.envs(variables.filter(|(name, _)| name.starts_with("CLUSTERD_")));
     Ok(command)
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use cluster_backup::progress::Meter;
+use cluster_backup::storage::owner;
 use cluster_backup::storage::succession::Succession;
 use cluster_backup::{Options, Repository, mirror};
 use cluster_host::atomic_file;
@@ -60,6 +61,13 @@ pub async fn run(flags: &Flags) -> Result<()> {
     let database = crate::database_of(&from, flags.database).await?;
     flags.owner.prepare(&flags.to)?;
     let succession = Succession::of(&from, database).await?;
+    for database in succession
+        .replaced_by(database)
+        .into_iter()
+        .chain([database])
+    {
+        owner::copy(&from, &to, database).await?;
+    }
     // First, so that a restore from the mirror never takes a replaced database for the current one.
     succession.copy_to(&to).await?;
     let mut copied = Box::pin(copy(flags, &from, &to, database)).await?;

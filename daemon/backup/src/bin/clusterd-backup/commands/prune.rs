@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use cluster_backup::Repository;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::retention::prune;
 use cluster_backup::retention::reply::{Deletion, PrunePlan, PruneReply};
 use cluster_backup::retention::{self, Inventory, Plan, Policy, Refused};
 use cluster_backup::storage::holds::Pin;
-use cluster_backup::storage::identity;
 use cluster_backup::storage::pgbackrest::Stanza;
 use cluster_backup::storage::succession::Succession;
 use cluster_backup::storage::usability::survey;
+use cluster_backup::storage::{identity, owner};
+use cluster_backup::{Error, Repository};
 use cluster_host::clock::now_signed_ms;
 use cluster_host::{system, user};
 
@@ -59,6 +59,13 @@ pub struct Flags {
 pub async fn prune(flags: &Flags) -> Result<()> {
     let repository = flags.repository.open(&flags.unlock).await?;
     let repository = repository.in_generation(flags.generation.clone());
+    if let (Some(own), Some(database)) = (&flags.generation, flags.database)
+        && owner::of(&repository, database)
+            .await?
+            .is_some_and(|it| it.0 != own.cluster)
+    {
+        bail!(Error::ForeignRepository(repository.location().to_owned()));
+    }
     let mut deleted = Vec::new();
     let report = |deletion: Deletion| {
         if !flags.json {

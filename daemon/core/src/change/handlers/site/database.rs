@@ -42,6 +42,7 @@ pub(super) fn adopt(state: &mut ClusterState, at: EntryContext) -> Result<Applie
         source: RemotePrimary::name(),
         keeper: RemotePrimary::name(),
         relinked: BTreeSet::new(),
+        can_redo: false,
         by: format!("the active site {name}"),
     };
     let id = RequestId(format!("site-{}", at.index));

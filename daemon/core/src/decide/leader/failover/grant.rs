@@ -117,7 +117,14 @@ fn last_write(view: &ClusterView, chosen: &SealReport) -> Option<u64> {
 fn next_timeline(view: &ClusterView) -> TimelineId {
     let (state, system) = (view.state, view.state.system_identifier);
     let highest = state.ledger.highest();
-    let highest = highest.max(state.site.reserved_timeline.unwrap_or(highest));
+    let archived = state.backup_origin.as_ref().map(|it| it.highest_timeline);
+    let highest = highest.max(
+        state
+            .site
+            .reserved_timeline
+            .max(archived)
+            .unwrap_or(highest),
+    );
     let used = view
         .reports
         .values()

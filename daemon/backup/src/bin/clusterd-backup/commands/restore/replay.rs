@@ -101,7 +101,8 @@ async fn replay(recovery: &mut Recovery, bin_dir: &Path, plan: &Plan) -> Result<
     if recovery.log.is_paused && recovery.holds_locks().await == Some(true) {
         recovery.release_locks(bin_dir).await?;
         println!(
-            "Transactions held exclusive locks at the target, so all open and prepared ones were rolled back."
+            "Transactions held exclusive locks at the target, so all open and prepared ones were rolled back. \
+             To make the copy writable, run SELECT pg_promote()."
         );
     }
     Ok(())

@@ -52,6 +52,10 @@ impl Finding {
         found
     }
 
+    pub fn is_of_table(&self) -> bool {
+        self.heading.starts_with(HEADINGS[0])
+    }
+
     /// `name` is `DATABASE.SCHEMA.INDEX`.
     pub fn is_of_index(&self, name: &str) -> bool {
         self.heading == format!("btree index \"{name}\":")

@@ -112,7 +112,11 @@ impl<'a> Inspection<'a> {
         let mut found = self.amcheck(&binary, &["--heapallindexed"]).await?;
         if !found.is_empty() {
             // Their functions may depend on the application's `search_path`, time zone or libraries.
-            let custom = self.custom_indexes().await?;
+            let custom = match self.custom_indexes().await {
+                // The catalog may be what is corrupt.
+                Err(_) if found.iter().any(Finding::is_of_table) => Vec::new(),
+                listed => listed?,
+            };
             let is_unsure = |it: &mut Finding| custom.iter().any(|name| it.is_of_index(name));
             let unsure: Vec<_> = found.extract_if(.., is_unsure).collect();
             if found.is_empty() {

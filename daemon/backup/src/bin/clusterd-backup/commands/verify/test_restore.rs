@@ -4,21 +4,17 @@
 //! Unpacking runs `clusterd-backup restore` as a child process, so an aborted verification can kill
 //! it and leave nothing that still writes.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cluster_backup::format::limits::RecordedSettings;
 use cluster_backup::format::tablespaces::TABLESPACES;
 use cluster_backup::restore::target::Route;
 use cluster_backup::restore::{self, Target};
 use cluster_backup::unpack::tablespaces;
 use cluster_backup::verify::report::{Findings, Level, Report};
-use cluster_backup::wal::database_copies::DatabaseCopies;
-use cluster_backup::wal::wal_reader::Segments;
+use cluster_backup::wal::database_copies;
 use cluster_host::clock::millis;
 use cluster_host::executable;
-use cluster_host::wal::segments_in;
 use tokio::process::Command;
 use tokio::time::Instant;
 
@@ -184,18 +180,10 @@ impl TestRestore<'_> {
     /// Releases up to 0.3.0 did not check this when they took a backup.
     fn check_database_copies(&self, findings: &mut Findings) -> Result<()> {
         let (backup, directory) = (self.of.backup, self.copy.join("pg_wal"));
-        let size = RecordedSettings::read(&self.copy)?.segment_bytes.into();
-        let mut copies = DatabaseCopies::new(backup.start);
-        let names = segments_in(&directory)?;
-        for timeline in BTreeSet::from_iter(names.iter().map(|name| name.timeline)) {
-            let segments = Segments {
-                directory: directory.clone(),
-                timeline,
-                size,
-            };
-            copies.read(&segments, backup.end)?;
-        }
-        if let Err(error) = copies.require_unchanged() {
+        if let Err(error) = database_copies::check_directory(&directory, backup.start..backup.end) {
+            if !matches!(error, cluster_backup::Error::DatabaseCopied(_)) {
+                return Err(error.into());
+            }
             findings.problems.push(error.to_string());
             findings.mark(
                 &backup.id,

@@ -1,0 +1,185 @@
+//! `clusterd-backup source`: the backup and the configuration from which a new cluster is restored.
+
+use std::io::Write as _;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use clap::{Args, ValueEnum};
+use cluster_backup::Repository;
+use cluster_backup::restore::target::Route;
+use cluster_backup::restore::{self, RestoreRequest, Target};
+use cluster_backup::storage::{configuration, owner};
+use cluster_backup::unpack::tablespaces::TablespaceLayout;
+use cluster_core::model::backup::origin::{BackupOrigin, RestoreSource, SavedConfiguration};
+use cluster_core::model::settings::parameters;
+use cluster_core::model::settings::secrets::MASK;
+use cluster_host::error_chain;
+
+use crate::{IdentityArgs, RepositoryArgs, TargetFlags};
+
+/// How a new cluster relates to the one that wrote the repository.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum NewCluster {
+    /// It runs beside that one.
+    Copy,
+    /// It takes over that one's repository.
+    Replacement,
+}
+
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    #[command(flatten)]
+    unlock: IdentityArgs,
+    /// Restore the database with this system identifier. Required if the repository has several.
+    #[arg(long)]
+    database: Option<u64>,
+    #[command(flatten)]
+    target: TargetFlags,
+    /// If WAL is missing before the target, stop there.
+    #[arg(long)]
+    stop_at_gap: bool,
+    /// Describe a new cluster of this kind.
+    #[arg(long)]
+    new_cluster: NewCluster,
+}
+
+/// Checks that the archive reaches the target, and prints the description as JSON.
+pub async fn run(flags: &Flags) -> Result<()> {
+    let repository = flags.repository.open(&flags.unlock).await?;
+    let target = crate::target(&flags.target)?;
+    let found = read(
+        &repository,
+        (flags.database, None),
+        &target,
+        None,
+        flags.new_cluster,
+    );
+    let (source, route) = Box::pin(found).await?;
+    route.limit(&repository, flags.stop_at_gap).await?;
+    Ok(writeln!(
+        std::io::stdout(),
+        "{}",
+        serde_json::to_string(&source)?
+    )?)
+}
+
+/// `reached_unix_ms` is the last restored commit, which dates a target that is not a time.
+pub(super) async fn read(
+    repository: &Repository,
+    (database, backup): (Option<u64>, Option<&str>),
+    target: &Target,
+    reached_unix_ms: Option<i64>,
+    kind: NewCluster,
+) -> Result<(RestoreSource, Route)> {
+    let database = crate::database_of(repository, database).await?;
+    let request = RestoreRequest {
+        target: target.clone(),
+        database: Some(database),
+        backup,
+        into: Path::new("/"),
+        timeline: None,
+        bin_dir: None,
+        tablespace_layout: TablespaceLayout::Standalone,
+    };
+    let route = restore::route(repository, request).await?;
+    let (backup, takes_over) = (&route.backup, kind == NewCluster::Replacement);
+    ensure!(
+        backup.database == database || !takes_over,
+        "the target precedes a major upgrade, so the new cluster cannot take over this repository; \
+         restore a copy, and give it another one"
+    );
+    let readers = repository.readers_of(backup).await?;
+    let at = match target {
+        Target::Latest => i64::MAX,
+        _ => target
+            .unix_ms()
+            .or(reached_unix_ms)
+            .unwrap_or(backup.ended_unix_ms),
+    };
+    let (saved, problems) = configuration::load(repository, backup.database, at).await?;
+    let mut notes: Vec<String> = problems.iter().take(1).map(|it| error_chain(it)).collect();
+    if saved.is_none() {
+        notes.push("the repository has no readable configuration; set the parameters, access rules and schedules again".to_owned());
+    }
+    let mut configuration = saved.unwrap_or_default();
+    // Earlier values could encrypt for a retired key, or prune backups that are to be kept.
+    match configuration::load(repository, database, i64::MAX).await?.0 {
+        Some(latest) => configuration.settings.recovery = latest.settings.recovery,
+        None => configuration.settings.recovery.backup_recipients = readers,
+    }
+    notes.extend(configuration.settings.detach(takes_over));
+    notes.extend(adapt_to_host(&mut configuration));
+    let timelines = owner::timelines(repository, backup.database).await?;
+    let source = RestoreSource {
+        origin: BackupOrigin {
+            repository: repository.location().to_owned(),
+            backup: backup.id.clone(),
+            highest_timeline: timelines.into_iter().fold(route.timeline, Ord::max),
+            owner: owner::of(repository, backup.database).await?,
+            takes_over,
+        },
+        major: backup.major,
+        time: match target {
+            Target::Time(time) => Some(time.to_string()),
+            _ => None,
+        },
+        configuration,
+        notes,
+    };
+    Ok((source, route))
+}
+
+/// Turns the old primary's own parameters into settings, and removes what could not work here.
+/// Returns a note for each omission.
+fn adapt_to_host(saved: &mut SavedConfiguration) -> Vec<String> {
+    let (settings, mut notes) = (&mut saved.settings, Vec::new());
+    for (name, value) in std::mem::take(&mut saved.parameters) {
+        let name = name.to_ascii_lowercase();
+        if name.ends_with("_preload_libraries") {
+            saved.parameters.insert(name, value);
+        } else if name != "recovery_min_apply_delay" {
+            settings.parameters.insert(name, value);
+        }
+    }
+    let is_missing = |value: &str| value.starts_with('/') && !Path::new(value).exists();
+    for all in [
+        &mut settings.parameters,
+        &mut settings.primary_parameters,
+        &mut settings.standby_parameters,
+    ] {
+        let lacks_tls_file = all
+            .iter()
+            .any(|(name, value)| name.starts_with("ssl_") && is_missing(value));
+        all.retain(|name, value| {
+            let is_path = ["file", "_dir", "_directory"]
+                .iter()
+                .any(|end| name.ends_with(end));
+            let problem = if is_path && is_missing(value) || lacks_tls_file && name == "ssl" {
+                Some("needs a file that this host lacks".to_owned())
+            } else if value == MASK {
+                Some("may be a secret".to_owned())
+            } else {
+                parameters::remote_problem(name, value)
+            };
+            notes.extend(
+                problem
+                    .iter()
+                    .map(|why| format!("parameter {name} is not restored: it {why}")),
+            );
+            problem.is_none()
+        });
+    }
+    let mut keep = |line: &String| {
+        if line == MASK {
+            notes.push("an access rule with a password is not restored".to_owned());
+        }
+        line != MASK
+    };
+    saved.hba.retain(&mut keep);
+    for lines in settings.access.values_mut() {
+        lines.retain(|_, line| keep(line));
+    }
+    notes
+}

@@ -1,0 +1,324 @@
+//! Collects the results of the background tasks for the member's report.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster_core::model::backup::run::FailedBackup;
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
+use cluster_core::model::cluster::endpoint::EndpointReport;
+use cluster_core::model::cluster::host::HostFacts;
+use cluster_core::model::cluster::member::{ArchiveReport, Health, RepositoryIdentity};
+use cluster_core::model::cluster::parameters::{ParameterRefusal, PendingRestartReport};
+use cluster_core::model::cluster::volumes::MissingVolume;
+use cluster_core::model::operations::integrity::IntegrityReport;
+use cluster_core::model::operations::open::ManualJob;
+use cluster_core::model::progress::Progress;
+use cluster_core::model::replication::slots::SlotReport;
+use cluster_core::model::settings::effect::SettingsEffect;
+use cluster_core::model::settings::repository::BackupSetupReport;
+use cluster_core::model::site::{RemoteProbe, SurvivingWal};
+use cluster_core::model::{ArchiveAudit, Epoch, Lsn};
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::commit_watch::CommitFindings;
+use super::evidence::Evidence;
+use super::probes::Probes;
+use crate::status::job_store::JobStore;
+
+/// The latest results of the background tasks.
+#[derive(Default)]
+pub struct Findings {
+    inner: Mutex<Inner>,
+    pub(super) archive: Option<watch::Receiver<Option<ArchiveReport>>>,
+    pub(super) audit: Option<watch::Receiver<Option<ArchiveAudit>>>,
+    pub(super) restoring: Option<watch::Receiver<Option<String>>>,
+    pub(super) reads_repository: bool,
+    pub(super) has_restore_command: bool,
+    pub(super) backs_up_primary_only: bool,
+    pub(super) written: Notify,
+    pub(super) remote_changed: Notify,
+    /// The outcomes of jobs.
+    pub job_store: JobStore,
+}
+
+#[derive(Default)]
+pub(super) struct Inner {
+    pub(super) jobs: Option<watch::Receiver<Vec<ManualJob>>>,
+    pub(super) failed_backup: Option<watch::Receiver<Option<FailedBackup>>>,
+    pub(super) probes: Probes,
+    pub(super) backup_progress: Option<watch::Receiver<Option<Progress>>>,
+    pub(super) checkpointed: Epoch,
+    pub(super) free_bytes: Option<u64>,
+    pub(super) commits: CommitFindings,
+    pub(super) strangers_ended: u64,
+    pub(super) pending: Option<PendingRestartReport>,
+    pub(super) refusal: Option<ParameterRefusal>,
+    /// The settings revision that the server has loaded, and for which role.
+    pub(super) loaded_settings: Option<(u64, cluster_core::model::settings::Role)>,
+    pub(super) settings_effect: SettingsEffect,
+    pub(super) slots: Vec<SlotReport>,
+    pub(super) collations: Option<Collations>,
+    pub(super) host: Option<Box<HostFacts>>,
+    pub(super) of_primary: Option<PrimaryCollations>,
+    pub(super) checks: Evidence,
+    pub(super) backup: Option<Box<BackupSetupReport>>,
+    pub(super) repository: Option<RepositoryIdentity>,
+    pub(super) has_foreign_repository: bool,
+    pub(super) integrity: Option<Box<IntegrityReport>>,
+    pub(super) missing_volume: Option<Box<MissingVolume>>,
+    pub(super) remote: Option<Box<RemoteProbe>>,
+    pub(super) last_commit: Option<Box<SurvivingWal>>,
+    pub(super) endpoint: Option<Box<EndpointReport>>,
+}
+
+impl Findings {
+    /// Creates the findings, including the state of the WAL archive if there is one.
+    pub fn with_archive(
+        archive: Option<watch::Receiver<Option<ArchiveReport>>>,
+        audit: watch::Receiver<Option<ArchiveAudit>>,
+        restoring: watch::Receiver<Option<String>>,
+        (reads_repository, backs_up_primary_only): (bool, bool),
+        has_restore_command: bool,
+    ) -> Findings {
+        Findings {
+            archive,
+            audit: Some(audit),
+            restoring: Some(restoring),
+            reads_repository,
+            has_restore_command,
+            backs_up_primary_only,
+            ..Findings::default()
+        }
+    }
+
+    /// The member's current health.
+    pub fn health(&self) -> Health {
+        let mut inner = self.lock();
+        let (checks, unknown_checks) = inner.checks.at(Instant::now());
+        Health {
+            data_volume: inner.probes.data.probe(),
+            wal_volume: inner.probes.wal().probe(),
+            commit: inner.probes.commit.probe(),
+            free_bytes: inner.free_bytes,
+            commits_watched: inner.commits.is_known,
+            commit_overrides: inner.commits.overrides.clone(),
+            cancelled_waits: inner.commits.cancelled,
+            cancelled_waits_unknown: inner.commits.is_count_unknown,
+            strangers_ended: inner.strangers_ended,
+            pending_restart: inner.pending.clone(),
+            refusal: inner.refusal.clone(),
+            settings_effect: Some(Box::new(inner.settings_effect.clone())),
+            slots: inner.slots.clone(),
+            archive: self
+                .archive
+                .as_ref()
+                .and_then(|receiver| receiver.borrow().clone()),
+            audit: self
+                .audit
+                .as_ref()
+                .and_then(|receiver| receiver.borrow().clone()),
+            has_repository: self.archive.is_some(),
+            has_foreign_repository: inner.has_foreign_repository,
+            reads_repository: self.reads_repository,
+            backs_up_primary_only: self.backs_up_primary_only,
+            has_restore_command: self.has_restore_command,
+            knows_catalogue: true,
+            collations: inner.collations.clone(),
+            host: inner.host.clone(),
+            restoring: self
+                .restoring
+                .as_ref()
+                .and_then(|receiver| receiver.borrow().clone()),
+            repository: inner.repository.clone(),
+            backup: inner.backup.clone(),
+            integrity: inner.integrity.clone(),
+            job_records: self.job_store.report(),
+            missing_volume: inner.missing_volume.clone(),
+            remote: inner.remote.clone(),
+            last_commit: inner.last_commit.clone(),
+            endpoint: inner.endpoint.clone(),
+            backing_up: inner
+                .backup_progress
+                .as_ref()
+                .and_then(|it| it.borrow().as_ref().map(Progress::to_string)),
+            checks,
+            unknown_checks,
+            jobs: inner
+                .jobs
+                .as_ref()
+                .map_or_else(Vec::new, |jobs| jobs.borrow().clone()),
+            failed_backup: inner.failed_backup.as_ref().and_then(|it| *it.borrow()),
+            ..Health::default()
+        }
+    }
+
+    /// Includes the progress of a running backup in this member's reports.
+    pub fn watch_backup_progress(&self, progress: watch::Receiver<Option<Progress>>) {
+        self.lock().backup_progress = Some(progress);
+    }
+
+    /// Records the primary's flush position, whose advance shows that its storage works.
+    pub(in crate::reconcile) fn note_flushed(&self, flushed: Lsn) {
+        self.lock().probes.note_flushed(flushed);
+    }
+
+    /// Includes these manual jobs in this member's reports.
+    pub fn watch_jobs(&self, jobs: watch::Receiver<Vec<ManualJob>>) {
+        self.lock().jobs = Some(jobs);
+    }
+
+    /// Includes the failure of the latest backup in this member's reports.
+    pub fn watch_backup_failure(&self, failure: watch::Receiver<Option<FailedBackup>>) {
+        self.lock().failed_backup = Some(failure);
+    }
+
+    /// Records this member's backup configuration.
+    pub fn set_backup(&self, report: Option<BackupSetupReport>) {
+        self.lock().backup = report.map(Box::new);
+    }
+
+    /// Records which repository this member expects.
+    pub fn set_repository(&self, repository: Option<RepositoryIdentity>) {
+        self.lock().repository = repository;
+    }
+
+    /// Reports whether that repository belongs to another cluster.
+    pub fn set_foreign_repository(&self, is_foreign: bool) {
+        self.lock().has_foreign_repository = is_foreign;
+    }
+
+    /// Declares that `set_check` is called for this check every `interval`. It is reported as unknown
+    /// before the first call, and when the calls stop.
+    pub fn require_check(&self, name: &'static str, interval: Duration) {
+        self.lock().checks.require(name, interval);
+    }
+
+    /// Removes a required check that no longer applies.
+    pub fn withdraw_check(&self, name: &str) {
+        self.lock().checks.withdraw(name);
+    }
+
+    /// Records the state of the endpoint on this host.
+    pub fn set_endpoint(&self, report: Option<EndpointReport>) {
+        self.lock().endpoint = report.map(Box::new);
+    }
+
+    /// Makes a required check unknown, because it cannot run now.
+    pub fn forget_check(&self, name: &str) {
+        self.lock().checks.record(name, None, None);
+    }
+
+    /// Records the result of a check for this member's report. `None`: it does not apply now.
+    pub fn set_check(&self, name: &str, result: Option<CheckResult>) {
+        let problem = result.as_ref().and_then(CheckResult::problem).cloned();
+        let before = self
+            .lock()
+            .checks
+            .record(name, result, Some(Instant::now()));
+        match (before.as_ref().and_then(CheckResult::problem), problem) {
+            (None, Some(problem)) => {
+                tracing::warn!(check = name, error = problem.message, "check failed");
+            }
+            (Some(_), None) => tracing::info!(check = name, "check no longer fails"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+    }
+
+    pub(in crate::reconcile) fn set_integrity(&self, report: IntegrityReport) {
+        self.lock().integrity = Some(Box::new(report));
+    }
+
+    pub(in crate::reconcile) fn set_missing_volume(&self, missing: Option<MissingVolume>) {
+        self.lock().missing_volume = missing.map(Box::new);
+    }
+
+    pub(super) fn set_remote(&self, probe: Option<RemoteProbe>) {
+        // A primary's position changes all the time, and nothing waits for it.
+        let awaited = |probe: Option<&RemoteProbe>| {
+            let server = probe?.server?;
+            Some((
+                server.is_in_history,
+                (!server.is_primary).then_some(server.end),
+            ))
+        };
+        let mut inner = self.lock();
+        if awaited(inner.remote.as_deref()) != awaited(probe.as_ref()) {
+            self.remote_changed.notify_one();
+        }
+        inner.remote = probe.map(Box::new);
+    }
+
+    /// Resolves when the probe of another cluster has a result that should be reported at once.
+    pub(in crate::reconcile) fn remote_changed(&self) -> Notified<'_> {
+        self.remote_changed.notified()
+    }
+
+    pub(in crate::reconcile) fn set_pending(&self, found: Option<PendingRestartReport>) {
+        self.lock().pending = found;
+    }
+
+    pub(crate) fn set_refusal(&self, found: Option<ParameterRefusal>) {
+        self.lock().refusal = found;
+    }
+
+    /// Changes the description of this host.
+    pub fn edit_host(&self, edit: impl FnOnce(&mut HostFacts)) {
+        edit(self.lock().host.get_or_insert_default());
+    }
+
+    pub(in crate::reconcile) fn set_collations(&self, found: Option<Collations>) {
+        self.lock().collations = found;
+    }
+
+    pub(in crate::reconcile) fn set_collations_of_primary(
+        &self,
+        collations: Option<PrimaryCollations>,
+    ) {
+        self.lock().of_primary = collations;
+    }
+
+    /// The collations of the last primary that reported them.
+    pub(in crate::reconcile) fn collations_of_primary(&self) -> Option<PrimaryCollations> {
+        self.lock().of_primary.clone()
+    }
+
+    pub(in crate::reconcile) fn set_slots(&self, found: Vec<SlotReport>) {
+        self.lock().slots = found;
+    }
+
+    /// Discards the pending restarts after parameters were written, so that they are queried again.
+    pub(in crate::reconcile) fn invalidate_pending(&self) {
+        self.lock().pending = None;
+        self.written.notify_one();
+    }
+
+    /// Resolves at the next call of `invalidate_pending`.
+    pub(in crate::reconcile) fn pending_invalidated(&self) -> Notified<'_> {
+        self.written.notified()
+    }
+
+    /// The commits known to bypass synchronous replication.
+    pub(in crate::reconcile) fn commits(&self) -> CommitFindings {
+        self.lock().commits.clone()
+    }
+
+    pub(in crate::reconcile) fn set_commits(&self, found: CommitFindings) {
+        self.lock().commits = found;
+    }
+
+    pub(in crate::reconcile) fn count_foreign_walsenders(&self, count: usize) {
+        self.lock().strangers_ended += count as u64;
+    }
+
+    /// The latest epoch in which this member completed a checkpoint.
+    pub fn checkpointed(&self) -> Epoch {
+        self.lock().checkpointed
+    }
+
+    pub(super) fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

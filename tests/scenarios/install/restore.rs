@@ -1,0 +1,139 @@
+//! `init --restore`: a copy beside a running cluster, and the replacement of a lost one.
+
+use anyhow::{Result, ensure};
+use cluster_tests::Runbook;
+use cluster_tests::debian::admin::{self, archive_wal, ctl, join, psql};
+use cluster_tests::debian::{Machine, Machines};
+
+const REPOSITORY: &str = "/srv/shared/repository";
+const KEY: &str = "/srv/shared/backup.key";
+const ROWS: &str = "SELECT string_agg(v, ',' ORDER BY v) FROM orders";
+const BEHAVIOR: &str = "SELECT current_setting('timezone'), current_setting('shared_preload_libraries'), \
+    current_setting('lock_timeout'), count(*) FROM pg_hba_file_rules WHERE address LIKE '192.0.2.%'";
+
+fn sql(host: &Machine, script: &str) -> Result<String> {
+    psql(host, "dbname=postgres", script)
+}
+
+fn require_refusal(host: &Machine, arguments: &str, text: &str) -> Result<()> {
+    let output = host.sh(&format!("! clusterctl --yes {arguments} 2>&1"))?;
+    ensure!(output.contains(text), "{output}");
+    Ok(())
+}
+
+/// Returns the public key of its backups.
+fn create_production(host: &Machine) -> Result<String> {
+    let recipient = host.sh(&format!(
+        "install -d -o postgres {REPOSITORY}; clusterd-backup key generate {KEY} | grep ^age1; chown postgres {KEY}
+         mkdir -p /etc/clusterd/clusterd.toml.d; cat >/etc/clusterd/clusterd.toml.d/own.toml <<END
+backup.identity = '{KEY}'
+postgres.parameters = {{ shared_preload_libraries = 'pg_stat_statements', lock_timeout = '7min' }}
+END"
+    ))?;
+    let recipient = recipient.trim().to_owned();
+    ctl(host, "init --cluster shop --allow 192.0.2.1")?;
+    ctl(
+        host,
+        &format!("backup enable {REPOSITORY} --recipient {recipient}"),
+    )?;
+    ctl(
+        host,
+        "settings set parameters.timezone=Asia/Tokyo 'hba.10=host all all 192.0.2.2/32 scram-sha-256' 'backup_schedule=daily 03:17'",
+    )?;
+    sql(
+        host,
+        "CREATE TABLE orders AS SELECT 'a' AS v; \
+        CREATE SUBSCRIPTION s CONNECTION 'host=/publisher' PUBLICATION p WITH (connect = false, synchronous_commit = on); \
+        ALTER SUBSCRIPTION s ENABLE",
+    )?;
+    Ok(recipient)
+}
+
+fn require_restored_configuration(host: &Machine, recipient: &str) -> Result<()> {
+    assert_eq!(sql(host, BEHAVIOR)?, "Asia/Tokyo|pg_stat_statements|7min|2");
+    assert_eq!(sql(host, "SELECT subenabled FROM pg_subscription")?, "f");
+    let settings = ctl(host, "settings show")?;
+    ensure!(
+        settings.contains("03:17") && settings.contains(recipient),
+        "{settings}"
+    );
+    let log = ctl(host, "logs --lines 1000")?;
+    ensure!(!log.contains("/publisher"), "{log}");
+    host.sh("! grep -r restore /etc/clusterd && ! ls -R /etc/clusterd | grep init")?;
+    ctl(host, "wait --healthy --timeout 2min").map(drop)
+}
+
+#[test]
+fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> Result<()> {
+    let machines = Machines::from_template(&admin::install_package())?;
+    let (production, staging) = (machines.add("production")?, machines.add("staging")?);
+    let recipient = create_production(&production)?;
+    let time = sql(&production, "SELECT now(); INSERT INTO orders VALUES ('b')")?;
+    archive_wal(&production)?;
+
+    let copy = format!("init --restore {REPOSITORY} --identity {KEY}");
+    require_refusal(
+        &staging,
+        &format!("init --restore {REPOSITORY}"),
+        "--identity",
+    )?;
+    require_refusal(
+        &staging,
+        &format!("{copy} --to '2001-01-01 00:00 UTC'"),
+        "nothing was changed",
+    )?;
+    ctl(&staging, &format!("{copy} --dry-run"))?;
+    staging.sh("test -z \"$(find /etc/clusterd -name '*.toml')\"")?;
+    ctl(&staging, &format!("{copy} --to '{time}'"))?;
+    assert_eq!(sql(&staging, ROWS)?, "a");
+    require_restored_configuration(&staging, &recipient)?;
+    staging.sh(&format!(
+        "ln -s {REPOSITORY} /srv/alias; install -d -o postgres /srv/own"
+    ))?;
+    for flags in ["/srv/alias", "/srv/own --copy /srv/alias"] {
+        require_refusal(
+            &staging,
+            &format!("backup enable {flags}"),
+            "belongs to another cluster",
+        )?;
+    }
+    staging.power_off()?;
+    production.power_off()?;
+
+    let (first, second) = (machines.add("first")?, machines.add("second")?);
+    let book = Runbook::read("runbooks/lost-site.md")?;
+    book.require_text("clusterctl init --restore /srv/matriarch --take-over")?;
+    let replace = format!("{copy} --take-over");
+    require_refusal(
+        &first,
+        &format!("{replace} --timeout 1s"),
+        "repeat this command",
+    )?;
+    require_refusal(&first, "init", "unfinished restore")?;
+    let printed = ctl(&first, &replace)?;
+    ensure!(printed.contains("cluster shop"), "{printed}");
+    join(&second, "second", &first)?;
+    ctl(&first, "switchover")?;
+    require_restored_configuration(&first, &recipient)?;
+    require_restored_configuration(&second, &recipient)?;
+    sql(&second, "INSERT INTO orders VALUES ('c')")?;
+    archive_wal(&second)?;
+
+    // The lost host returns after all.
+    production.power_on()?;
+    production.sh(
+        "timeout 60 sh -c 'until clusterctl status | grep \"another cluster\"; do sleep 1; done'",
+    )?;
+    require_refusal(&production, "backup prune", "another cluster")?;
+    let options = format!("--repository {REPOSITORY} --identity {KEY}");
+    first.sh(&format!(
+        "{} clusterd-backup audit {options}",
+        admin::AS_POSTGRES
+    ))?;
+    assert_eq!(
+        admin::read_restored(&first, &options, |copy| psql(&first, copy, ROWS))?,
+        "a,b,c"
+    );
+    production.power_off()?;
+    machines.finish()
+}
