@@ -61,6 +61,9 @@ fn cluster_is_rebuilt_from_repository_after_losing_all_hosts() -> Result<()> {
     let table = format!("{}\n[[members]]", book.block("[bootstrap.restore]")?);
     for member in 0..3 {
         cluster.edit_config(member, "[[members]]", &table)?;
+        // The guard locks a data directory that exists when it starts.
+        std::fs::create_dir(cluster.members[member].data_dir())?;
+        chown_to_postgres(&cluster.members[member].data_dir())?;
     }
     cluster.start_all()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;

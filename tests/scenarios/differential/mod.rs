@@ -258,7 +258,7 @@ impl<'a> Run<'a> {
     }
 
     fn restore_copies(&mut self, marks: &[Mark]) -> Result<()> {
-        let (cluster, only) = (self.cluster, self.workload.pick(&DATABASES[1..]));
+        let (cluster, only) = (self.cluster, "shop");
         let side = Server::in_directory(cluster, &cluster.folder.join("restored/copy"));
         let mut partial = self.workload.pick(marks);
         partial.dumps.retain(|database, _| *database == only);
@@ -321,7 +321,7 @@ impl<'a> Run<'a> {
             cluster,
             &format!(
                 "{} snapshot restore snapshot.tar --into $PWD/snapshot --bin-dir {}; touch snapshot/standby.signal; \
-             pg_ctl -D snapshot -l snapshot.log -t 300 -o \"-h '' -k $PWD/snapshot\" start",
+             pg_ctl -D snapshot -l snapshot.log -t 300 -o \"-h '' -k $PWD/snapshot\" start; pg_ctl -D snapshot promote",
                 program.display(),
                 bin.display()
             ),

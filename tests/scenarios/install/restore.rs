@@ -82,9 +82,16 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
         &format!("{copy} --to '2001-01-01 00:00 UTC'"),
         "nothing was changed",
     )?;
-    ctl(&staging, &format!("{copy} --dry-run"))?;
+    staging.sh(&format!(
+        "clusterctl {copy} --take-over --dry-run 2>&1 | grep 'may still be running'"
+    ))?;
     staging.sh("test -z \"$(find /etc/clusterd -name '*.toml')\"")?;
-    ctl(&staging, &format!("{copy} --to '{time}'"))?;
+    // The guard locks a data directory that exists when it starts.
+    staging.sh("install -d -o postgres -m 700 /srv/data")?;
+    ctl(
+        &staging,
+        &format!("{copy} --to '{time}' --data-dir /srv/data"),
+    )?;
     assert_eq!(sql(&staging, ROWS)?, "a");
     require_restored_configuration(&staging, &recipient)?;
     staging.sh(&format!(
@@ -97,6 +104,8 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
             "belongs to another cluster",
         )?;
     }
+    ctl(&staging, "backup enable /srv/own")?;
+    staging.sh("timeout 60 sh -c 'until clusterctl status | grep HEALTHY; do sleep 1; done'")?;
     staging.power_off()?;
     production.power_off()?;
 
@@ -109,6 +118,8 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
         &format!("{replace} --timeout 1s"),
         "repeat this command",
     )?;
+    first.power_off()?;
+    first.power_on()?;
     require_refusal(&first, "init", "unfinished restore")?;
     let printed = ctl(&first, &replace)?;
     ensure!(printed.contains("cluster shop"), "{printed}");

@@ -64,7 +64,7 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
     if setup.copies.is_empty() {
         rows.push(("backup_copies".to_owned(), String::new()));
     }
-    let (schedules, notes) = schedules(&before, &access);
+    let (schedules, notes) = schedules(&before, &access, current.store().is_none());
     let mut plan = assign(
         context,
         rollout,
@@ -86,7 +86,9 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
         ));
     }
     if access.has_content
-        && schedules.iter().any(|(key, _)| key == PRUNE)
+        && schedules
+            .iter()
+            .any(|(key, schedule)| key == PRUNE && schedule != "off")
         && has_backups(context, &status, location).await
     {
         plan.lowers.push(
@@ -223,7 +225,7 @@ async fn has_backups(context: &Context, status: &v1::Status, location: &str) -> 
 }
 
 /// The defaults for the schedules that are off, and a note for each that no member could run.
-fn schedules(settings: &v1::SettingsReply, access: &Access) -> (Rows, Vec<String>) {
+fn schedules(settings: &v1::SettingsReply, access: &Access, is_first: bool) -> (Rows, Vec<String>) {
     let (mut rows, mut notes) = (Vec::new(), Vec::new());
     for (kind, is_possible) in [
         (RunKind::Backup, true),
@@ -231,13 +233,18 @@ fn schedules(settings: &v1::SettingsReply, access: &Access) -> (Rows, Vec<String
         (RunKind::Prune, access.can_prune),
     ] {
         let (key, default) = (kind.key(), kind.initial_schedule());
+        let is_off = value(&settings.rows, key).is_none_or(|schedule| schedule == "off");
         if !is_possible {
+            // A restored copy has the schedules of its original, but not its private key.
+            if is_first && !is_off {
+                rows.push((key.to_owned(), "off".to_owned()));
+            }
             notes.push(format!(
                 "{key} cannot run, because no member has the private key or the permission for it; \
                  set identity, read_credentials or prune_credentials in [backup] on one member, \
                  reload, and repeat this command"
             ));
-        } else if value(&settings.rows, key).is_none_or(|schedule| schedule == "off") {
+        } else if is_off {
             rows.push((key.to_owned(), default.to_owned()));
         }
     }

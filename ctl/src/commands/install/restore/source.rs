@@ -112,7 +112,7 @@ pub(super) fn inspect(
     if !finished.is_success {
         let mut text = finished.stderr.trim().to_owned();
         for (name, path) in copies {
-            text = text.replace(&path.display().to_string(), &format!("the --{name} file"));
+            text = text.replace(&path.display().to_string(), &format!("(--{name})"));
         }
         return Err(refused(format!(
             "cannot restore as user {user}, and nothing was changed: {text}"

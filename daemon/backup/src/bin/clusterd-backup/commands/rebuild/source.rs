@@ -6,13 +6,16 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use cluster_backup::Repository;
+use cluster_backup::format::names;
 use cluster_backup::restore::target::Route;
 use cluster_backup::restore::{self, RestoreRequest, Target};
-use cluster_backup::storage::{configuration, owner};
+use cluster_backup::storage::{configuration, identity, owner};
 use cluster_backup::unpack::tablespaces::TablespaceLayout;
+use cluster_core::model::TimelineId;
 use cluster_core::model::backup::origin::{BackupOrigin, RestoreSource, SavedConfiguration};
 use cluster_core::model::settings::parameters;
 use cluster_core::model::settings::secrets::MASK;
+use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
 
 use crate::{IdentityArgs, RepositoryArgs, TargetFlags};
@@ -47,7 +50,21 @@ pub struct Flags {
 
 /// Checks that the archive reaches the target, and prints the description as JSON.
 pub async fn run(flags: &Flags) -> Result<()> {
-    let repository = flags.repository.open(&flags.unlock).await?;
+    let repository = flags.repository.open_unchecked(&flags.unlock)?;
+    let (all, location) = (
+        identity::databases(&repository).await?,
+        repository.location(),
+    );
+    ensure!(
+        !all.is_empty(),
+        "{location} has no backups; check the location, and that it is mounted"
+    );
+    if let Some(named) = flags.database {
+        ensure!(
+            all.contains(&named),
+            "{location} has no database {named}, only {all:?}"
+        );
+    }
     let target = crate::target(&flags.target)?;
     let found = read(
         &repository,
@@ -56,13 +73,41 @@ pub async fn run(flags: &Flags) -> Result<()> {
         None,
         flags.new_cluster,
     );
-    let (source, route) = Box::pin(found).await?;
+    let (mut source, route) = Box::pin(found).await?;
     route.limit(&repository, flags.stop_at_gap).await?;
+    if source.origin.takes_over {
+        let timeline = source.origin.highest_timeline;
+        source
+            .notes
+            .extend(recent_activity(&repository, route.backup.database, timeline).await?);
+    }
     Ok(writeln!(
         std::io::stdout(),
         "{}",
         serde_json::to_string(&source)?
     )?)
+}
+
+/// A warning if the cluster that is to be replaced may still be running.
+async fn recent_activity(
+    repository: &Repository,
+    database: u64,
+    timeline: TimelineId,
+) -> Result<Option<String>> {
+    /// Several times the default `archive_timeout`.
+    const RECENT_SECONDS: i64 = 300;
+    let folder = format!("{}/{:08X}", names::wal(database), timeline.0);
+    let Some(newest) = repository.list(&folder).await?.pop() else {
+        return Ok(None);
+    };
+    let age = repository
+        .stored_unix_ms(&newest)
+        .await?
+        .map(|at| (now_signed_ms() - at).max(0) / 1000);
+    let age = age.filter(|seconds| *seconds < RECENT_SECONDS);
+    Ok(age.map(|seconds| {
+        format!("WARNING: the old cluster archived WAL {seconds} s ago, and may still be running")
+    }))
 }
 
 /// `reached_unix_ms` is the last restored commit, which dates a target that is not a time.
