@@ -188,7 +188,7 @@ pub enum Error {
     #[error(
         "the WAL archive has a gap of {segments} segment(s) starting at {first}; the last \
          reachable time is {last_reachable}. To discard the commits after the gap, restore \
-         to that time, or use `clusterd-backup restore --stop-at-gap`"
+         to that time, or add --stop-at-gap to `clusterd-backup restore` or `clusterctl init`"
     )]
     Gap {
         /// The first missing segment.

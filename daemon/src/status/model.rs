@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::change::Command;
-use cluster_core::decide::explain::jobs::{Job, jobs};
+use cluster_core::decide::explain::jobs::{Job, JobState, jobs};
 use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
 use cluster_core::model::operations::callback::CallbackStats;
@@ -151,7 +151,12 @@ impl LocalStatus {
 
     /// The state of every configured job. `wall` is this host's time since the Unix epoch.
     pub fn jobs(&self, now: BootTime, wall: Duration) -> Vec<Job> {
-        self.with_view(now, |view| jobs(view, millis(wall)))
+        let mut jobs = self.with_view(now, |view| jobs(view, millis(wall)));
+        // Until a new cluster has its data, it does not know which backups are its own.
+        jobs.retain(|job| {
+            job.state != JobState::NoBackup || self.state.system_identifier.is_some()
+        });
+        jobs
     }
 
     /// Whether the paired site is reachable and reports a change of its role.

@@ -135,7 +135,13 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
     production.sh(
         "timeout 60 sh -c 'until clusterctl status | grep \"another cluster\"; do sleep 1; done'",
     )?;
+    production.sh("timeout 60 sh -c 'until clusterctl local probe /primary; do sleep 1; done'")?;
     require_refusal(&production, "backup prune", "another cluster")?;
+    require_refusal(
+        &production,
+        &format!("backup enable {REPOSITORY} --take-over"),
+        "cannot take over",
+    )?;
     let options = format!("--repository {REPOSITORY} --identity {KEY}");
     first.sh(&format!(
         "{} clusterd-backup audit {options}",

@@ -99,7 +99,10 @@ pub(super) async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
             .member(&name)
             .filter(|_| shown.elapsed() >= PROGRESS_INTERVAL)
         {
-            eprintln!("{name}: {}", member.verdict);
+            match member.busy.as_ref().map(|busy| busy.detail.as_str()) {
+                Some("") => eprintln!("{name}: preparing the restore"),
+                detail => eprintln!("{name}: {}", detail.unwrap_or(&member.verdict)),
+            }
             shown = Instant::now();
         }
         init::awaited_primary(status)
@@ -296,7 +299,7 @@ fn describe(source: &RestoreSource) {
     ];
     for (name, list) in &saved.parameters {
         notes.push(format!(
-            "{name} is restored as far as these are installed: {list}"
+            "{name} is restored; install these on every host: {list}"
         ));
     }
     if saved.settings.mode == Mode::Strict {

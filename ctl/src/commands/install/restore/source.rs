@@ -115,7 +115,7 @@ pub(super) fn inspect(
             text = text.replace(&path.display().to_string(), &format!("(--{name})"));
         }
         return Err(refused(format!(
-            "cannot restore as user {user}, and nothing was changed: {text}"
+            "cannot restore, and nothing was changed: {text}"
         )));
     }
     serde_json::from_str(&finished.stdout).map_err(CliError::unexpected)

@@ -161,7 +161,7 @@ pub async fn check(
                 return Err(foreign(repository));
             }
             if database == current {
-                require_newest(repository, state, database, was_owner).await?;
+                require_newest(repository, state, database).await?;
             }
             claim.is_transfer = true;
         }
@@ -191,20 +191,20 @@ async fn is_used_by_another(
 }
 
 /// A new owner's WAL must be what a restore finds, and must not collide with the former owner's.
+/// Without the private key, nothing tells who wrote a timeline, so an earlier owner cannot return.
 async fn require_newest(
     repository: &Repository,
     state: &ClusterState,
     database: u64,
-    was_owner: bool,
 ) -> Result<(), Error> {
     let own: Vec<_> = state.ledger.entries.iter().map(|it| it.timeline).collect();
     let newest = own.last().ok_or(Error::NotInitialized)?;
     let archived = timelines(repository, database).await?;
     let successor = Succession::of(repository, database).await?.current();
-    let collides = |it: &&TimelineId| *it > newest || !was_owner && own.contains(it);
+    let collides = |it: &&TimelineId| *it > newest || own.contains(it);
     let cause = if let Some(timeline) = archived.iter().rfind(collides) {
         format!(
-            "it has WAL of another cluster on timeline {timeline}, and this one is on timeline {newest}"
+            "it already has timeline {timeline}, which restores could confuse with this cluster's"
         )
     } else if successor.is_some_and(|it| it != database) {
         "its database has had a major upgrade that this cluster lacks".to_owned()

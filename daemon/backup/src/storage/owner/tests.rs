@@ -85,8 +85,12 @@ async fn a_transfer_needs_a_later_timeline_and_excludes_the_former_owner() -> Re
         );
     }
     assert!(!claims(&repository, &production, Entitlement::EarlierUse).await);
-    assert!(claims(&repository, &production, Entitlement::TakeOver).await);
-    assert!(!claims(&repository, &rebuilt, Entitlement::EarlierUse).await);
+    // After a reboot, the former owner has the same timeline as its replacement.
+    repository
+        .put_record("7/wal/00000003/00000003.history/1-b.zst", b"")
+        .await?;
+    assert!(!claims(&repository, &cluster("prod", 3)?, Entitlement::TakeOver).await);
+    assert!(claims(&repository, &rebuilt, Entitlement::None).await);
     Ok(())
 }
 
