@@ -257,7 +257,20 @@ fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
     ensure!(std::fs::metadata(&file)?.len() == bytes);
     let clusters: Value = serde_json::from_str(&old.ctl(&["status", "-o", "json"])?)?;
     writing.stop.store(true, Ordering::SeqCst);
-    let repository = old.repository();
+    // A copy of the repository outlives the old cluster.
+    let (original, repository) = (old.repository(), staging.path("repository"));
+    std::fs::create_dir(&repository)?;
+    chown_to_postgres(&repository)?;
+    let mut copy = old
+        .clients
+        .command_as_postgres(&staging.path("clusterd-backup"));
+    copy.arg("copy")
+        .args(old.repository_arguments())
+        .arg("--to")
+        .arg(&repository);
+    Host::run(copy)?;
+    let database = repository.join(clusters["system_identifier"].to_string().trim_matches('"'));
+    let archived = fingerprint(&database)?;
     old.finish_with(&["no-backup"])?;
 
     // Three empty hosts.
@@ -309,10 +322,7 @@ fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
         output.contains("all files match the backup manifest"),
         "{output}"
     );
-    ensure!(
-        output.contains(&repository.display().to_string()),
-        "{output}"
-    );
+    ensure!(output.contains(&original.display().to_string()), "{output}");
     // The cluster's own roles get the passwords of the new config files.
     for member in &new.members {
         let text = std::fs::read_to_string(member.config_file())?;
@@ -375,21 +385,19 @@ fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
     new.sql(primary, "SELECT pg_switch_wal()")?;
     let refused = new.ctl(&["backup", "create"]);
     let message = format!("{:#}", refused.expect_err("the old cluster's repository"));
-    ensure!(
-        message.contains("configure a different [backup] repository"),
-        "{message}"
-    );
+    ensure!(message.contains("belongs to another cluster"), "{message}");
     wait_until("status reports the failure", WAIT_TIMEOUT, || {
         let output = new.status().map_err(|error| error.to_string())?;
-        if output.contains("FAILING for")
-            && output.contains("configure a different [backup] repository")
-        {
+        if output.contains("FAILING for") && output.contains("belongs to another cluster") {
             Ok(())
         } else {
             Err(output)
         }
     })?;
-    ensure!(!repository.exists(), "something was archived there");
+    ensure!(
+        fingerprint(&database)? == archived,
+        "something was archived there"
+    );
     new.finish_with(&["archive-failing", "no-backup", "repository"])
 }
 

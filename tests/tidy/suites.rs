@@ -68,7 +68,7 @@ fn the_feature_of_every_guide_is_tested_in_ci() {
 /// The rest of their 20 and 45 minutes is for the build, the linters and the unlisted tests.
 #[test]
 fn the_smaller_sets_keep_their_budgets() {
-    for (sets, minutes) in [(&["quick"][..], 7), (&["quick", "ci"], 26)] {
+    for (sets, minutes) in [(&["quick"][..], 7), (&["quick", "ci"], 28)] {
         let seconds: u32 = rows(sets).iter().map(|row| row.0).sum();
         assert!(
             seconds <= 60 * minutes,
