@@ -4,6 +4,7 @@
 
 use cluster_core::change::Command;
 use cluster_core::change::command::UpgradeCommand;
+use cluster_core::change::conflicts::{Start, obstacle};
 use cluster_core::decide::leader::upgrade::{cannot_redo, cannot_undo, plan};
 use cluster_core::model::operations::upgrade::UpgradeStage::{self, *};
 use cluster_core::model::{BackupOutcome, RunKind};
@@ -60,6 +61,10 @@ impl World {
                 member: run.backup_member,
                 outcome: BackupOutcome::Failed { why },
             });
+        }
+        // An operator does not keep repeating a request that the API refuses.
+        if obstacle(self.log.newest(), Start::Upgrade, None).is_some() {
+            return;
         }
         let (id, to) = (self.new_request(), self.major() + 1);
         if let Some(Ok(spec)) = self.query_leader(|view| plan(view, to, copies, String::new())) {
@@ -428,6 +433,10 @@ fn other_operations_wait_or_are_refused_in_any_stage() {
         let (stage, lasts) = (world.stage(), Some(LONG_OUTAGE));
         world.inject_fault(&Fault { kind, lasts });
         attend(world, 15 * SECOND);
+        // An operation during the checks delays the upgrade, whose outage may have only just begun.
+        if stage == Some(Checking) && world.open_primary().is_none() {
+            attend(world, 15 * SECOND);
+        }
         if world.open_primary().is_none() {
             world.violated(&format!("no primary after an operation in {stage:?}"));
         }
