@@ -65,7 +65,7 @@ fn require_restored_configuration(host: &Machine, recipient: &str) -> Result<()>
 
 #[test]
 fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> Result<()> {
-    let machines = Machines::from_template(&admin::install_package())?;
+    let machines = Machines::debian_13(&admin::install_package())?;
     let (production, staging) = (machines.add("production")?, machines.add("staging")?);
     let recipient = create_production(&production)?;
     let time = sql(&production, "SELECT now(); INSERT INTO orders VALUES ('b')")?;

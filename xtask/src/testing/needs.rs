@@ -42,7 +42,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::package::lintian", &[Lintian]),
     ("install::patroni::", &[Debian13Image]),
     ("install::readme::", &[Image]),
-    ("install::restore::", &[Image]),
+    ("install::restore::", &[Debian13Image]),
     ("install::rpm::", &[Image, Rpmbuild, Major(17), Major(18)]),
     ("install::sites::", &[Image]),
     (

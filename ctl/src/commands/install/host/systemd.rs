@@ -221,13 +221,12 @@ fn below(path: &Path, roots: &[&'static str]) -> Option<&'static str> {
     roots.iter().copied().find(contains)
 }
 
-/// The variables that the daemon's unit sets, and those in `clusterd.env`.
+/// The variables in `clusterd.env`, after those of `unit`, which is a unit's property `Environment`.
 ///
 /// # Errors
-/// The file or the unit could not be read.
-pub fn daemon_environment() -> Result<Vec<(String, String)>, CliError> {
+/// The file could not be read.
+pub fn daemon_environment(unit: &str) -> Result<Vec<(String, String)>, CliError> {
     let file = files::read(&super::config_path("clusterd.env"))?.unwrap_or_default();
-    let unit = property(DAEMON, "Environment")?;
     let assignments = unit
         .split(' ')
         .chain(file.lines())

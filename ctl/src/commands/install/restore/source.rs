@@ -89,7 +89,8 @@ pub(super) fn inspect(
         .map_err(|cause| files::error("change", scratch.path(), cause))?;
     let mut command = process::command_as(user, systemd::binary_dir()?.join("clusterd-backup"))?;
     // The daemon reaches the store with the proxy and the CA of its unit.
-    command.envs(systemd::daemon_environment()?);
+    let unit = systemd::property(systemd::DAEMON, "Environment")?;
+    command.envs(systemd::daemon_environment(&unit)?);
     let kind = if args.take_over {
         "replacement"
     } else {

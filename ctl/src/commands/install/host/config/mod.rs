@@ -301,7 +301,8 @@ impl Effective {
 pub fn daemon(path: &Path) -> Result<Command, CliError> {
     let mut command = process::command(systemd::binary_dir()?.join("clusterd"));
     command.arg("--config").arg(path);
-    let variables = systemd::daemon_environment()?.into_iter();
+    // `unmanage` also runs on hosts without systemd.
+    let variables = systemd::daemon_environment("")?.into_iter();
     command.envs(variables.filter(|(name, _)| name.starts_with("CLUSTERD_")));
     Ok(command)
 }
