@@ -331,6 +331,8 @@ pub struct StandbySource {
     pub cli: BackupCli,
     /// Whether it belongs to the upstream of this standby cluster.
     pub is_upstream: bool,
+    /// The latest status.
+    pub status: watch::Receiver<Arc<LocalStatus>>,
 }
 
 impl StandbySource {
@@ -339,11 +341,7 @@ impl StandbySource {
         let database = if self.is_upstream {
             state.system_identifier
         } else {
-            Some(
-                state
-                    .system_identifier
-                    .ok_or(super::BackupError::NotBootstrapped)?,
-            )
+            Some(self.cli.database(&self.status.borrow())?)
         };
         let target = request
             .restored_end

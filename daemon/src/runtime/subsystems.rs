@@ -455,7 +455,11 @@ impl Subsystems<'_> {
     /// Returns `None` on a witness.
     fn executor(&self) -> Option<ActionExecutor> {
         let source = |cli, is_upstream| {
-            Arc::new(backup::StandbySource { cli, is_upstream }) as Arc<dyn Repository>
+            Arc::new(backup::StandbySource {
+                cli,
+                is_upstream,
+                status: self.status.subscribe(),
+            }) as Arc<dyn Repository>
         };
         self.server
             .as_ref()
