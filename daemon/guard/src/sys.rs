@@ -38,6 +38,8 @@ pub struct ChildPlan {
     account: Option<Account>,
     /// The signal that the child receives when the guard dies.
     death_signal: i32,
+    /// The child's `oom_score_adj`.
+    oom_score: &'static CStr,
 }
 
 impl ChildPlan {
@@ -69,7 +71,17 @@ impl ChildPlan {
             output: c_string(output.as_os_str())?,
             account: account.cloned(),
             death_signal: death_signal.as_raw(),
+            oom_score: c"0",
         })
+    }
+
+    /// Protects a postmaster from the OOM killer, but not its children, as Debian's unit does.
+    #[must_use]
+    pub fn protecting_postmaster(mut self) -> Self {
+        self.oom_score = c"-900";
+        self.envp
+            .push(c"PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj".to_owned());
+        self
     }
 }
 
@@ -152,7 +164,7 @@ fn set_up_child(
         {
             return Err("enter the control group");
         }
-        reset_scheduling();
+        reset_scheduling(plan.oom_score);
         libc::umask(0o077);
         if let Some(account) = &plan.account {
             let (uid, gid) = (account.uid.as_raw(), account.gid.as_raw());
@@ -214,9 +226,9 @@ fn extra_descriptors() -> io::Result<Vec<RawFd>> {
     Ok(descriptors)
 }
 
-/// Restores the default scheduling. Errors are ignored, because the kernel resets most of it at
-/// fork.
-unsafe fn reset_scheduling() {
+/// Restores the default scheduling, and sets the OOM score. Errors are ignored, because the kernel
+/// resets most of it at fork.
+unsafe fn reset_scheduling(oom_score: &CStr) {
     // SAFETY: plain system calls on valid memory.
     unsafe {
         let default_param: libc::sched_param = std::mem::zeroed();
@@ -227,7 +239,7 @@ unsafe fn reset_scheduling() {
             libc::O_WRONLY | libc::O_CLOEXEC,
         );
         if file >= 0 {
-            libc::write(file, c"0".as_ptr().cast(), 1);
+            libc::write(file, oom_score.as_ptr().cast(), oom_score.count_bytes());
             libc::close(file);
         }
     }

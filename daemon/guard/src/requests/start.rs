@@ -61,7 +61,7 @@ impl Guard {
             .as_ref()
             .map(|groups| groups.postgres.procs_file());
         let pid = plan
-            .and_then(|plan| sys::start_child(&plan, group))
+            .and_then(|plan| sys::start_child(&plan.protecting_postmaster(), group))
             .or_else(|error| {
                 refuse(RefusalCode::SpawnFailed, format!("could not fork: {error}"))
             })?;
