@@ -45,9 +45,12 @@ pub struct Arguments {
     /// Set the cluster's durability mode.
     #[arg(long, value_enum, default_value = "sync")]
     pub mode: Mode,
-    /// Set the number of standbys that must acknowledge a commit.
-    #[arg(long, default_value_t = 1)]
-    pub k: u32,
+    /// Set the number of standbys that must acknowledge a commit (default: the cluster chooses).
+    #[arg(long)]
+    pub k: Option<u32>,
+    /// Spread the members that run PostgreSQL over this many zones.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    pub zones: Option<u8>,
     /// Set the minimum number of synchronous standbys in `strict` mode.
     #[arg(long, default_value_t = 1)]
     pub k_min: u32,
@@ -124,7 +127,16 @@ impl Arguments {
             !needs_volumes || self.has_volumes(),
             "these faults need separate volumes, which rule out --production, --control and old-data"
         );
+        anyhow::ensure!(
+            self.preset != "fast" || !self.has_disturbances(),
+            "disturbances last longer than the preset `fast` waits; use `lan` or `wan`"
+        );
         Ok(())
+    }
+
+    fn has_disturbances(&self) -> bool {
+        let menu = self.menu();
+        menu.iter().any(|fault| fault.class() == Class::Disturbance)
     }
 
     /// Whether the hosts have separate volumes. `old-data` copies only the data directory.
@@ -186,7 +198,7 @@ impl Arguments {
             None => format!("--seconds {seconds}"),
         };
         let mut text = format!(
-            "cargo xtask chaos --seed {seed} {length} --preset {preset} --mode {} --k {k} --k-min {k_min} \
+            "cargo xtask chaos --seed {seed} {length} --preset {preset} --mode {} --k-min {k_min} \
          --members {members} --witnesses {witnesses}",
             mode.as_str()
         );
@@ -194,6 +206,12 @@ impl Arguments {
             " --pause-ms {pause_ms} --workload {}",
             cli_name(&self.workload)
         ));
+        if let Some(k) = k {
+            text.push_str(&format!(" --k {k}"));
+        }
+        if let Some(zones) = self.zones {
+            text.push_str(&format!(" --zones {zones}"));
+        }
         if self.grace_seconds != GRACE_SECONDS {
             text.push_str(&format!(" --grace-seconds {}", self.grace_seconds));
         }
@@ -237,6 +255,7 @@ impl Arguments {
                 Class::Archive => spec.repository_disk(),
                 Class::Store => spec.object_store(),
                 Class::Clock => spec.fake_clocks(),
+                Class::Disturbance => spec.host_names(),
                 _ => spec,
             };
         }
@@ -253,13 +272,28 @@ impl Arguments {
         if self.production {
             spec = spec.production(Profile::from_seed(self.seed));
         }
-        match self.mode {
-            Mode::Async => spec,
-            Mode::Sync => spec.setting(&format!("k = {}", self.k)),
-            Mode::Strict => spec
-                .setting(&format!("k = {}", self.k))
-                .setting(&format!("k_min = {}", self.k_min)),
+        if let Some(zones) = self.zones {
+            for index in 0..self.members {
+                spec = spec.setting(&format!(
+                    "zones.m{} = \"z{}\"",
+                    index + 1,
+                    index % zones + 1
+                ));
+            }
         }
+        if let Some(k) = self.k.filter(|_| self.mode != Mode::Async) {
+            spec = spec.setting(&format!("k = {k}"));
+        }
+        match self.mode {
+            Mode::Async | Mode::Sync => spec,
+            Mode::Strict => spec.setting(&format!("k_min = {}", self.k_min)),
+        }
+    }
+
+    /// The least number of standbys that acknowledge a commit in a healthy cluster. By default, five
+    /// members must survive the loss of any two.
+    pub fn sync_standbys(&self) -> u32 {
+        self.k.unwrap_or(if self.members >= 5 { 2 } else { 1 })
     }
 
     /// The faults to choose from.
@@ -284,8 +318,11 @@ impl Arguments {
         } else {
             Requested::Named(self.fault.clone())
         };
-        // Most impairments must not change the primary.
-        if self.instead.is_some() || matches!(self.menu, Menu::Impairments | Menu::Extended) {
+        // Disturbances and most impairments must not change the primary.
+        if self.instead.is_some()
+            || self.has_disturbances()
+            || matches!(self.menu, Menu::Impairments | Menu::Extended)
+        {
             minimums.changes = 0;
         }
         match self.workload {

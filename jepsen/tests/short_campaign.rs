@@ -24,7 +24,5 @@ fn campaign(arguments: &[&str]) {
 fn no_acknowledged_write_is_lost_across_workloads_and_faults() {
     let seed = ["--seed", "1", "--rounds", "8"];
     let options = ["--mode", "sync", "--menu", "members", "--workload", "all"];
-    // Unoptimized daemons share the CPUs with some forty clients and with other tests.
-    let grace = ["--grace-seconds", "20"];
-    campaign(&[seed.as_slice(), options.as_slice(), grace.as_slice()].concat());
+    campaign(&[seed.as_slice(), options.as_slice()].concat());
 }

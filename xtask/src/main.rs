@@ -160,7 +160,7 @@ enum Bench {
     /// Compare switchovers and failovers with Patroni and an unmanaged script, by a fixed method.
     Roles {
         /// Pass arguments to the benchmark, such as `--size large --rounds 3`, `--event host-lost`,
-        /// `--system matriarch` or `--timeline`.
+        /// `--system matriarch`, `--disturbances`, `--beside DIRECTORY` or `--timeline`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },

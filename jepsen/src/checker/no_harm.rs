@@ -11,6 +11,8 @@ pub struct Reaction {
     pub is_harmless: bool,
     /// Whether the primary was stopped, restarted or replaced.
     pub has_lost_primary: bool,
+    /// Whether a session on the primary ended during a disturbance.
+    pub has_lost_session: bool,
     /// The members whose data directory was replaced without a request.
     pub clones: Vec<Cloned>,
 }
@@ -31,6 +33,11 @@ impl Reaction {
         if self.is_harmless && self.has_lost_primary {
             found.push(Finding::new(
                 "a harmless condition stopped the primary",
+                self.evidence.clone(),
+            ));
+        } else if self.is_harmless && self.has_lost_session {
+            found.push(Finding::new(
+                "a harmless condition ended a session on the primary",
                 self.evidence.clone(),
             ));
         }
@@ -68,6 +75,16 @@ pub fn check(reactions: &[Reaction]) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lost_session_is_harm_even_if_the_primary_survives() {
+        let reaction = Reaction {
+            is_harmless: true,
+            has_lost_session: true,
+            ..Reaction::default()
+        };
+        assert!(!check(&[reaction]).is_good());
+    }
 
     #[test]
     fn failover_needs_a_harmful_fault() {

@@ -48,7 +48,7 @@ impl Effects {
             return;
         }
         let affected = match fault.class() {
-            Class::Archive | Class::Store => Vec::new(),
+            Class::Archive | Class::Store | Class::Disturbance => Vec::new(),
             Class::Split => partition::outside_majority(fault, count, target),
             _ => vec![target],
         };
@@ -94,7 +94,8 @@ fn condition(fault: Fault) -> Condition {
             | Class::Archive
             | Class::Store
             | Class::Operation
-            | Class::Recovery => Condition::Working,
+            | Class::Recovery
+            | Class::Disturbance => Condition::Working,
             Class::Stop | Class::Volume | Class::Impaired => Condition::VoteOnly,
             Class::Cut
             | Class::OneWay

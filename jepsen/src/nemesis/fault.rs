@@ -180,6 +180,16 @@ pub enum Fault {
     WithoutDaemon,
     /// Switch over or crash the primary while a standby's host is down.
     WithoutHost,
+    /// Drop all packets between members for 1.5 to 8 s. Clients still reach them.
+    LinksDown,
+    /// Freeze all hosts for 1.5 to 8 s.
+    HostsStall,
+    /// Occupy all CPUs of the machine, and reload the primary's daemon.
+    CpuStarvation,
+    /// Delay every login by a second, and reload the primary's daemon.
+    SlowLogins,
+    /// Silence the name server, and drop all packets between members for the first 1.5 s.
+    DnsFailure,
 }
 
 /// A class of faults. Every class in the selected menu must occur in a run.
@@ -223,6 +233,8 @@ pub enum Class {
     Recovery,
     /// An impaired standby, followed by a change of primary.
     Impaired,
+    /// A passing condition of all members, which must cause no harm.
+    Disturbance,
 }
 
 /// The members that a fault can target.
@@ -243,7 +255,12 @@ impl Class {
     pub fn needs_setup(self) -> bool {
         matches!(
             self,
-            Class::Disk | Class::Power | Class::Archive | Class::Store | Class::Clock
+            Class::Disk
+                | Class::Power
+                | Class::Archive
+                | Class::Store
+                | Class::Clock
+                | Class::Disturbance
         ) || self.needs_volumes()
     }
 
@@ -337,6 +354,11 @@ impl Fault {
             | Fault::WithoutVolume
             | Fault::WithoutDaemon
             | Fault::WithoutHost => Class::Impaired,
+            Fault::LinksDown
+            | Fault::HostsStall
+            | Fault::CpuStarvation
+            | Fault::SlowLogins
+            | Fault::DnsFailure => Class::Disturbance,
         }
     }
 
@@ -363,7 +385,7 @@ impl Fault {
             Fault::CloseInboundPostgres => Target::Primary,
             Fault::CloseOutboundPostgres => Target::Standby,
             _ => match self.class() {
-                Class::Loss | Class::Recovery => Target::Primary,
+                Class::Loss | Class::Recovery | Class::Disturbance => Target::Primary,
                 Class::Impaired => Target::Standby,
                 Class::Volume | Class::Operation => Target::Database,
                 _ => Target::Any,
@@ -377,9 +399,10 @@ impl Fault {
     }
 
     /// Whether the fault must be injected on its own into a healthy cluster. Destroying a disk or
-    /// disabling synchronous replication inevitably loses data when combined with a second fault.
+    /// disabling synchronous replication inevitably loses data when combined with a second fault,
+    /// and a disturbance is harmless only on its own.
     pub fn is_exclusive(self) -> bool {
-        self.class() == Class::Copy || self == Fault::OverrideRule
+        matches!(self.class(), Class::Copy | Class::Disturbance) || self == Fault::OverrideRule
     }
 
     /// Whether the fault drops network packets.

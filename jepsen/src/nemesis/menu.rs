@@ -42,6 +42,8 @@ pub enum Menu {
     /// Combine impairments, sequences and host losses with kills, freezes, partitions, planned
     /// operations and disk faults.
     Extended,
+    /// Disturb all members alike, which must cost neither the primary nor a session.
+    Disturbances,
     /// Combine the faults that need no special setup: members, cuts, splits, people, copies and
     /// connections blocked in one direction.
     All,
@@ -108,6 +110,7 @@ impl Menu {
                     )
                     || matches!(fault, Fault::StopDisk | Fault::FailDisk | Fault::CutPower)
             }
+            Menu::Disturbances => fault.class() == Class::Disturbance,
             Menu::All => !fault.class().needs_setup(),
         };
         let copies = |fault: Fault| match fault {

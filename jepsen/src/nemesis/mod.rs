@@ -4,6 +4,7 @@ mod archive;
 mod clocks;
 mod degrade;
 mod disks;
+mod disturbance;
 mod effect;
 mod fault;
 mod kill;
@@ -125,6 +126,10 @@ struct Active {
     /// A word of an acknowledged settings change, which must survive the round.
     setting: Option<String>,
     slowdown: Option<Slowdown>,
+    /// A session on the primary, which must survive the round.
+    session: Option<tokio_postgres::Client>,
+    /// When a disturbance stopped preventing writes.
+    writes_due: Option<Duration>,
     /// A `clusterctl` that waits for its operation.
     command: Option<std::process::Child>,
 }
@@ -169,6 +174,7 @@ fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) ->
         Class::Archive | Class::Store => archive::begin(fault, cluster),
         Class::Clock => clocks::begin(fault, &cluster.members[target], delay),
         Class::Loss => disks::lose_host(fault, cluster, target),
+        Class::Disturbance => return disturbance::run(fault, cluster, target, rng),
         Class::Volume => return volumes::begin(fault, cluster, target, rng),
         Class::Operation => return sequence::operation(fault, cluster, target, rng),
         Class::Recovery => return sequence::recovery(fault, cluster, target, rng),

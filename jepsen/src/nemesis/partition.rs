@@ -86,7 +86,9 @@ pub fn outside_majority(fault: Fault, count: usize, target: usize) -> Vec<usize>
     let positions = match fault {
         Fault::SplitMinority => 0..(count - 1) / 2,
         Fault::SplitMajority => count / 2 + 1..count,
-        Fault::Bridge => 0..count / 2,
+        // Each half forms a majority with the bridge, except the smaller half of an even cluster.
+        Fault::Bridge if count.is_multiple_of(2) => count / 2..count - 1,
+        Fault::Bridge => 0..0,
         _ => 0..count,
     };
     positions
@@ -119,6 +121,13 @@ mod tests {
         others
             .filter(|other| can_reach(fault, 5, 2, member, *other))
             .collect()
+    }
+
+    #[test]
+    fn half_that_forms_a_majority_with_the_bridge_is_not_down() {
+        assert!(outside_majority(Fault::Bridge, 3, 0).is_empty());
+        assert!(outside_majority(Fault::Bridge, 5, 2).is_empty());
+        assert_eq!(outside_majority(Fault::Bridge, 4, 0), [2]);
     }
 
     #[test]

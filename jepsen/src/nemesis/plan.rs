@@ -52,7 +52,10 @@ impl Plan {
             _ => Role::Any,
         };
         let other = pick(rng, members);
-        let is_held = rng.random_bool(0.5) || holds_all || fault.class().needs_volumes();
+        let is_held = rng.random_bool(0.5)
+            || holds_all
+            || fault.class().needs_volumes()
+            || fault.class() == Class::Disturbance;
         let is_double = rng.random_bool(0.4);
         let is_single = is_held || !is_double || !fault.is_single_failure() || fault.is_exclusive();
         Self {

@@ -25,6 +25,8 @@ pub enum Baseline {
     Patroni,
     /// The same, with `synchronous_mode`.
     PatroniSync,
+    /// Patroni with `synchronous_mode` and its default timings.
+    PatroniDefaults,
 }
 
 /// Timeout for Patroni's bootstrap and for cloning. Its loop runs at most once a second.
@@ -45,6 +47,7 @@ impl Baseline {
             Baseline::Plain => Duration::ZERO,
             // The minimum `ttl` that Patroni accepts.
             Baseline::Patroni | Baseline::PatroniSync => Duration::from_secs(20),
+            Baseline::PatroniDefaults => Duration::from_secs(30),
         }
     }
 
@@ -52,7 +55,7 @@ impl Baseline {
     pub fn version(self) -> Result<String> {
         match self {
             Baseline::Plain => Ok("plain PostgreSQL".to_owned()),
-            Baseline::Patroni | Baseline::PatroniSync => {
+            Baseline::Patroni | Baseline::PatroniSync | Baseline::PatroniDefaults => {
                 let mut command = Command::new(program()?);
                 command.arg("--version");
                 Ok(Host::run(command)?.trim().to_owned())
@@ -76,11 +79,16 @@ impl Baseline {
         cluster: &mut Cluster,
         parameters: &[(&str, &str)],
     ) -> Result<()> {
+        let (loop_wait, retry_timeout) = match self {
+            Baseline::PatroniDefaults => (10, 10),
+            _ => (1, 3),
+        };
         let mut dynamic = format!(
-            "    ttl: {}\n    loop_wait: 1\n    retry_timeout: 3\n    synchronous_mode: {}\n    \
+            "    ttl: {}\n    loop_wait: {loop_wait}\n    retry_timeout: {retry_timeout}\n    \
+             synchronous_mode: {}\n    \
              postgresql:\n      use_pg_rewind: true\n      use_slots: true\n      parameters:",
             self.lease().as_secs(),
-            self == Baseline::PatroniSync
+            self != Baseline::Patroni
         );
         for (name, value) in parameters {
             dynamic.push_str(&format!("\n        {name}: '{value}'"));
@@ -105,7 +113,7 @@ impl Baseline {
                 std::os::unix::process::CommandExt::process_group(&mut postgres, 0);
                 postgres
             }
-            Baseline::Patroni | Baseline::PatroniSync => {
+            Baseline::Patroni | Baseline::PatroniSync | Baseline::PatroniDefaults => {
                 start_etcd(member)?;
                 patroni::command(&program()?, &member.host, &patroni::file(member))
             }

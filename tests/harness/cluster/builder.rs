@@ -59,6 +59,8 @@ pub struct ClusterBuilder {
     pub site: Option<u8>,
     /// See [`Self::standard`].
     pub is_standard: bool,
+    /// See [`Self::host_names`].
+    pub has_host_names: bool,
 }
 
 impl ClusterBuilder {
@@ -88,6 +90,7 @@ impl ClusterBuilder {
             production: None,
             site: None,
             is_standard: false,
+            has_host_names: false,
         }
     }
 
@@ -104,6 +107,12 @@ impl ClusterBuilder {
     pub fn production(mut self, profile: Profile) -> Self {
         self.production = Some(profile);
         self.host_disks(PRODUCTION_DISK)
+    }
+
+    /// Configures the members by name, from a private hosts file.
+    pub fn host_names(mut self) -> Self {
+        self.has_host_names = true;
+        self
     }
 
     /// Runs a baseline instead of Matriarch.

@@ -217,19 +217,19 @@ fn start_etcd(member: &Member) -> Result<Child> {
 }
 
 fn etcd_yml(cluster: &Cluster, member: &Member) -> String {
-    let address = &member.host.address;
+    let (address, host) = (&member.host.address, cluster.host_name(member));
     let all: Vec<String> = cluster
         .members
         .iter()
-        .map(|peer| format!("{}=http://{}:2380", peer.name, peer.host.address))
+        .map(|peer| format!("{}=http://{}:2380", peer.name, cluster.host_name(peer)))
         .collect();
     let data = member.folder.join("etcd");
     format!(
         // Patroni needs the gRPC gateway, which is off by default when a configuration file is
         // used.
         "name: {}\ndata-dir: {}\nlog-level: warn\nenable-grpc-gateway: true\ninitial-cluster: {}\n\
-         listen-client-urls: http://{address}:2379\nadvertise-client-urls: http://{address}:2379\n\
-         listen-peer-urls: http://{address}:2380\ninitial-advertise-peer-urls: http://{address}:2380\n",
+         listen-client-urls: http://{address}:2379\nadvertise-client-urls: http://{host}:2379\n\
+         listen-peer-urls: http://{address}:2380\ninitial-advertise-peer-urls: http://{host}:2380\n",
         member.name,
         data.display(),
         all.join(","),
@@ -238,11 +238,11 @@ fn etcd_yml(cluster: &Cluster, member: &Member) -> String {
 
 fn patroni_yml(cluster: &Cluster, index: usize, dynamic: &str, local: &str) -> String {
     let member = &cluster.members[index];
-    let address = &member.host.address;
+    let address = cluster.host_name(member);
     let etcds: Vec<String> = cluster
         .members
         .iter()
-        .map(|peer| format!("{}:2379", peer.host.address))
+        .map(|peer| format!("{}:2379", cluster.host_name(peer)))
         .collect();
     let (data, bin) = (member.data_dir(), member.bin.display());
     let (data, volume) = (data.display(), member.volume());

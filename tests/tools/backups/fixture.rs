@@ -48,9 +48,7 @@ impl Fixture {
     /// Starts the servers and generates the data.
     pub fn start(arguments: &Arguments, size: u64) -> Result<Self> {
         let began = Instant::now();
-        let builder = ClusterBuilder::new("bench-backup")
-            .members(1, 0)
-            .preset("wan");
+        let builder = ClusterBuilder::new("bench-backup").members(1, 0);
         let cluster = builder.repository().mode("async").make()?;
         let volume = rustix::fs::statvfs(&cluster.folder)?;
         let (free, needed) = ((volume.f_bavail * volume.f_frsize) >> 20, 3 * size + 2048);

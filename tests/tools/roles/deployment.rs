@@ -60,18 +60,19 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    /// Creates the cluster and loads the data.
-    pub fn start(system: System, size: Size, template: &Template) -> Result<Self> {
+    /// Creates the cluster on the hosts of `builder`, and loads the data.
+    pub fn start(
+        system: System,
+        builder: ClusterBuilder,
+        size: Size,
+        template: &Template,
+    ) -> Result<Self> {
         let cluster = match system {
-            System::Matriarch => start_matriarch(ClusterBuilder::new("roles-matriarch"), size)?,
-            System::Patroni => {
-                let builder = ClusterBuilder::new("roles-patroni").baseline(Baseline::PatroniSync);
-                let mut cluster = builder.make()?;
-                Baseline::PatroniSync.bootstrap_patroni(&mut cluster, &size.parameters())?;
-                cluster
-            }
+            System::Matriarch | System::Other => start_matriarch(builder, size)?,
+            System::Patroni => start_patroni(builder, Baseline::PatroniSync, size)?,
+            System::PatroniDefaults => start_patroni(builder, Baseline::PatroniDefaults, size)?,
             System::Floor => {
-                let cluster = ClusterBuilder::new("roles-floor").make()?;
+                let cluster = builder.make()?;
                 floor::start(&cluster, template)?;
                 cluster
             }
@@ -118,12 +119,12 @@ impl Deployment {
     /// Waits for the system's steady state, and returns the primary.
     fn wait_ready(&self) -> Result<usize> {
         match self.system {
-            System::Matriarch => match self.variant.sync_standbys {
+            System::Matriarch | System::Other => match self.variant.sync_standbys {
                 0 => self.cluster.wait_replicating(TIMEOUT),
                 1 => self.cluster.wait_synchronous(1, 2, TIMEOUT),
                 _ => self.cluster.wait_stable_quorum(2, 2, TIMEOUT),
             },
-            System::Patroni => wait_for_patroni(&self.cluster),
+            System::Patroni | System::PatroniDefaults => wait_for_patroni(&self.cluster),
             System::Floor => floor::wait_ready(&self.cluster),
         }
     }
@@ -152,11 +153,11 @@ impl Deployment {
         match (self.system, event) {
             (System::Floor, _) => floor::replace_primary(cluster, event, primary)?,
 
-            (System::Matriarch, Event::Switchover) => {
+            (System::Matriarch | System::Other, Event::Switchover) => {
                 let command = cluster.ctl_command(&["switchover", "--yes"])?;
                 std::thread::spawn(move || send_error(&errors, Host::run(command).map(drop)));
             }
-            (System::Patroni, Event::Switchover) => {
+            (System::Patroni | System::PatroniDefaults, Event::Switchover) => {
                 let request = switch_patroni(cluster.members[primary].http(), primary);
                 cluster.start_task(async move { send_error(&errors, request.await) });
             }
@@ -204,6 +205,12 @@ pub fn start_matriarch(builder: ClusterBuilder, size: Size) -> Result<Cluster> {
         cluster.edit_config(member, HARNESS_PARAMETER, &parameters.concat())?;
     }
     cluster.start_all()?;
+    Ok(cluster)
+}
+
+fn start_patroni(builder: ClusterBuilder, baseline: Baseline, size: Size) -> Result<Cluster> {
+    let mut cluster = builder.baseline(baseline).make()?;
+    baseline.bootstrap_patroni(&mut cluster, &size.parameters())?;
     Ok(cluster)
 }
 

@@ -37,6 +37,10 @@ pub enum System {
     Patroni,
     /// An unmanaged script that knows of the fault at once.
     Floor,
+    /// Patroni in synchronous mode with its default timers.
+    PatroniDefaults,
+    /// The Matriarch binaries of `--beside`.
+    Other,
 }
 
 impl System {
@@ -46,6 +50,8 @@ impl System {
             System::Matriarch => "Matriarch",
             System::Patroni => "Patroni",
             System::Floor => "Floor",
+            System::PatroniDefaults => "Patroni, default timers",
+            System::Other => "Other Matriarch",
         }
     }
 }

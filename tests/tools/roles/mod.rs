@@ -6,6 +6,7 @@
 
 pub mod clients;
 pub mod deployment;
+mod disturbances;
 pub mod event;
 mod floor;
 pub mod method;
@@ -13,7 +14,7 @@ mod report;
 mod session;
 pub mod trial;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -23,9 +24,10 @@ use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::unmanaged::Template;
 use cluster_tests::measure::benchmarks;
 
-use cluster_tests::{Baseline, programs, reaper};
+use cluster_tests::{Baseline, ClusterBuilder, programs, reaper};
 
 use self::deployment::Deployment;
+use self::disturbances::{Case, Cost};
 use self::event::Event;
 use self::method::{PATRONI_VERSION, Size, System};
 use self::report::Report;
@@ -44,6 +46,12 @@ pub struct Arguments {
     /// Measure only these events, and do not update the page.
     #[arg(long, value_parser = compared_event(), value_delimiter = ',')]
     event: Vec<Event>,
+    /// Measure these disturbances, or all of them, and only the role changes that `--event` names.
+    #[arg(long, value_enum, value_delimiter = ',', num_args = 0..)]
+    disturbances: Option<Vec<Case>>,
+    /// Also measure the Matriarch binaries in this directory, as the system `other`.
+    #[arg(long, value_name = "DIRECTORY", required_if_eq("system", "other"))]
+    beside: Option<PathBuf>,
     /// Measure only these systems, and do not update the page.
     #[arg(long, value_enum, value_delimiter = ',')]
     system: Vec<System>,
@@ -53,6 +61,39 @@ pub struct Arguments {
     /// Print the results without updating docs/internals/benchmarks.md.
     #[arg(long)]
     dry_run: bool,
+}
+
+impl Arguments {
+    fn systems(&self) -> Vec<System> {
+        let mut named = match (&self.system[..], &self.disturbances) {
+            ([], None) => vec![System::Matriarch, System::Patroni, System::Floor],
+            ([], Some(_)) => vec![System::Matriarch, System::Patroni, System::PatroniDefaults],
+            (named, _) => named.to_vec(),
+        };
+        named.extend(self.beside.is_some().then_some(System::Other));
+        selected(System::value_variants(), &named)
+    }
+
+    fn events(&self) -> Vec<Event> {
+        if self.disturbances.is_some() && self.event.is_empty() {
+            return Vec::new();
+        }
+        selected(&Event::COMPARED, &self.event)
+    }
+
+    fn cases(&self) -> Vec<Case> {
+        let named = self.disturbances.as_ref();
+        named.map_or_else(Vec::new, |named| selected(Case::value_variants(), named))
+    }
+
+    fn builder(&self, system: System) -> Result<ClusterBuilder> {
+        let name = system.to_possible_value().context("unnamed system")?;
+        let builder = ClusterBuilder::new(&format!("roles-{}", name.get_name()));
+        Ok(match (system, &self.beside) {
+            (System::Other, Some(folder)) => builder.programs(std::path::absolute(folder)?),
+            _ => builder,
+        })
+    }
 }
 
 fn compared_event() -> impl TypedValueParser<Value = Event> {
@@ -74,12 +115,14 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let mut report = Report {
         size,
         rounds: arguments.rounds.unwrap_or(size.default_rounds()),
-        events: selected(&Event::COMPARED, &arguments.event),
-        systems: selected(System::value_variants(), &arguments.system),
+        events: arguments.events(),
+        systems: arguments.systems(),
         trials: Vec::new(),
     };
     require_disk()?;
-    if report.systems.contains(&System::Patroni) {
+    if report.systems.contains(&System::Patroni)
+        || report.systems.contains(&System::PatroniDefaults)
+    {
         require_patroni()?;
     }
     let client_program = clients::compile()?;
@@ -88,24 +131,35 @@ pub fn run(arguments: Arguments) -> Result<()> {
     } else {
         Template::default()
     };
+    let (cases, mut costs) = (arguments.cases(), Vec::new());
     let mut failures = Vec::new();
     let mut order = report.systems.clone();
     for round in 1..=report.rounds {
         for &system in &order {
             let turn = Turn {
                 system,
+                builder: arguments.builder(system)?,
                 size,
                 round,
                 template: &template,
                 client_program: &client_program,
                 shows_timeline: arguments.timeline && round == 1 && system == System::Matriarch,
             };
-            turn.run(&report.events, &mut report.trials, &mut failures);
+            turn.change_roles(&report.events, &mut report.trials, &mut failures);
+            // The floor has no manager to disturb.
+            if system != System::Floor {
+                turn.disturb(&cases, &mut costs, &mut failures);
+            }
         }
         order.rotate_left(1);
     }
     let section = report.section();
-    println!("{section}");
+    if !report.events.is_empty() {
+        println!("{section}");
+    }
+    if !cases.is_empty() {
+        println!("{}", disturbances::table(&cases, &report.systems, &costs));
+    }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     match reason_not_to_publish(&arguments)? {
         Some(reason) => eprintln!("the benchmark page is unchanged: {reason}"),
@@ -120,6 +174,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
 /// One system's part of a round. No other system runs meanwhile.
 struct Turn<'a> {
     system: System,
+    builder: ClusterBuilder,
     size: Size,
     round: u32,
     template: &'a Template,
@@ -128,14 +183,44 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
+    fn change_roles(&self, events: &[Event], trials: &mut Vec<Trial>, failures: &mut Vec<String>) {
+        self.run(&self.builder, events, failures, |deployment, event| {
+            self.measure(deployment, event, trials)
+        });
+    }
+
+    fn disturb(&self, cases: &[Case], costs: &mut Vec<Cost>, failures: &mut Vec<String>) {
+        let builder = self.builder.clone().host_names();
+        self.run(&builder, cases, failures, |deployment, case| {
+            let (name, title) = (self.name(), case.title());
+            let cost = disturbances::measure(deployment, case, self.client_program)
+                .context(case.title())?;
+            let sessions = if cost.has_lost_session {
+                "lost"
+            } else {
+                "kept"
+            };
+            let outage = cost.outage.as_millis();
+            eprintln!("{name}: {title}: outage {outage} ms, sessions {sessions}");
+            costs.push(cost);
+            Ok(())
+        });
+    }
+
     /// Measures the events on a new cluster. After a failure, the remaining events get another.
-    fn run(&self, events: &[Event], trials: &mut Vec<Trial>, failures: &mut Vec<String>) {
+    fn run<T: Copy>(
+        &self,
+        builder: &ClusterBuilder,
+        events: &[T],
+        failures: &mut Vec<String>,
+        mut measure: impl FnMut(&mut Deployment, T) -> Result<()>,
+    ) {
         let mut remaining = events.iter();
         while !remaining.as_slice().is_empty() {
-            let result = match Deployment::start(self.system, self.size, self.template) {
+            let started = Deployment::start(self.system, builder.clone(), self.size, self.template);
+            let result = match started {
                 Ok(mut deployment) => {
-                    let result = remaining
-                        .try_for_each(|event| self.measure(&mut deployment, *event, trials));
+                    let result = remaining.try_for_each(|event| measure(&mut deployment, *event));
                     let closed = deployment.close(self.shows_timeline || result.is_err());
                     result.and(closed)
                 }
@@ -191,6 +276,8 @@ fn reason_not_to_publish(arguments: &Arguments) -> Result<Option<&'static str>> 
     let reasons = [
         (arguments.dry_run, "this is a dry run"),
         (is_partial, "--event or --system was given"),
+        (arguments.disturbances.is_some(), "--disturbances was given"),
+        (arguments.beside.is_some(), "--beside was given"),
         (!is_shipped, "clusterd is not the shipped build"),
         (has_log_level, "MATRIARCH_LOG changes the log level"),
     ];

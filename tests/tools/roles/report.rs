@@ -153,7 +153,12 @@ impl Report {
             for (above, below) in [
                 (System::Patroni, System::Matriarch),
                 (System::Matriarch, System::Floor),
+                (System::PatroniDefaults, System::Matriarch),
+                (System::Matriarch, System::Other),
             ] {
+                if !self.systems.contains(&above) || !self.systems.contains(&below) {
+                    continue;
+                }
                 let cells = [OUTAGE, RECOVERY, REJOIN].map(|figure| {
                     ratio(
                         self.median(above, event, figure),

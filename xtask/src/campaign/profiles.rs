@@ -33,7 +33,9 @@ pub const PROFILES: &[Profile] = &[
     profile("production", "--production --major 18"),
     profile("extended", "--menu extended"),
     profile("sequences", "--mode strict --menu sequences --major 18"),
-    profile("five", "--members 5 --k 2"),
+    profile("disturbances", "--menu disturbances"),
+    profile("five", "--members 5"),
+    profile("five-zones", "--members 5 --zones 3"),
     profile(
         "witness",
         "--members 2 --witnesses 1 --preset wan --menu members",

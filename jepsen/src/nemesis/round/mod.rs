@@ -1,35 +1,31 @@
 //! One round: injects faults, observes the cluster while they persist, heals them and waits for
 //! writes to resume.
 
+mod hold;
+
 use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::clients::writer::clock;
 use cluster_tests::cluster::members_of;
 use cluster_tests::faults::slowdown::Work;
-use cluster_tests::{Baseline, Cluster, Member, wait_until};
+use cluster_tests::{Cluster, Member, wait_until};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
 use super::effect::{Effects, discards_copy};
 use super::plan::{Plan, Role, Roles};
-use super::{
-    Active, Class, Fault, FaultQueue, Injection, begin, disks, heal_all, partition, verify,
-};
+use super::{Active, Class, Fault, FaultQueue, Injection, begin, disturbance, heal_all, verify};
 use crate::arguments::Arguments;
-use crate::checker::availability::{self, Condition, Exception, Observation, Situation};
+use crate::checker::availability::{self, Exception, Observation, Situation};
 use crate::checker::no_harm::{self, Reaction};
 use crate::checker::{Finding, Mode, Verdict};
 use crate::history::Folder;
-use crate::observer::{Copies, Incidents, Quorums, WriteWatch};
+use crate::observer::{Copies, Incidents, Quorums};
 use crate::workload::Workloads;
 
-/// How long a fault is held after writes are overdue, to tell a slow recovery from none.
-const OVERTIME: Duration = Duration::from_secs(15);
 /// Writes must resume, and the cluster must be healthy, within this time after all faults are healed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The default of the setting `probe_limit`.
-const PROBE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs the rounds and collects what the checkers need.
 pub struct Nemesis<'a> {
@@ -124,6 +120,7 @@ impl<'a> Nemesis<'a> {
             .is_some_and(|seen| seen.exception != Some(Exception::NoMajority));
         let is_harmless = has_majority && !round.effects.disturbs_primary;
         let (setting, cooldown) = (round.faults[0].2.setting.take(), round.plan.cooldown);
+        let session = round.faults[0].2.session.take();
         let injections = self.heal(cluster, round)?;
         if let Some(mut observation) = observation {
             observation.evidence.splice(..0, self.evidence.clone());
@@ -133,11 +130,13 @@ impl<'a> Nemesis<'a> {
         let recovered = self.recover(cluster, cooldown, setting);
         self.require(cluster, recovered)?;
         let has_lost_primary = postmaster(cluster) != first_postmaster;
+        let has_lost_session = session.is_some_and(|open| disturbance::is_lost(cluster, open));
         self.record_reaction(
             cluster,
             Reaction {
                 is_harmless,
                 has_lost_primary,
+                has_lost_session,
                 ..Reaction::default()
             },
         )?;
@@ -296,91 +295,6 @@ impl<'a> Nemesis<'a> {
         took_effect
     }
 
-    /// Lets the faults persist. In a held round, also waits for writes and returns what was seen.
-    fn hold(
-        &mut self,
-        cluster: &Cluster,
-        round: &Round,
-        situation: Situation,
-    ) -> Result<Option<Observation>> {
-        let (target, first, _) = &round.faults[0];
-        let (since, lease) = (clock(), self.arguments.lease());
-        let duration = round.plan.duration
-            + self
-                .arguments
-                .control()
-                .map_or(Duration::ZERO, Baseline::lease);
-        match first.fault {
-            Fault::Flap => partition::flap(cluster, *target, duration)?,
-            Fault::SlowDisk if first.took_effect() => {
-                disks::slow_down(&cluster.members[*target], duration)?
-            }
-            _ if !round.plan.is_held => std::thread::sleep(duration),
-            _ => {}
-        }
-        // A fault must outlast the timeout that could turn it into an outage.
-        let until = since
-            + match first.fault.class() {
-                Class::Loss => lease,
-                Class::Volume => 3 * PROBE_LIMIT,
-                _ if round.effects.needs_probe => duration.max(PROBE_LIMIT + lease),
-                _ => duration.max(lease * 3 / 2),
-            };
-        round
-            .plan
-            .is_held
-            .then(|| self.observe(cluster, round, situation, since..until))
-            .transpose()
-    }
-
-    /// Watches the writers throughout `period`, and then until they succeed or are long overdue.
-    fn observe(
-        &mut self,
-        cluster: &Cluster,
-        round: &Round,
-        mut situation: Situation,
-        period: std::ops::Range<Duration>,
-    ) -> Result<Observation> {
-        let (effects, lease) = (&round.effects, self.arguments.lease());
-        situation.members.clone_from(&effects.members);
-        situation.is_storage_bound = effects.is_storage_bound;
-        // A replaced quorum still applies until its commits have reached the new one.
-        let last_fault = round
-            .faults
-            .last()
-            .map_or(period.start, |(_, injection, _)| injection.at);
-        let quorums_since = last_fault.saturating_sub(lease / 2);
-        let members = cluster.members.iter().zip(&effects.members);
-        let candidates = members.filter(|(_, condition)| **condition == Condition::Working);
-        let mut watch = WriteWatch::new(
-            period.start,
-            candidates.map(|(member, _)| member.host.clone()),
-        );
-        let detection = if effects.needs_probe {
-            PROBE_LIMIT
-        } else {
-            Duration::ZERO
-        };
-        let limit = lease + detection + Duration::from_secs(self.arguments.grace_seconds);
-        let mut seen = Observation {
-            limit,
-            ..Observation::default()
-        };
-        loop {
-            watch.sample(self.workload);
-            situation.quorums = self.quorums.since(quorums_since);
-            (seen.outage, seen.exception) = (watch.worst, situation.exception());
-            seen.has_resumed = watch.last_write > period.end;
-            if seen.evidence.is_empty() && seen.violation().is_some() {
-                seen.evidence.push(self.incidents.save(cluster)?);
-            }
-            let is_exempt = seen.exception.is_some() && clock() > period.end;
-            if seen.has_resumed || is_exempt || seen.outage.unexplained() > limit + OVERTIME {
-                return Ok(seen);
-            }
-        }
-    }
-
     fn heal(&mut self, cluster: &mut Cluster, round: Round) -> Result<Vec<Injection>> {
         self.workload.set_burst(false);
         let mut injections = Vec::new();
@@ -439,23 +353,29 @@ impl<'a> Nemesis<'a> {
         }
         let primary = wait_until("a healthy cluster", RECOVERY_TIMEOUT, || {
             let primary = match self.arguments.mode {
-                Mode::Async => cluster.wait_replicating(RECOVERY_TIMEOUT),
-                Mode::Sync | Mode::Strict => {
-                    cluster.wait_stable_quorum(self.arguments.k, 1, RECOVERY_TIMEOUT)
-                }
+                Mode::Async => cluster.wait_replicating(Duration::ZERO),
+                Mode::Sync | Mode::Strict => self.stable_quorum(cluster),
             };
+            let primary = primary.map_err(|error| format!("{error:#}"))?;
             // A standby may keep streaming while its replacement is copied.
             let is_copying = |member: &&Member| !Work::Copy.processes(&member.host).is_empty();
             match cluster.members.iter().find(is_copying) {
                 Some(member) => Err(format!("{} is running a clone or a backup", member.name)),
                 None => Ok(primary),
             }
-        })??;
+        })?;
         if self.workload.has_bulk() {
             cluster.wait_replayed(primary, RECOVERY_TIMEOUT)?;
         }
         self.is_healthy = true;
         Ok(())
+    }
+
+    /// Returns the primary if its quorum is stable and large enough. Zones may enlarge it.
+    fn stable_quorum(&self, cluster: &Cluster) -> Result<usize> {
+        let current = cluster.sync_standby_names(cluster.wait_primary(Duration::ZERO)?)?;
+        let required = current.num_sync.max(self.arguments.sync_standbys());
+        cluster.wait_stable_quorum(required, 1, Duration::ZERO)
     }
 
     /// Records a failed recovery.
