@@ -1,6 +1,5 @@
 //! Entry point of `clusterd`: parses flags, loads the configuration and starts the runtime.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -15,12 +14,10 @@ use clusterd::runtime::{forget, pid1, signals, startup};
 use clusterd::sys::reexec::{Reexec, is_reexecuted};
 use clusterd::sys::telemetry;
 use clusterd::sys::telemetry::{Style, Telemetry};
-use clusterd::sys::timers;
+use clusterd::sys::{tasks, timers};
 use clusterd::takeover::{self, Mode};
 use clusterd_guard::privileges::{self, Account};
-use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
 
 /// Manage PostgreSQL high availability with Raft. Run one daemon on each database host.
 #[derive(Parser)]
@@ -305,7 +302,8 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
     // much as the work itself.
     let (runtime, origin) = timers::runtime()?;
     timers::set_origin(origin);
-    let (io_runtime, keep_alive) = spawn_io_runtime()?;
+    let (io_runtime, keep_alive) = tasks::spawn_runtime("clusterd-pg")?;
+    tasks::start_monitor(&config.state_dir)?;
     let result = runtime.block_on(async {
         let take_over = match (mode, takeover_request) {
             (Mode::TakeOver, TakeoverRequest::TakeOver { is_confirmed }) => {
@@ -329,21 +327,4 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
     drop(keep_alive);
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     result
-}
-
-/// Starts the I/O runtime on its own thread. It stops when the returned sender is dropped.
-fn spawn_io_runtime() -> std::io::Result<(Handle, oneshot::Sender<Infallible>)> {
-    let (runtime, origin) = timers::runtime()?;
-    let handle = runtime.handle().clone();
-    let (keep_alive, stopped) = oneshot::channel();
-    std::thread::Builder::new()
-        .name("clusterd-pg".to_owned())
-        .spawn(move || {
-            timers::set_origin(origin);
-            // Nothing is ever sent, so this returns an error when the sender is dropped.
-            let _ = runtime.block_on(stopped);
-            // A stalled disk must not delay the exit.
-            runtime.shutdown_background();
-        })?;
-    Ok((handle, keep_alive))
 }

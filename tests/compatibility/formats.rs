@@ -197,6 +197,15 @@ fn feature_version_11() -> Result<()> {
 }
 
 #[test]
+fn feature_version_14() -> Result<()> {
+    check::<change::StampedCommand>("feature-14/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-14/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-14/member_report", Policy::Extensible)?;
+    check::<guard::RequestLine>("feature-14/guard_request", Policy::Exact)?;
+    check::<guard::GuardLine>("feature-14/guard_reply", Policy::Extensible)
+}
+
+#[test]
 fn feature_version_13() -> Result<()> {
     use model::backup::origin::{RestoreSource, SavedConfiguration};
     check::<change::StampedCommand>("feature-13/command", Policy::Exact)?;
@@ -220,8 +229,9 @@ fn feature_version_9() -> Result<()> {
     check::<backup::snapshot::Document>("feature-9/snapshot_document", Policy::Extensible)
 }
 
-/// Requests that the daemon sends only if the guard's `Hello` announces them.
-const ANNOUNCED_GUARD_REQUESTS: [&str; 2] = ["accept_connections", "refuse_connections"];
+/// Requests that the daemon sends only if the guard announces them.
+const ANNOUNCED_GUARD_REQUESTS: [&str; 3] =
+    ["accept_connections", "arm_suspending", "refuse_connections"];
 
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
 #[test]

@@ -74,8 +74,7 @@ fn leader_that_can_call_nobody_is_replaced_without_a_failover() -> Result<()> {
 /// The rule has no effect until the connections end. A restarted daemon resumes its term as the leader.
 #[test]
 fn leader_that_accepts_no_new_connections_yields_after_a_restart() -> Result<()> {
-    // The long lease of `wan` covers a slow daemon restart on a busy machine.
-    let mut cluster = ClusterBuilder::new("calls-new").preset("wan").start()?;
+    let mut cluster = ClusterBuilder::new("calls-new").start()?;
     let drill = Drill::begin(&cluster)?;
     let leader = wait_leader(&cluster, drill.primary, drill.primary)?;
     close_port(&cluster, leader, "tcp flags & (syn | ack) == syn drop")?;

@@ -59,6 +59,7 @@ mod operations;
 mod page;
 mod parameters;
 mod partition;
+mod patience;
 mod patroni;
 mod patroni_clients;
 mod planned;

@@ -137,10 +137,7 @@ step!(reload_rereads_config_without_interrupting_clients);
 
 #[test]
 fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("reload-secret")
-        .members(1, 0)
-        .preset("wan")
-        .make()?;
+    let mut cluster = ClusterBuilder::new("reload-secret").members(1, 0).make()?;
     let folder = cluster.folder.join("secrets");
     std::fs::DirBuilder::new().mode(0o700).create(&folder)?;
     let (token, password) = (folder.join("token"), folder.join("password"));
@@ -176,10 +173,7 @@ fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {
 
 #[test]
 fn reload_reaches_a_witness_and_outlasts_its_own_token() -> Result<()> {
-    let cluster = ClusterBuilder::new("reload-token")
-        .members(2, 1)
-        .preset("wan")
-        .start()?;
+    let cluster = ClusterBuilder::new("reload-token").members(2, 1).start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (old, new) = ("the-old-secret-0123456789", "the-new-secret-0123456789");
     let run = |token: &str, arguments: &[&str]| -> Result<String> {

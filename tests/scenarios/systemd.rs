@@ -19,9 +19,6 @@ use crate::drill::{Drill, LONGEST_OUTAGE};
 /// The index of the member under systemd.
 const BOOTED: usize = 0;
 
-/// Length of a lease in preset `wan`.
-const LEASE_OF_WAN: Duration = Duration::from_secs(12);
-
 /// A healthy cluster whose primary is the member under systemd.
 fn primary_under_systemd(name: &str) -> Result<Cluster> {
     let cluster = ClusterBuilder::new(name).under_systemd(BOOTED).start()?;
@@ -210,11 +207,9 @@ fn documented_paths_are_writable(booted: &SystemdContainer) -> Result<()> {
     Ok(())
 }
 
-// Uses preset `wan`, so that the test checks what systemd does to the units, not how fast a busy
-// machine restarts the daemon.
 #[test]
 fn daemon_unit_restart_or_crash_does_not_interrupt_clients() -> Result<()> {
-    let wanted = ClusterBuilder::new("unit-restart").preset("wan");
+    let wanted = ClusterBuilder::new("unit-restart");
     let cluster = wanted.under_systemd(BOOTED).start()?;
     make_primary(&cluster)?;
     let booted = systemd(&cluster, BOOTED);
@@ -231,7 +226,7 @@ fn daemon_unit_restart_or_crash_does_not_interrupt_clients() -> Result<()> {
     session.require_the_same(&cluster)?;
 
     signal(second, Signal::SIGKILL)?;
-    drill.wait_writing(clock() + LEASE_OF_WAN)?;
+    drill.wait_writing(clock() + 2 * crate::drill::LEASE)?;
     ensure!(
         cluster.wait_replicating(WAIT_TIMEOUT)? == BOOTED,
         "failed over"

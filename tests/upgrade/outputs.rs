@@ -175,10 +175,7 @@ impl Survey<'_> {
 
 #[test]
 fn released_routes_keys_columns_exit_codes_and_metrics_remain() -> Result<()> {
-    let cluster = ClusterBuilder::new("outputs")
-        .preset("wan")
-        .repository()
-        .start()?;
+    let cluster = ClusterBuilder::new("outputs").repository().start()?;
     cluster.ctl(&[
         "settings",
         "set",

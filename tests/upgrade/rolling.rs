@@ -34,8 +34,7 @@ from_each_release!(rolling_upgrade_under_load_loses_nothing_and_causes_no_failov
 fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover(
     release: &Release,
 ) -> Result<()> {
-    // The long lease of `wan` keeps a slow daemon restart on a busy machine from causing a failover.
-    let wanted = ClusterBuilder::new("upgrade").preset("wan").mode("sync");
+    let wanted = ClusterBuilder::new("upgrade").mode("sync");
     let mut cluster = wanted.programs(release.folder()).start()?;
     let drill = Drill::begin(&cluster)?;
     let [primary, first, second] = [0, 1, 2].map(|offset| (drill.primary + offset) % 3);

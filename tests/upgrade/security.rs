@@ -80,10 +80,7 @@ from_each_release!(upgraded_cluster_moves_to_mutual_tls_and_rotates_every_creden
 fn upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential(
     release: &Release,
 ) -> Result<()> {
-    // The long lease of `wan` keeps a slow daemon restart on a busy machine from causing a failover.
-    let wanted = ClusterBuilder::new("upgrade-tls")
-        .preset("wan")
-        .mode("sync");
+    let wanted = ClusterBuilder::new("upgrade-tls").mode("sync");
     let mut cluster = wanted.programs(release.folder()).start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let postmaster = cluster.members[primary].postmaster_pid()?;

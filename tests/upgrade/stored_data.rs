@@ -103,9 +103,7 @@ from_each_release!(released_state_directories_and_encrypted_repository_survive_a
 fn released_state_directories_and_encrypted_repository_survive_an_upgrade(
     release: &Release,
 ) -> Result<()> {
-    let wanted = ClusterBuilder::new("upgrade-stored")
-        .preset("wan")
-        .repository();
+    let wanted = ClusterBuilder::new("upgrade-stored").repository();
     let mut cluster = wanted.programs(release.folder()).make()?;
     let key = encrypt_repository(&cluster)?;
     cluster.start_all()?;
@@ -165,10 +163,7 @@ fn back_up(cluster: &Cluster, primary: usize, flags: &[&str], kind: &str) -> Res
 #[test]
 fn incremental_backups_from_0_1_0_restore_and_that_release_leaves_new_ones_alone() -> Result<()> {
     let release = Release::find("0_1_0")?;
-    let wanted = ClusterBuilder::new("upgrade-chain")
-        .preset("wan")
-        .major(17)
-        .members(2, 1);
+    let wanted = ClusterBuilder::new("upgrade-chain").major(17).members(2, 1);
     let mut cluster = wanted.repository().programs(release.folder()).start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;
@@ -263,9 +258,7 @@ fn packed_backups_from_0_3_0_restore_and_are_extended() -> Result<()> {
 }
 
 fn restores_and_extends_a_chain(release: &Release) -> Result<()> {
-    let wanted = ClusterBuilder::new("upgrade-blocks")
-        .preset("wan")
-        .members(2, 1);
+    let wanted = ClusterBuilder::new("upgrade-blocks").members(2, 1);
     let mut cluster = wanted.repository().programs(release.folder()).start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;

@@ -44,6 +44,18 @@ fn a_guard_that_never_kills_is_caught() {
 }
 
 #[test]
+fn resuming_without_a_renewal_is_caught() {
+    must_be_caught(Mutant::ResumesOnOwnState, &["S3:"]);
+}
+
+#[test]
+fn a_deaf_leader_that_accuses_is_caught() {
+    let harm =
+        crate::runner::patience::harm_of_blips(Mutant::DeafLeaderAccuses).expect("a failover");
+    println!("DeafLeaderAccuses is caught by {harm:.100}");
+}
+
+#[test]
 fn a_grant_without_waiting_is_caught() {
     must_be_caught(Mutant::GrantWithoutWaiting, &["S4:"]);
 }

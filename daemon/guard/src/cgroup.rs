@@ -114,6 +114,28 @@ impl Group {
         kill_with(&self.path, self.kill.as_ref())
     }
 
+    /// Whether the kernel has the freezer (Linux 5.2).
+    pub fn has_freezer(&self) -> bool {
+        self.path.join("cgroup.freeze").exists()
+    }
+
+    /// Freezes or thaws the group. The kernel keeps it so if the guard dies.
+    ///
+    /// # Errors
+    /// The kernel has no freezer, or refuses.
+    pub fn set_frozen(&self, is_frozen: bool) -> io::Result<()> {
+        fs::write(
+            self.path.join("cgroup.freeze"),
+            if is_frozen { "1" } else { "0" },
+        )
+    }
+
+    /// Whether the kernel reports that every process of the group is frozen.
+    pub fn is_frozen(&self) -> bool {
+        let text = fs::read_to_string(self.path.join("cgroup.events"));
+        text.is_ok_and(|text| text.lines().any(|line| line == "frozen 1"))
+    }
+
     /// The pids in the group, excluding zombies.
     ///
     /// # Errors

@@ -10,6 +10,9 @@ compile_error!(
     "the `mutants` feature disables safety mechanisms and cannot be used in a release build"
 );
 
+/// Whether tests may inject faults. Only this crate has debug assertions in a development build.
+pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
+
 /// A disabled safety mechanism, named after the resulting misbehavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {

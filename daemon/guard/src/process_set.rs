@@ -4,7 +4,8 @@
 //! started a kill, the epoch is fenced and can never be armed again. See
 //! `docs/internals/design.md`, section 6.
 
-use crate::protocol::{Arm, ProcessId, Refusal, RefusalCode, SetStatus};
+use crate::processes::Process;
+use crate::protocol::{Arm, ProcessId, Refusal, RefusalCode, SetStatus, Suspension};
 
 /// A deadline more than an hour away indicates an arithmetic error in the caller. The longest
 /// configurable lease is far shorter.
@@ -25,6 +26,23 @@ pub struct ProcessSet {
     pub is_killed: bool,
     /// Whether any of the postmaster's sockets may have been made to refuse connections.
     pub may_refuse_connections: bool,
+    /// Whether its control group has a freezer.
+    pub can_suspend: bool,
+    /// Set if the deadline suspends the set.
+    pub suspension: Option<Suspension>,
+    /// Set while it is suspended.
+    pub frozen: Option<Frozen>,
+}
+
+/// A suspension in progress.
+#[derive(Debug, Clone)]
+pub struct Frozen {
+    /// When freezing began.
+    pub since_ns: u64,
+    /// Whether it is verified that no process can run.
+    pub is_verified: bool,
+    /// The processes that were sent SIGSTOP.
+    pub stopped: Vec<Process>,
 }
 
 impl ProcessSet {
@@ -36,12 +54,30 @@ impl ProcessSet {
             started_ns: self.started_ns,
             armed: self.armed,
             is_spent: self.is_killed,
+            can_suspend: self.can_suspend,
+            suspends: self.suspension.is_some(),
+            is_suspended: self.frozen.is_some(),
         }
     }
 
-    /// When this set must be killed.
-    pub fn kill_at_ns(&self) -> Option<u64> {
-        self.armed.map(|armed| armed.kill_at_ns)
+    /// When this set must stop running.
+    pub fn runs_until_ns(&self) -> Option<u64> {
+        let lead_ns = self.suspension.map_or(0, |it| it.lead_ns);
+        Some(self.armed?.kill_at_ns.saturating_sub(lead_ns))
+    }
+
+    /// When the guard must next act on this set. The limits of a suspension count from its start, which
+    /// is late if the whole host has stalled.
+    pub fn deadline_ns(&self) -> Option<u64> {
+        let Some((frozen, suspension)) = self.frozen.as_ref().zip(self.suspension) else {
+            return self.runs_until_ns();
+        };
+        let limit_ns = if frozen.is_verified {
+            suspension.limit_ns
+        } else {
+            suspension.lead_ns
+        };
+        Some(frozen.since_ns.saturating_add(limit_ns))
     }
 }
 
@@ -128,6 +164,9 @@ mod tests {
             armed: None,
             is_killed: false,
             may_refuse_connections: false,
+            can_suspend: false,
+            suspension: None,
+            frozen: None,
         }
     }
 
@@ -143,7 +182,7 @@ mod tests {
     #[test]
     fn the_first_arm_binds_the_set_to_its_epoch() {
         let mut set = standby();
-        assert_eq!(set.kill_at_ns(), None);
+        assert_eq!(set.deadline_ns(), None);
         assert_eq!(
             arm(&mut set, FencedEpochs::default(), wanted(3, 100), 50),
             Ok(wanted(3, 100))
@@ -155,7 +194,7 @@ mod tests {
                 Err(RefusalCode::WrongEpoch)
             );
         }
-        assert_eq!(set.kill_at_ns(), Some(100));
+        assert_eq!(set.deadline_ns(), Some(100));
     }
 
     #[test]

@@ -74,6 +74,11 @@ impl Process {
         self.send(Signal::STOP);
     }
 
+    /// Undoes [`Process::stop`].
+    pub fn resume(&self) {
+        self.send(Signal::CONT);
+    }
+
     /// Whether the process is stopped, and so cannot fork.
     pub fn is_stopped(&self) -> bool {
         matches!(self.state, 'T' | 't')

@@ -237,19 +237,27 @@ fn measure_kill(groups: Option<&Groups>) -> Option<Duration> {
 
 /// Notifies systemd, if it started the guard, that the guard is ready.
 pub fn notify_ready() {
+    if let Err(error) = notify("READY=1") {
+        log_line!(Warning, "could not notify systemd: {error}");
+    }
+}
+
+/// Sends `state` to systemd, if it expects notifications from this process.
+///
+/// # Errors
+/// Its socket cannot be reached.
+pub fn notify(state: &str) -> io::Result<()> {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
-    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else {
-        return;
+
+    let Ok(name) = std::env::var("NOTIFY_SOCKET") else {
+        return Ok(());
     };
-    let name = name.to_string_lossy().into_owned();
     let address = match name.strip_prefix('@') {
         Some(abstract_name) => SocketAddr::from_abstract_name(abstract_name),
         None => SocketAddr::from_pathname(&name),
     };
-    let sent = UnixDatagram::unbound()
-        .and_then(|socket| address.and_then(|address| socket.send_to_addr(b"READY=1", &address)));
-    if let Err(error) = sent {
-        log_line!(Warning, "could not notify {name}: {error}");
-    }
+    UnixDatagram::unbound()?
+        .send_to_addr(state.as_bytes(), &address?)
+        .map(drop)
 }

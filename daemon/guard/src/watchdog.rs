@@ -1,7 +1,7 @@
 //! The kernel or hardware watchdog, which resets the host if even the guard cannot run.
 //!
 //! The device is opened at the first lease and fed only when the deadline moves forward. It is
-//! disarmed (magic close `V`) only after a kill of the process set is verified. The reset therefore
+//! disarmed (magic close `V`) only after a kill or a suspension is verified. The reset therefore
 //! comes at most one device timeout after the last renewal, so the timeout must be shorter than the
 //! lease.
 

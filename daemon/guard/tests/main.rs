@@ -4,3 +4,4 @@ mod fencing;
 mod hazards;
 mod orders;
 mod support;
+mod suspension;

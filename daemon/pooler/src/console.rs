@@ -8,6 +8,7 @@ use cluster_host::Secret;
 use futures_util::future::{Either, select};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tokio_postgres::row::RowIndex;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::config::AUTH_DATABASE;
@@ -91,6 +92,16 @@ impl Console {
     }
 }
 
+/// A row of the console. Clients choose the names in it, in any encoding, even without a password.
+pub struct Row(SimpleQueryRow);
+
+impl Row {
+    /// `None` if the value is null or not UTF-8, or if this version lacks the column.
+    pub(crate) fn get(&self, column: impl RowIndex + std::fmt::Display) -> Option<&str> {
+        self.0.try_get(column).ok().flatten()
+    }
+}
+
 /// A connection to PgBouncer. Dropping it disconnects, which does not end a pause.
 pub struct Session {
     client: Client,
@@ -145,7 +156,7 @@ impl Session {
     /// The command fails.
     pub async fn points_to(&self, primary: &Address) -> Result<bool, Error> {
         let databases = self.databases().await?;
-        let is_primary = |row: &SimpleQueryRow| {
+        let is_primary = |row: &Row| {
             let port = primary.port().to_string();
             row.get("host") == Some(primary.host()) && row.get("port") == Some(&port)
         };
@@ -197,15 +208,15 @@ impl Session {
         let mut killed = 0;
         let clients = self.rows("SHOW CLIENTS").await?;
         for client in &clients {
-            let is_linked = |server: &SimpleQueryRow| server.get("link") == client.get("ptr");
-            let id = client.try_get("id").ok().flatten();
+            let is_linked = |server: &Row| server.get("link") == client.get("ptr");
+            let id = client.get("id");
             if let Some(id) = id.filter(|_| servers.iter().any(is_linked)) {
                 let command = format!("KILL_CLIENT {id}");
                 killed += usize::from(self.execute_once(&command, "not found").await?);
             }
         }
         // A client whose password is being looked up is not listed, and cannot be killed singly.
-        let is_lookup = |server: &SimpleQueryRow| {
+        let is_lookup = |server: &Row| {
             server.get("database") == Some(AUTH_DATABASE)
                 && server.get("state") == Some("active")
                 && !clients.iter().any(|it| it.get("ptr") == server.get("link"))
@@ -237,7 +248,9 @@ impl Session {
             .iter()
             .filter(|row| row.get("database") != Some(ADMIN));
         let cells = pools.flat_map(|row| columns.iter().filter_map(|name| row.get(*name)));
-        Ok(cells.filter_map(|cell| cell.parse::<u32>().ok()).sum())
+        Ok(cells
+            .filter_map(|cell| cell.parse().ok())
+            .fold(0, u32::saturating_add))
     }
 
     /// Whether a pause is in effect. Needs PgBouncer 1.19.
@@ -259,17 +272,17 @@ impl Session {
     ///
     /// # Errors
     /// It fails.
-    pub async fn rows(&self, command: &str) -> Result<Vec<SimpleQueryRow>, Error> {
+    pub async fn rows(&self, command: &str) -> Result<Vec<Row>, Error> {
         let response = self.client.simple_query(command).await;
         let rows = response.map_err(Error::Console)?.into_iter();
         let rows = rows.filter_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(row),
+            SimpleQueryMessage::Row(row) => Some(Row(row)),
             _ => None,
         });
         Ok(rows.collect())
     }
 
-    async fn databases(&self) -> Result<Vec<SimpleQueryRow>, Error> {
+    async fn databases(&self) -> Result<Vec<Row>, Error> {
         let mut databases = self.rows("SHOW DATABASES").await?;
         databases.retain(|row| row.get("name") != Some(ADMIN));
         Ok(databases)

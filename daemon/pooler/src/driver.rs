@@ -18,7 +18,8 @@ use crate::unused::UnusedPools;
 /// An operator's PgBouncer is resumed after this time in any case, because it may serve other clusters
 /// too. Longer than a switchover, but shorter than its default `query_wait_timeout`.
 pub const MAX_PAUSE: Duration = Duration::from_secs(30);
-const STEP_LIMIT: Duration = Duration::from_secs(3);
+/// The default of `probe_limit`: a PgBouncer that answers later counts as hung.
+const STEP_LIMIT: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The interval at which transactions are listed while clients are held.
@@ -132,6 +133,8 @@ impl Driver {
     async fn interrupted(&mut self) {
         let closed = async {
             self.session.as_mut()?.closed().await;
+            // The next step may fail before it takes the session, and must not be repeated at once.
+            self.session = None;
             Some(())
         };
         let changed = async {
@@ -209,6 +212,14 @@ impl Driver {
                 let files = files.and_then(|it| {
                     it.files(directory, primary, plan.profile.as_ref(), plan.hold_seconds)
                 });
+                // The files of the previous process work until the primary answers. They are in memory.
+                let is_routed = || {
+                    std::fs::read_to_string(directory.join(ROUTE_FILE))
+                        .is_ok_and(|it| it == route_file(primary))
+                };
+                if files.is_none() && is_routed() {
+                    return Ok(());
+                }
                 let files = files.ok_or(Error::NoProfile)?.into_iter();
                 let files = files.map(|(name, text)| (directory.join(name), text));
                 (directory.join(ROUTE_FILE), files.collect(), 0o600)

@@ -3,6 +3,12 @@
 //! The same two loops run on database hosts and on application hosts. [`route::follow`] decides from
 //! the cluster's state and the primary's instructions, and [`driver::Driver`] carries that out.
 
+// Unauthenticated clients choose some of what this crate reads.
+#![cfg_attr(
+    not(test),
+    warn(clippy::indexing_slicing, clippy::string_slice, clippy::expect_used)
+)]
+
 pub mod config;
 pub mod console;
 pub mod driver;
@@ -20,3 +26,9 @@ pub fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
         is_changed
     });
 }
+
+#[cfg(test)]
+mod fuzz;
+#[cfg(test)]
+#[path = "../../../tests/fuzz/mutation.rs"]
+mod mutation;

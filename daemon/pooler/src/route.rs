@@ -22,7 +22,8 @@ const PING_LIMIT: Duration = Duration::from_millis(350);
 /// How long a pause outlasts the daemon that announced it, which may be restarting.
 const ORPHANED_PAUSE: Duration = Duration::from_secs(5);
 /// A pooler gives up if it cannot reach an open primary for this long, so that clients try another.
-const ISOLATION_LIMIT: Duration = Duration::from_secs(8);
+/// It exceeds the longest network blip that sessions survive.
+const ISOLATION_LIMIT: Duration = Duration::from_secs(10);
 /// How long a primary may need for the transactions that waited during a long stop.
 const BACKLOG_LIMIT: Duration = Duration::from_secs(30);
 

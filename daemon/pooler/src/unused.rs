@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_postgres::SimpleQueryRow;
 
 use crate::config::AUTH_DATABASE;
-use crate::console::{Error, Session};
+use crate::console::{Error, Row, Session};
 
 /// Clients that connect for each request keep the pool if their pauses are shorter.
 const UNUSED_LIMIT: Duration = Duration::from_millis(1500);
@@ -49,10 +48,12 @@ impl UnusedPools {
     }
 }
 
-fn sum(rows: &[SimpleQueryRow], database: &str, columns: &[&str]) -> u64 {
+fn sum(rows: &[Row], database: &str, columns: &[&str]) -> u64 {
     let rows = rows
         .iter()
         .filter(|row| row.get("database") == Some(database));
     let cells = rows.flat_map(|row| columns.iter().filter_map(|name| row.get(*name)));
-    cells.filter_map(|cell| cell.parse::<u64>().ok()).sum()
+    cells
+        .filter_map(|cell| cell.parse().ok())
+        .fold(0, u64::saturating_add)
 }

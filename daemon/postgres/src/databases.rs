@@ -194,7 +194,23 @@ impl Postgres {
 impl ConfigFiles {
     /// The value of `primary_conninfo` for an upstream.
     pub fn primary_conninfo(&self, upstream: &Upstream) -> String {
-        let conninfo = conninfo::streaming(&self.options, upstream);
+        let mut conninfo = conninfo::streaming(&self.options, upstream);
+        // The WAL receiver must reconnect while DNS fails. libpq uses the last occurrence of a key.
+        let is_member =
+            upstream.member.as_str() != cluster_core::model::replication::standby_cluster::REMOTE;
+        if let Some(known) = self
+            .resolved()
+            .get(&upstream.host)
+            .filter(|it| is_member && !it.is_empty())
+        {
+            let addresses: Vec<String> = known.iter().map(ToString::to_string).collect();
+            let hosts = vec![upstream.host.as_str(); addresses.len()].join(",");
+            conninfo += &format!(
+                " host={} hostaddr='{}'",
+                conninfo::quote_value(&hosts),
+                addresses.join(",")
+            );
+        }
         let database = self.databases.maintenance();
         // Any change restarts the WAL receiver, and only slot synchronization uses the database.
         if database == DEFAULT || !self.copies_logical_slots() {

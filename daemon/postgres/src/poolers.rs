@@ -75,7 +75,7 @@ impl Sessions {
     /// The server does not respond.
     pub async fn open_transactions(&self, age: Duration) -> Result<Vec<OpenTransaction>, Error> {
         let rows = self
-            .query(limits::OBSERVE, OPEN_TRANSACTIONS, &[&age.as_secs_f64()])
+            .query(limits::STATEMENT, OPEN_TRANSACTIONS, &[&age.as_secs_f64()])
             .await?;
         let text = |row: &tokio_postgres::Row, index: usize| {
             row.get::<_, Option<Text>>(index)

@@ -196,6 +196,8 @@ impl Session {
     }
 }
 
+type Login = tokio::task::JoinHandle<Result<Arc<Session>, Error>>;
+
 /// Opens sessions on the local server, and runs single statements in a shared one.
 #[derive(Clone)]
 pub struct Sessions {
@@ -203,7 +205,14 @@ pub struct Sessions {
     pub(crate) binaries: Binaries,
     supervisor: Arc<dyn Supervisor>,
     pub(crate) databases: Databases,
-    shared: Arc<tokio::sync::Mutex<Option<Arc<Session>>>>,
+    shared: Arc<Mutex<Option<Arc<Session>>>>,
+    /// The login of the next shared session.
+    login: Arc<tokio::sync::Mutex<Option<Login>>>,
+    /// Ends the logins in progress, because one of them waits for a lock.
+    pub(crate) login_blocked: Arc<tokio::sync::Notify>,
+    /// See [`crate::Postgres::is_late`].
+    pub(crate) is_late: Arc<std::sync::atomic::AtomicBool>,
+    login_time: Arc<Mutex<Duration>>,
     /// Commits have their own session, so that a slow disk does not keep the server from being observed.
     pub(crate) commits: Arc<Mutex<Option<Arc<Session>>>>,
     /// The version of the server that last accepted a session.
@@ -223,7 +232,11 @@ impl Sessions {
             supervisor: Arc::clone(supervisor),
             databases: databases.clone(),
             shared: Arc::default(),
+            login: Arc::default(),
+            login_blocked: Arc::default(),
             commits: Arc::default(),
+            login_time: Arc::default(),
+            is_late: Arc::default(),
             server_version: Arc::default(),
         }
     }
@@ -249,7 +262,7 @@ impl Sessions {
         statement_limit: Duration,
     ) -> Result<Session, Error> {
         let options = &self.options;
-        let limit = limits::CONNECT;
+        let limit = limits::LOGIN;
         let mut config = Config::new();
         config
             .host_path(&options.socket_dir)
@@ -259,9 +272,19 @@ impl Sessions {
             .application_name("clusterd")
             .connect_timeout(limit)
             .options(superuser_options(self.binaries.major(), statement_limit));
-        let session = Session::open(&config, limit).await?;
+        let began = tokio::time::Instant::now();
+        let session = tokio::select! {
+            session = Session::open(&config, limit) => session?,
+            () = self.login_blocked.notified() => return Err(Error::LoginBlocked),
+        };
+        *lock(&self.login_time) = began.elapsed();
         *lock(&self.server_version) = session.server_version;
         Ok(session)
+    }
+
+    /// How long the last successful login took.
+    pub(crate) fn login_time(&self) -> Duration {
+        *lock(&self.login_time)
     }
 
     /// The `server_version_num` of the server that last accepted a session.
@@ -269,37 +292,55 @@ impl Sessions {
         *lock(&self.server_version)
     }
 
-    /// The shared session, reconnected if it was lost.
+    /// The shared session, reconnected if it was lost. The login continues if the caller stops waiting,
+    /// so a server whose logins take longer than an observation is still observed.
     pub(crate) async fn shared(&self) -> Result<Arc<Session>, Error> {
-        let mut shared = self.shared.lock().await;
-        if let Some(session) = shared.as_ref()
-            && !session.is_closed()
-        {
-            return Ok(Arc::clone(session));
+        let mut login = self.login.lock().await;
+        loop {
+            if let Some(session) = self.open_shared() {
+                return Ok(session);
+            }
+            // An earlier caller's attempt may have reached a server that has since been restarted.
+            let is_inherited = login.is_some();
+            let attempt = login
+                .get_or_insert_with(|| tokio::spawn(self.clone().log_in()))
+                .await;
+            *login = None;
+            match attempt.unwrap_or(Err(Error::SqlTimedOut {
+                limit: limits::LOGIN,
+            })) {
+                Ok(session) if is_inherited && session.is_closed() => {}
+                Ok(session) => return Ok(Arc::clone(lock(&self.shared).insert(session))),
+                Err(error) if is_inherited && !error.is_refusal() => {}
+                Err(error) => return Err(error),
+            }
         }
-        let session = Arc::new(self.connect().await?);
-        *shared = Some(Arc::clone(&session));
-        drop(shared);
-        self.set_up_shared(&session).await?;
-        Ok(session)
+    }
+
+    fn open_shared(&self) -> Option<Arc<Session>> {
+        lock(&self.shared)
+            .clone()
+            .filter(|session| !session.is_closed())
     }
 
     /// Replaces the shared session. The old one stays if no connection slot is free.
     pub(crate) async fn replace_shared(&self) -> Result<(), Error> {
-        let session = Arc::new(self.connect().await?);
-        self.set_up_shared(&session).await?;
-        *self.shared.lock().await = Some(session);
+        let session = self.clone().log_in().await?;
+        *lock(&self.shared) = Some(session);
         Ok(())
     }
 
-    async fn set_up_shared(&self, session: &Session) -> Result<(), Error> {
-        let limit = limits::CONNECT;
+    async fn log_in(self) -> Result<Arc<Session>, Error> {
+        let (session, limit) = (self.connect().await?, limits::LOGIN);
         // Well below the limit of an observation, so that a catalog lock is an error, not a hang.
         session.batch(limit, "SET lock_timeout = 50").await?;
         // On a busy host, every reply would otherwise wait for CPU behind all other sessions.
-        let row = session.query_one(limit, OWN_PID, &[]).await?;
-        self.supervisor.raise_priority(row.get(0)).await;
-        Ok(())
+        match session.query_one(limit, OWN_PID, &[]).await {
+            Ok(row) => self.supervisor.raise_priority(row.get(0)).await,
+            Err(error) if error.is_refusal() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Arc::new(session))
     }
 
     /// A new session, or the shared one if the server refuses new connections.
@@ -311,14 +352,13 @@ impl Sessions {
     }
 
     /// Closes the shared session.
-    pub(crate) async fn close_shared(&self) {
-        *self.shared.lock().await = None;
+    pub(crate) fn close_shared(&self) {
+        *lock(&self.shared) = None;
     }
 
     /// Whether the next use of the shared session has to connect.
-    pub(crate) async fn is_shared_closed(&self) -> bool {
-        let shared = self.shared.lock().await;
-        shared.as_ref().is_none_or(|session| session.is_closed())
+    pub(crate) fn is_shared_closed(&self) -> bool {
+        self.open_shared().is_none()
     }
 
     /// Runs one statement in the shared session.

@@ -84,6 +84,7 @@ impl Sessions {
             return error;
         }
         lock(&self.databases.choice).blocked_postmaster = Some(postmaster);
+        self.login_blocked.notify_waiters();
         Error::LoginBlocked
     }
 }

@@ -21,6 +21,7 @@ use super::spool::{Spool, loss};
 use crate::fencing::lease::now;
 use crate::status::model::{LocalStatus, Propose};
 use crate::status::topology;
+use crate::sys::tasks::auxiliary;
 
 const SPOOL_FILE: &str = "spool.json";
 const DISK_RETRY: Duration = Duration::from_secs(5);
@@ -39,11 +40,23 @@ type Status = watch::Receiver<Arc<LocalStatus>>;
 /// Starts the tasks. They end with their runtimes.
 pub fn start(log: &AuditLog, status: Status, propose: Arc<dyn Propose>, io_runtime: &Handle) {
     if let Some(directory) = log.shared.directory.clone() {
-        io_runtime.spawn(save_spool(log.clone(), directory));
+        io_runtime.spawn(auxiliary(
+            "audit spool",
+            (log.clone(), directory),
+            |(log, directory)| save_spool(log, directory),
+        ));
     }
-    io_runtime.spawn(store_entries(log.clone(), status.clone()));
-    tokio::spawn(close_windows(log.clone()));
-    tokio::spawn(submit(log.clone(), status, propose));
+    io_runtime.spawn(auxiliary(
+        "audit files",
+        (log.clone(), status.clone()),
+        |(log, status)| store_entries(log, status),
+    ));
+    tokio::spawn(auxiliary("audit windows", log.clone(), close_windows));
+    tokio::spawn(auxiliary(
+        "audit replication",
+        (log.clone(), status, propose),
+        |(log, status, propose)| submit(log, status, propose),
+    ));
 }
 
 /// Logs the first of consecutive failures. The readiness checks report a failing volume.

@@ -30,6 +30,7 @@ const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The task that follows the cluster's backup configuration.
+#[derive(Clone)]
 pub struct Inheritance {
     /// The inputs of the running configuration.
     pub sources: BackupSources,
@@ -126,7 +127,7 @@ impl Inheritance {
             // The check took a while, and a new process would start PostgreSQL again.
             if !self.status.borrow().own.health.is_leaving {
                 tracing::info!("applying the cluster's backup configuration");
-                self.reexec.exec_or_exit();
+                self.reexec.exec_or_exit().await;
             }
         }
         Ok(())

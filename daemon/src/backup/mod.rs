@@ -35,6 +35,7 @@ use tokio::sync::watch;
 
 use crate::reconcile::durable::DurableRecord;
 use crate::status::model::LocalStatus;
+use crate::sys::tasks::auxiliary;
 
 use archiving::archiver::Archiver;
 use archiving::progress::ArchiveProgress;
@@ -120,12 +121,21 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         published: report,
         state: Mutex::default(),
     });
-    runtime.spawn(archiving::final_wal::run(
-        Arc::clone(&verifier),
-        context.durable.clone(),
+    runtime.spawn(auxiliary(
+        "final WAL",
+        (Arc::clone(&verifier), context.durable.clone()),
+        |(verifier, durable)| archiving::final_wal::run(verifier, durable),
     ));
-    runtime.spawn(jobs::succession::record_upgrades(Arc::clone(&verifier)));
-    runtime.spawn(jobs::configuration::save_changes(Arc::clone(&verifier)));
+    runtime.spawn(auxiliary(
+        "upgrade records",
+        Arc::clone(&verifier),
+        jobs::succession::record_upgrades,
+    ));
+    runtime.spawn(auxiliary(
+        "saved configuration",
+        Arc::clone(&verifier),
+        jobs::configuration::save_changes,
+    ));
     let archiver = Archiver {
         progress: Arc::clone(&progress),
         verifier: Arc::clone(&verifier),
@@ -143,7 +153,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         clock: context.clock,
         interval: context.stream_interval,
     };
-    let flushed = FlushWatch::new(context.postgres.sessions().clone());
+    let sessions = context.postgres.sessions().clone();
     let interrupted = Backups::interrupted(&context.postgres);
     let backups = Backups {
         me: context.me,
@@ -168,11 +178,19 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
     std::thread::Builder::new()
         .name("clusterd-backup".to_owned())
         .spawn(move || {
-            runtime.spawn(async move { progress.run().await });
+            runtime.spawn(auxiliary("archive progress", progress, |it| async move {
+                it.run().await
+            }));
             if !streamer.interval.is_zero() {
-                runtime.spawn(streamer.run(flushed));
+                runtime.spawn(auxiliary(
+                    "WAL streaming",
+                    (streamer, sessions),
+                    |(it, sessions)| it.run(FlushWatch::new(sessions)),
+                ));
             }
-            runtime.block_on(archiver.run(shutdown));
+            runtime.block_on(auxiliary("archiver", (archiver, shutdown), |(it, stop)| {
+                it.run(stop)
+            }));
             // A stalled repository must not delay the exit.
             runtime.shutdown_background();
         })

@@ -52,6 +52,7 @@ pub struct RestorePlanner {
 }
 
 /// The task that builds the data directory for a cluster-wide restore.
+#[derive(Clone)]
 pub struct RestoreRunner {
     /// This member's name.
     pub me: MemberName,

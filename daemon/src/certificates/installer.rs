@@ -34,6 +34,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const STAGGER: Duration = Duration::from_millis(700);
 
 /// The task that makes this member follow the cluster's TLS state.
+#[derive(Clone)]
 pub struct CertificateInstaller {
     /// This member's name.
     pub me: MemberName,

@@ -148,7 +148,13 @@ fn a_good_file_loads_with_its_defaults() {
         config.security.cluster_secret.expose(),
         "a-long-enough-secret"
     );
-    assert_eq!(config.settings, Settings::default());
+    assert_eq!(
+        config.settings,
+        Settings {
+            auto_sync_standbys: true,
+            ..Settings::default()
+        }
+    );
     let postgres = config.postgres.expect("a database");
     assert_eq!(postgres.replication.password.expose(), "pass word");
     assert_eq!(postgres.wal_segment_mb, 4);

@@ -1,7 +1,6 @@
 //! Derives the configuration of this host's pooler and of keepalived from the cluster state.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::settings::endpoint::Endpoint;
@@ -19,9 +18,8 @@ use tokio::time::timeout;
 
 use super::EndpointTasks;
 use crate::status::model::LocalStatus;
+use crate::sys::limits;
 
-/// Bounds a lookup, or a read from a stalled disk.
-const IO_LIMIT: Duration = Duration::from_secs(2);
 /// PgBouncer's highest `peer_id`.
 const MAX_PEER_ID: u64 = 16383;
 
@@ -48,7 +46,7 @@ impl EndpointTasks {
     ) -> Result<PoolerConfig, String> {
         let postgres = self.postgres.clone();
         let read = tokio::task::spawn_blocking(move || postgres.options().server_identity());
-        let certificate = match timeout(IO_LIMIT, read).await {
+        let certificate = match timeout(limits::LOCAL, read).await {
             Ok(Ok(Ok(certificate))) => certificate,
             Ok(Ok(Err(error))) => return Err(cluster_host::error_chain(&error)),
             Ok(Err(_)) | Err(_) => {
@@ -82,7 +80,8 @@ impl EndpointTasks {
         let lookups = others
             .filter_map(|(_, member)| host(member))
             .map(async |other| {
-                let found = timeout(IO_LIMIT, tokio::net::lookup_host((other.host(), 0))).await;
+                let found =
+                    timeout(limits::LOCAL, tokio::net::lookup_host((other.host(), 0))).await;
                 let all = found.ok().and_then(Result::ok).into_iter().flatten();
                 let ip = all
                     .map(|it| it.ip())

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::endpoint::ENDPOINT;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_pooler::console::Console;
 use cluster_pooler::driver::{Driver, DriverState, Files};
@@ -25,12 +26,10 @@ use crate::peer::client::{Peers, Target};
 use crate::reconcile::background::Findings;
 use crate::status::model::{LeaseView, LocalStatus};
 use crate::sys::secret::ClusterSecret;
+use crate::sys::tasks::auxiliary;
 
 /// The loop that polls has a shorter timeout.
 const CALL_LIMIT: Duration = Duration::from_secs(5);
-/// A member that has not heard from a leader for this many leases gives up its clients. An election
-/// takes less than one.
-const ISOLATION_LEASES: u32 = 2;
 
 /// What the tasks of this module share.
 pub struct EndpointTasks {
@@ -57,25 +56,36 @@ pub struct EndpointTasks {
 }
 
 impl EndpointTasks {
-    /// Spawns the tasks. The poolers run on the current runtime, which never waits for a disk.
-    pub fn start(self, configured: Option<&PgbouncerConfig>, io_runtime: &Handle) {
+    /// Spawns the tasks. The poolers run on `runtime`, which never waits for a disk.
+    pub fn start(
+        self,
+        configured: Option<&PgbouncerConfig>,
+        runtime: &Handle,
+        io_runtime: &Handle,
+    ) {
         let tasks = Arc::new(self);
-        io_runtime.spawn(Arc::clone(&tasks).maintain_profile());
-        tokio::spawn(Arc::clone(&tasks).supervise());
+        io_runtime.spawn(auxiliary(
+            "pooler profile",
+            Arc::clone(&tasks),
+            Self::maintain_profile,
+        ));
+        runtime.spawn(auxiliary(ENDPOINT, Arc::clone(&tasks), Self::supervise));
         let local = configured.and_then(|config| {
             let local = config.local.as_ref()?;
             let address: Address = local.address.parse().ok()?;
             let console = Console::over_tcp(&address, &config.user, config.password.as_ref());
-            Some(Driver::new(
-                console,
-                Files::Included(local.include_file.clone()),
-            ))
+            Some((console, local.include_file.clone()))
         });
-        if let Some(driver) = local {
-            tokio::spawn(async move {
-                let (plans, states) = (watch::Sender::default(), watch::Sender::default());
-                Box::pin(tasks.follow(driver, false, plans, states)).await;
-            });
+        if let Some((console, file)) = local {
+            runtime.spawn(auxiliary(
+                "local pooler",
+                (tasks, console, file),
+                |(tasks, console, file)| async move {
+                    let driver = Driver::new(console, Files::Included(file));
+                    let (plans, states) = (watch::Sender::default(), watch::Sender::default());
+                    Box::pin(tasks.follow(driver, false, plans, states)).await;
+                },
+            ));
         }
     }
 
@@ -153,11 +163,12 @@ impl EndpointTasks {
     }
 }
 
-/// Whether this member has lost touch with the cluster. `merged_at` begins at the daemon's start.
+/// Whether this member has lost touch with the cluster for longer than a blip, so that it gives up its
+/// clients. `merged_at` begins at the daemon's start.
 fn is_isolated(status: &LocalStatus, now: BootTime) -> bool {
     // A Raft leader that is cut off still answers its own reports.
     let without_quorum = status.raft.quorum_age.unwrap_or_default();
-    now.since(status.merged_at).max(without_quorum) > status.times.lease * ISOLATION_LEASES
+    now.since(status.merged_at).max(without_quorum) > status.times.suspension_limit()
 }
 
 fn source(status: &LocalStatus, now: BootTime, is_current: bool) -> Source {

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_core::model::Epoch;
-use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
 use cluster_host::error_chain;
 use clusterd_guard::clock::nanoseconds;
-use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode};
+use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode, Suspension};
 
 use crate::fencing::guard_client::{ConnectionError, GuardConnection};
 
@@ -27,6 +27,17 @@ pub enum DeadlineError {
     Request(ConnectionError),
 }
 
+/// The deadline of the running process set.
+#[derive(Clone, Copy, Debug)]
+pub struct Armed {
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// The lease expiry.
+    pub valid_until: BootTime,
+    /// Whether the guard then suspends the set instead of killing it.
+    pub suspends: bool,
+}
+
 /// The guard operations used by the lease thread. Every call is bounded by the connection's
 /// timeout.
 pub trait DeadlineGuard: Send {
@@ -38,12 +49,12 @@ pub trait DeadlineGuard: Send {
         &mut self,
         epoch: Epoch,
         valid_until: BootTime,
-        kill_at: BootTime,
+        times: &LeaseTimes,
     ) -> Result<(), DeadlineError>;
     /// Requests an immediate shutdown of the postmaster.
     fn stop_now(&mut self) -> Result<(), DeadlineError>;
     /// The epoch and lease expiry that the running process set is armed with.
-    fn armed(&mut self) -> Option<(Epoch, BootTime)>;
+    fn armed(&mut self) -> Option<Armed>;
 }
 
 /// A lazily opened connection to the guard.
@@ -52,6 +63,8 @@ pub struct GuardDeadline {
     connection: Option<GuardConnection>,
     /// The process set that was last armed.
     set_id: Option<u64>,
+    /// Whether the guard can suspend that set.
+    can_suspend: bool,
 }
 
 impl GuardDeadline {
@@ -61,6 +74,7 @@ impl GuardDeadline {
             socket,
             connection: None,
             set_id: None,
+            can_suspend: false,
         }
     }
 
@@ -86,6 +100,7 @@ impl GuardDeadline {
 
     fn running_set(&mut self) -> Result<Option<u64>, DeadlineError> {
         let status = self.status().map_err(DeadlineError::Status)?;
+        self.can_suspend = status.set.as_ref().is_some_and(|set| set.can_suspend);
         Ok(status
             .set
             .filter(|set| set.postmaster.is_some())
@@ -98,7 +113,7 @@ impl DeadlineGuard for GuardDeadline {
         &mut self,
         epoch: Epoch,
         valid_until: BootTime,
-        kill_at: BootTime,
+        times: &LeaseTimes,
     ) -> Result<(), DeadlineError> {
         let mut is_retry = false;
         loop {
@@ -114,9 +129,18 @@ impl DeadlineGuard for GuardDeadline {
                 set_id,
                 epoch: epoch.0,
                 valid_until_ns: nanoseconds(valid_until.0),
-                kill_at_ns: nanoseconds(kill_at.0),
+                kill_at_ns: nanoseconds(valid_until.before(times.stop_hard).0),
             };
-            match self.with_connection(|connection| connection.arm(arm)) {
+            let suspension = Suspension {
+                lead_ns: nanoseconds(times.stop_soft.saturating_sub(times.stop_hard)),
+                limit_ns: nanoseconds(times.suspension_limit()),
+            };
+            let request = if self.can_suspend {
+                Request::ArmSuspending(arm, suspension)
+            } else {
+                Request::Arm(arm)
+            };
+            match self.with_connection(|connection| connection.call(request)) {
                 Ok(_) => return Ok(()),
                 Err(ConnectionError::Refused(refusal))
                     if !is_retry
@@ -149,9 +173,14 @@ impl DeadlineGuard for GuardDeadline {
             .map_err(DeadlineError::Request)
     }
 
-    fn armed(&mut self) -> Option<(Epoch, BootTime)> {
-        let armed = self.status().ok()?.set?.armed?;
-        let until = BootTime(Duration::from_nanos(armed.valid_until_ns));
-        Some((Epoch(armed.epoch), until))
+    fn armed(&mut self) -> Option<Armed> {
+        let set = self.status().ok()?.set?;
+        let armed = set.armed?;
+        let valid_until = BootTime(Duration::from_nanos(armed.valid_until_ns));
+        Some(Armed {
+            epoch: Epoch(armed.epoch),
+            valid_until,
+            suspends: set.suspends,
+        })
     }
 }

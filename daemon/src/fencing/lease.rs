@@ -15,7 +15,7 @@ use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
 use cluster_core::model::{Epoch, Incarnation, SyncQuorumId};
 use tokio::sync::{mpsc, watch};
 
-use crate::fencing::deadline::DeadlineGuard;
+use crate::fencing::deadline::{Armed, DeadlineGuard};
 pub use crate::fencing::host_clock::now;
 use crate::fencing::host_clock::{clock_shift_ms, process_started};
 use crate::status::model::LeaseView;
@@ -274,7 +274,10 @@ impl LeaseThread {
         if let Err(error) = clusterd_guard::sys::set_real_time_priority(PRIORITY) {
             let _ = self.shared.priority_refused.set(error.to_string());
         }
-        if let Some((epoch, valid_until)) = self.guard.armed() {
+        if let Some(Armed {
+            epoch, valid_until, ..
+        }) = self.guard.armed()
+        {
             self.holder = Holder {
                 epoch,
                 valid_until,
@@ -422,10 +425,7 @@ impl LeaseThread {
         }
         self.holder.confirmed(epoch, sent, lease);
         let until = self.holder.valid_until;
-        if let Err(error) = self
-            .guard
-            .arm(epoch, until, until.before(self.times.stop_hard))
-        {
+        if let Err(error) = self.guard.arm(epoch, until, &self.times) {
             tracing::warn!(%epoch, %error, "could not arm the guard with the lease deadline");
         }
         self.shared
@@ -455,7 +455,7 @@ impl LeaseThread {
     }
 
     /// Requests a shutdown at `valid_until − stop_soft`, when the health endpoints already answer
-    /// 503. The guard kills PostgreSQL at `valid_until − stop_hard` regardless of the result.
+    /// 503, unless the guard suspends PostgreSQL then. It kills at `valid_until − stop_hard` otherwise.
     fn stop_when_due(&mut self) {
         let until = self.holder.valid_until;
         if until == BootTime::default() || self.stopped_for == Some(until) {
@@ -469,7 +469,7 @@ impl LeaseThread {
         if self
             .guard
             .armed()
-            .is_some_and(|(epoch, _)| epoch == self.holder.epoch)
+            .is_some_and(|it| it.epoch == self.holder.epoch && !it.suspends)
         {
             tracing::warn!(epoch = %self.holder.epoch, "the lease is about to expire; stopping PostgreSQL");
             if let Err(error) = self.guard.stop_now() {
@@ -507,13 +507,13 @@ mod tests {
             &mut self,
             epoch: Epoch,
             until: BootTime,
-            kill: BootTime,
+            times: &LeaseTimes,
         ) -> Result<(), DeadlineError> {
             self.0
                 .lock()
                 .expect("lock")
                 .armed
-                .push((epoch, until, kill));
+                .push((epoch, until, until.before(times.stop_hard)));
             Ok(())
         }
 
@@ -522,13 +522,17 @@ mod tests {
             Ok(())
         }
 
-        fn armed(&mut self) -> Option<(Epoch, BootTime)> {
+        fn armed(&mut self) -> Option<Armed> {
             self.0
                 .lock()
                 .expect("lock")
                 .armed
                 .last()
-                .map(|(epoch, until, _)| (*epoch, *until))
+                .map(|&(epoch, valid_until, _)| Armed {
+                    epoch,
+                    valid_until,
+                    suspends: false,
+                })
         }
     }
 

@@ -1,7 +1,5 @@
 //! Creates, lists and removes named tokens and the roles of client certificates.
 
-use std::time::Duration;
-
 use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::access::AccessCommand;
 use cluster_core::model::security::access::{
@@ -13,9 +11,7 @@ use ring::digest;
 
 use super::OpError;
 use super::handle::ClusterHandle;
-
-/// How long to wait for this member to apply a committed change.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::sys::limits;
 
 /// Returns the stored form of a named token.
 pub(crate) fn token_hash(token: &str) -> String {
@@ -50,7 +46,7 @@ async fn change(
         let mut updates = cluster.subscribe();
         let old = &before.state.security.access;
         let applied = updates.wait_for(|status| status.state.security.access != *old);
-        let _ = tokio::time::timeout(APPLY_TIMEOUT, applied).await;
+        let _ = tokio::time::timeout(limits::APPLY, applied).await;
     }
     Ok(())
 }

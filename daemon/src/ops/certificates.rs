@@ -15,12 +15,11 @@ use super::OpError;
 use super::handle::ClusterHandle;
 use crate::certificates::{self, Issued, Signer, create_authority};
 use crate::status::model::ProposeError;
+use crate::sys::limits;
 use crate::sys::secret::ClusterSecret;
 
 /// How long the members may take to install one change.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long this member may take to apply a committed command.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_LIFETIME: Duration = Duration::from_secs(730 * 24 * 60 * 60);
 
@@ -131,7 +130,7 @@ impl TlsOperation<'_> {
         self.cluster.change(command.into(), self.dry_run).await?;
         if !self.dry_run {
             // The client may use the certificate on this member at once.
-            self.wait(APPLY_TIMEOUT, |state| {
+            self.wait(limits::APPLY, |state| {
                 state.security.access.issued.contains_key(&issued.serial)
             })
             .await;
@@ -156,7 +155,7 @@ impl TlsOperation<'_> {
         }
         let is_applied =
             |state: &ClusterState| is_repeated || state.security.tls.revision > revision;
-        if !self.wait(APPLY_TIMEOUT, is_applied).await {
+        if !self.wait(limits::APPLY, is_applied).await {
             return Err(OpError::Propose(ProposeError::Unknown));
         }
         self.wait(INSTALL_TIMEOUT, |state| pending(state).is_empty())

@@ -20,6 +20,7 @@ use super::local_control::{Diagnostics, LocalControl};
 use crate::config::masked::MaskedConfig;
 use crate::notify::callbacks::Callbacks;
 use crate::status::model::{LocalStatus, Propose, ProposeError};
+use crate::sys::limits;
 use crate::sys::reexec::Reexec;
 use crate::sys::secret::Redactor;
 use crate::sys::telemetry::Telemetry;
@@ -35,8 +36,6 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the endpoint's services may take to stop.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Timeout for `pg_controldata`, which hangs on a stalled disk.
-const CONTROL_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 /// A shorter value that is only suspected to be a secret, such as `app.port`, is masked under its
 /// key but not elsewhere, where it would match unrelated words and numbers.
 const MIN_SUSPECTED_LEN: usize = 8;
@@ -148,9 +147,9 @@ impl LocalOperations {
         let task = self
             .io_runtime
             .spawn(async move { postgres.control().text().await });
-        let finished = tokio::time::timeout(CONTROL_DATA_TIMEOUT, task).await;
-        let joined = finished
-            .map_err(|_elapsed| StepError::TimedOut("pg_controldata", CONTROL_DATA_TIMEOUT))?;
+        let finished = tokio::time::timeout(limits::LOCAL, task).await;
+        let joined =
+            finished.map_err(|_elapsed| StepError::TimedOut("pg_controldata", limits::LOCAL))?;
         Ok(joined??)
     }
 }

@@ -1,15 +1,11 @@
 //! Starts scrubs (data corruption checks).
 
-use std::time::Duration;
-
 use cluster_core::change::Command;
 
 use super::OpError;
 use super::handle::ClusterHandle;
 use crate::status::model::ProposeError;
-
-/// How long this member may take to apply a committed request.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::sys::limits;
 
 /// Requests a scrub on every member and returns the log index that identifies it.
 pub(crate) async fn start(cluster: &ClusterHandle, by: String) -> Result<u64, OpError> {
@@ -17,7 +13,7 @@ pub(crate) async fn start(cluster: &ClusterHandle, by: String) -> Result<u64, Op
     let before = updates.borrow().state.integrity.requested;
     cluster.propose(Command::RequestScrub { by }).await?;
     let applied = updates.wait_for(|status| status.state.integrity.requested > before);
-    let index = match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
+    let index = match tokio::time::timeout(limits::APPLY, applied).await {
         Ok(Ok(status)) => status.state.integrity.requested,
         _ => None,
     };

@@ -21,6 +21,7 @@ use super::settings_notes::notes;
 use super::{OpError, site_roles, sites};
 use crate::status::model::{LeaseView, LocalStatus, ValidateSettings};
 use crate::status::topology;
+use crate::sys::limits;
 
 /// A requested change to the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -389,10 +390,6 @@ fn parse_update(state: &ClusterState, update: &SettingsUpdate) -> (SettingsChang
     }
 }
 
-/// How long to wait for a committed change to be applied on this member, which may lag behind the
-/// leader.
-const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// How long to wait for a demotion. With the proposal, this stays below the 20 seconds for which
 /// `clusterctl` waits for a change of settings.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(14);
@@ -446,7 +443,7 @@ pub async fn apply(
         let applied =
             local_status.wait_for(|local_status| local_status.state.settings_revision() > before);
         // The change is committed even if this times out.
-        let _ = tokio::time::timeout(LOCAL_APPLY_TIMEOUT, applied).await;
+        let _ = tokio::time::timeout(limits::APPLY, applied).await;
     }
     Ok(())
 }

@@ -268,12 +268,14 @@ async fn run(
         links: Arc::clone(&shared.links),
         applied: shared.machine.watch(),
     };
-    let ticker = tokio::spawn(async move {
+    let ticker = tokio::spawn(crate::sys::tasks::essential("Raft timers", async move {
         tokio::select! {
             () = Box::pin(ticker.run()) => {}
             () = Box::pin(locator.run()) => {}
         }
-    });
+        // Raft has stopped for a cause that a restart would not repair, and that this process reports.
+        std::future::pending().await
+    }));
     *shared
         .ticker
         .lock()

@@ -197,6 +197,19 @@ impl ClusterStore {
         self.shared.is_called_by_quorum(self.shared.call_timeout())
     }
 
+    /// The members that have called this one recently.
+    pub fn callers(&self) -> BTreeSet<MemberName> {
+        let (applied, since) = (
+            self.state(),
+            super::boottime().before(self.shared.call_timeout()),
+        );
+        let callers = self.shared.quorum_monitor.callers();
+        callers
+            .since(since)
+            .filter_map(|node| Some(applied.state.member_of(NodeId(node))?.0.clone()))
+            .collect()
+    }
+
     /// Starts an election for this member, at most every 30 s, and returns whether it did.
     ///
     /// The caller must ensure that the primary's lease outlasts two elections.

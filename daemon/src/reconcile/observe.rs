@@ -25,6 +25,14 @@ pub struct Observation {
 /// the status that follows it.
 pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observation {
     let (set, process, may_finish) = match guard.fresh_status().await {
+        Ok(status) if process_set(&status).is_suspended && status.killing.is_none() => {
+            let why = "it is suspended until its lease is renewed".to_owned();
+            return Observation {
+                postgres: PostgresStatus::Unknown { why },
+                set: process_set(&status),
+                answered_at: None,
+            };
+        }
         Ok(status) => (
             process_set(&status),
             server_process(&status),
@@ -82,5 +90,7 @@ pub fn process_set(status: &Status) -> ProcessSet {
             .map(|armed| Epoch(armed.epoch)),
         has_foreign: !status.foreign.is_empty(),
         guard_responds: true,
+        suspends: living.is_some_and(|set| set.suspends),
+        is_suspended: living.is_some_and(|set| set.is_suspended),
     }
 }

@@ -1,7 +1,6 @@
 //! Builds components and their options from the configuration.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use cluster_postgres::{DataDirKind, Postgres};
@@ -16,10 +15,8 @@ use crate::notify::callbacks;
 use crate::notify::callbacks::Callbacks;
 use crate::raft::{self, DataDir, RaftOptions};
 use crate::reconcile::durable::DurableRecord;
+use crate::sys::limits;
 use crate::sys::tls::Tls;
-
-/// Timeout for requests from the runtime to the guard.
-const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the callback workers configured for this member.
 pub(super) fn start_callbacks(
@@ -38,7 +35,7 @@ pub(super) async fn open_postgres(
     config: Config,
 ) -> anyhow::Result<(Postgres, Arc<GuardSupervisor>, Guard)> {
     let options = config.postgres.context("a witness has no PostgreSQL")?;
-    let guard = Guard::connect(config.guard.socket.clone(), GUARD_TIMEOUT);
+    let guard = Guard::connect(config.guard.socket.clone(), limits::LOCAL);
     let supervisor = Arc::new(GuardSupervisor::with_guard(guard.clone()));
     let facade = Postgres::open(options, Arc::clone(&supervisor) as Arc<_>).await?;
     Ok((facade, supervisor, guard))

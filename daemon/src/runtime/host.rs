@@ -18,6 +18,7 @@ use ring::hmac;
 use super::subsystems::Subsystems;
 use crate::config::{Config, GuardStarter};
 use crate::sys::secret::ClusterSecret;
+use crate::sys::tasks::{auxiliary, blocking};
 use crate::sys::timers::interval;
 use crate::takeover::boot_problems;
 
@@ -68,16 +69,16 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
             applies.then(|| CheckResult::of(&problems, &remedy)),
         );
     });
-    subsystems.io_runtime.spawn(async move {
-        let mut tick = interval(CHECK_INTERVAL);
-        loop {
-            tick.tick().await;
-            let check = Arc::clone(&check);
-            if tokio::task::spawn_blocking(move || check()).await.is_err() {
-                return;
+    subsystems
+        .io_runtime
+        .spawn(auxiliary("host checks", check, |check| async move {
+            let mut tick = interval(CHECK_INTERVAL);
+            loop {
+                tick.tick().await;
+                let check = Arc::clone(&check);
+                blocking(move || check()).await;
             }
-        }
-    });
+        }));
 }
 
 /// The units that must start at boot. A daemon that was started by hand is in the unit of sshd or cron.

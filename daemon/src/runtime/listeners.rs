@@ -19,6 +19,7 @@ use crate::peer::client::Peers;
 use crate::raft::Inbox;
 use crate::reconcile::leader::forecast::DecisionForecast;
 use crate::sys::secret::AdminToken;
+use crate::sys::tasks::auxiliary;
 
 /// The running servers, and what they share with the rest of the daemon.
 pub(super) struct Apis {
@@ -56,7 +57,11 @@ pub(super) async fn start(parts: &Components<'_>, inbox: &Inbox) -> anyhow::Resu
         parts.io_runtime,
     );
     if let Some(backups) = &parts.backups {
-        let copying = audit::copy_to_repository(audit_log.clone(), backups.clone());
+        let copying = auxiliary(
+            "audit copy",
+            (audit_log.clone(), backups.clone()),
+            |(log, backups)| audit::copy_to_repository(log, backups),
+        );
         backups.runtime.spawn(copying);
     }
     let dependencies = dependencies(parts, inbox, &recoverer, &audit_log);

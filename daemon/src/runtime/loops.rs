@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::components::Components;
@@ -17,6 +18,7 @@ use crate::reconcile::background::Findings;
 use crate::reconcile::background::sync_quorum::QuorumStatus;
 use crate::reconcile::member::LoopStatus;
 use crate::sys::secret::ClusterSecret;
+use crate::sys::tasks::{auxiliary, essential};
 use crate::takeover::RuntimeHold;
 
 use super::from_config::{backs_up_primary_only, reads_repository};
@@ -75,6 +77,7 @@ impl Running {
 pub(super) fn start_loops(
     components: Components,
     store: ClusterStore,
+    pooler_runtime: &Handle,
 ) -> (Running, RuntimeHold, snapshot::SnapshotContext) {
     let (config, prepared, server) = (&components.config, components.prepared, components.server);
     let backend = Arc::new(Backend {
@@ -96,13 +99,24 @@ pub(super) fn start_loops(
             .map(|(postgres, _, _)| (postgres.clone(), components.io_runtime.clone())),
     });
     components.deferred.set(Arc::clone(&backend));
-    tokio::spawn(Arc::clone(&backend).require_replay_protection(components.shutdown.clone()));
-    tokio::spawn(Arc::clone(&backend).poll_other_site(components.shutdown.clone()));
+    let input = (Arc::clone(&backend), components.shutdown.clone());
+    tokio::spawn(auxiliary(
+        "replay protection",
+        input.clone(),
+        |(it, stop)| it.require_replay_protection(stop),
+    ));
+    tokio::spawn(auxiliary("paired site", input, |(it, stop)| {
+        it.poll_other_site(stop)
+    }));
 
     let lease = prepared.lease.clone();
-    let (renew_limit, renew_limits) = watch::channel(store.timers().renew * 2);
-    tokio::spawn(Arc::clone(&backend).send_renewals(lease.clone(), prepared.orders, renew_limits));
-    tokio::spawn(follow_times(store.clone(), lease.clone(), renew_limit));
+    let (renew_limit, renew_limits) = watch::channel(store.timers().lease);
+    let renewals = Arc::clone(&backend).send_renewals(lease.clone(), prepared.orders, renew_limits);
+    tokio::spawn(essential("lease renewal", renewals));
+    tokio::spawn(essential(
+        "lease timing",
+        follow_times(store.clone(), lease.clone(), renew_limit),
+    ));
 
     let (audited, restoring) = (watch::Sender::new(None), watch::Sender::new(None));
     let options = config.postgres.as_ref();
@@ -163,16 +177,20 @@ pub(super) fn start_loops(
         &subsystems,
         &components.secret,
         components.leaving.subscribe(),
+        pooler_runtime,
     );
     subsystems.start_member_loop(&hold, components.leaving.subscribe());
     subsystems.start_certificates(&hold, components.secret, components.tls);
-    let config_check =
-        super::config_check::run(subsystems.reexec.clone(), Arc::clone(&subsystems.findings));
+    let config_check = auxiliary(
+        "configuration check",
+        (subsystems.reexec.clone(), Arc::clone(&subsystems.findings)),
+        |(reexec, findings)| super::config_check::run(reexec, findings),
+    );
     subsystems.io_runtime.spawn(config_check);
     subsystems.start_drills();
     subsystems.start_reporter();
     subsystems.start_leader_loop();
-    tokio::spawn(publisher.run(subsystems.shutdown));
+    tokio::spawn(essential("status", publisher.run(subsystems.shutdown)));
     let running = Running {
         lease: subsystems.lease,
         guard: subsystems.server.map(|(_, _, guard)| guard),
@@ -194,13 +212,19 @@ fn start_inheritance(parts: &Subsystems, hold: &RuntimeHold) {
         findings: Arc::clone(&parts.findings),
         reexec: parts.reexec.clone(),
     };
-    parts
-        .io_runtime
-        .spawn(run_when_released(hold.release.subscribe(), task.run()));
+    parts.io_runtime.spawn(run_when_released(
+        hold.release.subscribe(),
+        auxiliary("backup configuration", task, Inheritance::run),
+    ));
 }
 
 /// Starts the poolers' tasks, except on a witness.
-fn start_endpoint(parts: &Subsystems, secret: &ClusterSecret, leaving: watch::Receiver<bool>) {
+fn start_endpoint(
+    parts: &Subsystems,
+    secret: &ClusterSecret,
+    leaving: watch::Receiver<bool>,
+    runtime: &Handle,
+) {
     let Some((postgres, _, _)) = &parts.server else {
         return;
     };
@@ -216,7 +240,7 @@ fn start_endpoint(parts: &Subsystems, secret: &ClusterSecret, leaving: watch::Re
         http: parts.config.listen.http,
         findings: Arc::clone(&parts.findings),
     };
-    tasks.start(parts.config.pgbouncer.as_ref(), parts.io_runtime);
+    tasks.start(parts.config.pgbouncer.as_ref(), runtime, parts.io_runtime);
 }
 
 /// Propagates a change of the timing preset to the lease thread and the renewal timeout.
@@ -241,7 +265,7 @@ async fn follow_times(
         {
             let times = preset.times();
             lease.set_times(times);
-            limit.send_replace(times.renew * 2);
+            limit.send_replace(times.lease);
             current = Some(preset);
         }
         if applied.changed().await.is_err() {

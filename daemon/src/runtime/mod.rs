@@ -3,6 +3,7 @@
 //! The startup order is disk, listeners, Raft, PostgreSQL, control loops. Shutdown runs in reverse
 //! and leaves PostgreSQL running.
 
+mod backup_tasks;
 pub mod client_file;
 mod components;
 mod config_check;
@@ -33,6 +34,7 @@ use crate::raft::{self, Inbox};
 use crate::reconcile::durable::DurableRecord;
 use crate::runtime::startup::Prepared;
 use crate::sys::reexec::Reexec;
+use crate::sys::tasks;
 use crate::sys::telemetry::Telemetry;
 use crate::takeover::{TakeOver, TakeoverContext};
 
@@ -78,6 +80,9 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         None => None,
     };
     let facade = server.as_ref().map(|server| server.0.clone());
+    for (name, addresses) in facade.iter().flat_map(|it| it.config().resolved()) {
+        crate::sys::resolver::remember(name, addresses);
+    }
     if quorum_recovery::stop_if_superseded(&config, facade.clone(), &io_runtime).await? {
         // Exiting would only make the service manager restart the daemon.
         let mut signals = Signals::new(inputs.reexec)?;
@@ -117,7 +122,10 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     // Control loops.
     let first = initial_report(&config, &durable);
     let callbacks = components.callbacks.clone();
-    let (mut running, hold, snapshots) = start_loops(components, store.clone());
+    let reexec = components.reexec.clone();
+    // The poolers read what clients send, so they share no thread with the lease or the member loop.
+    let (pooler_runtime, _keep_alive) = tasks::spawn_runtime("clusterd-pool")?;
+    let (mut running, hold, snapshots) = start_loops(components, store.clone(), &pooler_runtime);
     snapshot::start(snapshots, shutdown.clone())?;
     tracing::info!(node = %store.identity().node_id, "clusterd is ready");
     let state = Arc::clone(&store.state().state);
@@ -158,7 +166,9 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
             Err(error) => Err(error.into()),
         },
         why = running.failed() => Err(anyhow::anyhow!(why)),
+        why = tasks::fatal() => Err(anyhow::anyhow!(why)),
     };
+    reexec.announce().await;
     // The guard and PostgreSQL keep running under the last lease deadline.
     tracing::info!("clusterd is stopping; PostgreSQL keeps running under the guard");
     let _ = stop.send(true);

@@ -120,24 +120,27 @@ pub(super) fn start(config: &Config, recoverer: &Arc<Recoverer>, store: &Cluster
     }
     let (recoverer, store) = (Arc::clone(recoverer), store.clone());
     let file = superseded_file(config);
-    tokio::spawn(async move {
-        tokio::select! {
-            () = recoverer.restart.notified() => tokio::time::sleep(REPLY_GRACE).await,
-            generation = Box::pin(superseded_by(&recoverer, &store)) => {
-                let text = format!("{generation}\n");
-                let writing = tokio::task::spawn_blocking(move || {
-                    atomic_file::replace(&file, text.as_bytes(), atomic_file::Options::default())
-                });
-                // The kill must not wait for the disk. If either step fails, the next process
-                // repeats it.
-                let _ = kill(recoverer.postgres.clone(), &recoverer.io_runtime).await;
-                if let Ok(Err(error)) = writing.await {
-                    tracing::error!(%error, "could not record that this member was excluded");
+    tokio::spawn(crate::sys::tasks::essential(
+        "quorum recovery",
+        async move {
+            tokio::select! {
+                () = recoverer.restart.notified() => tokio::time::sleep(REPLY_GRACE).await,
+                generation = Box::pin(superseded_by(&recoverer, &store)) => {
+                    let text = format!("{generation}\n");
+                    let writing = tokio::task::spawn_blocking(move || {
+                        atomic_file::replace(&file, text.as_bytes(), atomic_file::Options::default())
+                    });
+                    // The kill must not wait for the disk. If either step fails, the next process
+                    // repeats it.
+                    let _ = kill(recoverer.postgres.clone(), &recoverer.io_runtime).await;
+                    if let Ok(Err(error)) = writing.await {
+                        tracing::error!(%error, "could not record that this member was excluded");
+                    }
                 }
             }
-        }
-        recoverer.reexec.exec_or_exit();
-    });
+            recoverer.reexec.exec_or_exit().await;
+        },
+    ));
 }
 
 /// Resolves when a member that is not reporting turns out to be in a generation without this one.

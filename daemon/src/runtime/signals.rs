@@ -76,7 +76,7 @@ impl Signals {
                 _ = self.hangup.recv() => {}
             }
             match self.reexec.check().await {
-                Ok(()) => self.reexec.exec_or_exit(),
+                Ok(()) => self.reexec.exec_or_exit().await,
                 Err(problems) => tracing::error!(
                     %problems,
                     "SIGHUP: invalid configuration; keeping the current one"

@@ -16,7 +16,7 @@ use rustix::mm::MlockAllFlags;
 use tokio::sync::mpsc;
 
 use crate::config::{Config, GuardStarter};
-use crate::fencing::deadline::{DeadlineError, DeadlineGuard, GuardDeadline};
+use crate::fencing::deadline::{Armed, DeadlineError, DeadlineGuard, GuardDeadline};
 use crate::fencing::guard_client::{GuardOptions, spawn_guard};
 use crate::fencing::lease::{LeaseKeeper, RenewOrder};
 use crate::reconcile::durable::FILE as DURABLE_RECORD;
@@ -41,7 +41,7 @@ pub struct Prepared {
 struct NoGuard;
 
 impl DeadlineGuard for NoGuard {
-    fn arm(&mut self, _: Epoch, _: BootTime, _: BootTime) -> Result<(), DeadlineError> {
+    fn arm(&mut self, _: Epoch, _: BootTime, _: &LeaseTimes) -> Result<(), DeadlineError> {
         Ok(())
     }
 
@@ -49,7 +49,7 @@ impl DeadlineGuard for NoGuard {
         Ok(())
     }
 
-    fn armed(&mut self) -> Option<(Epoch, BootTime)> {
+    fn armed(&mut self) -> Option<Armed> {
         None
     }
 }

@@ -13,10 +13,10 @@ use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::from_config::{backup_programs, followed_programs};
+use super::from_config::followed_programs;
 use super::hold::run_when_released;
 use super::publisher::StatusPublisher;
-use crate::backup::{self, snapshot};
+use crate::backup;
 use crate::config::Config;
 use crate::fencing::guard_client::Guard;
 use crate::fencing::lease::{LeaseKeeper, now};
@@ -24,9 +24,7 @@ use crate::fencing::supervisor::GuardSupervisor;
 use crate::notify::callbacks::Callbacks;
 use crate::notify::pgbouncer::{Coordinator, ListedPoolers};
 use crate::notify::webhooks;
-use crate::ops::drills::runner::DrillTask;
 use crate::ops::handle::ClusterHandle;
-use crate::ops::handoff::runner::StepRunner;
 use crate::ops::upgrade::runner::UpgradeRunner;
 use crate::peer::messages::MergedView;
 use crate::raft::{ClusterStore, Reserve};
@@ -41,6 +39,7 @@ use crate::reconcile::member::flush_marks::FlushMarkStore;
 use crate::reconcile::member::{LoopOutputs, LoopStatus, MemberIdentity, MemberLoop};
 use crate::status::model::{LocalStatus, Propose, WebhookStats};
 use crate::sys::reexec::Reexec;
+use crate::sys::tasks::{auxiliary, essential};
 use crate::sys::telemetry::Telemetry;
 use crate::takeover::RuntimeHold;
 
@@ -83,32 +82,28 @@ impl Subsystems<'_> {
             .spawn(jobs.open(&self.config.state_dir, status));
     }
 
-    /// Starts the epoch check for an external `archive_command`, if there is one.
-    pub(super) fn start_archive_check(&self) {
-        if self.config.has_external_archiver {
-            self.io_runtime
-                .spawn(backup::archiving::external::check_epochs(
-                    crate::config::archiving::epoch_socket(&self.config.state_dir),
-                    self.durable.clone(),
-                    self.status.subscribe(),
-                ));
-        }
-    }
-
     /// Starts the checks of the state volume, of Raft and of the links to the other members.
     pub(super) fn start_readiness_checks(&self, reserve: Reserve) {
-        self.io_runtime.spawn(readiness::watch_state_volume(
-            self.config.state_dir.clone(),
-            reserve,
-            Arc::clone(&self.findings),
+        self.io_runtime.spawn(auxiliary(
+            "state volume",
+            (
+                self.config.state_dir.clone(),
+                reserve,
+                Arc::clone(&self.findings),
+            ),
+            |(directory, reserve, findings)| {
+                readiness::watch_state_volume(directory, reserve, findings)
+            },
         ));
-        tokio::spawn(readiness::watch_raft(
-            self.store.clone(),
-            Arc::clone(&self.findings),
+        tokio::spawn(auxiliary(
+            "Raft checks",
+            (self.store.clone(), Arc::clone(&self.findings)),
+            |(store, findings)| readiness::watch_raft(store, findings),
         ));
-        self.io_runtime.spawn(links::watch_links(
-            self.status.subscribe(),
-            Arc::clone(&self.findings),
+        self.io_runtime.spawn(auxiliary(
+            "member links",
+            (self.status.subscribe(), Arc::clone(&self.findings)),
+            |(status, findings)| links::watch_links(status, findings),
         ));
     }
 
@@ -154,8 +149,10 @@ impl Subsystems<'_> {
                 peers: self.backend.peers.for_bulk_calls(),
                 status: self.status.subscribe(),
             }));
-            let scrubs = Box::pin(
-                Scrubber::new(tasks.clone(), self.durable.clone()).run(self.is_current.subscribe()),
+            let scrubs = auxiliary(
+                "scrubber",
+                (tasks.clone(), self.is_current.subscribe()),
+                |(tasks, is_current)| Scrubber::new(tasks.clone(), tasks.durable).run(is_current),
             );
             let upgrades = UpgradeRunner {
                 cluster: ClusterHandle::new(self.status.subscribe(), self.proposer()),
@@ -167,97 +164,23 @@ impl Subsystems<'_> {
             let start = run_when_released(hold.release.subscribe(), async move {
                 tasks.start();
                 if let Some(config) = prewarm {
-                    tokio::spawn(tasks.clone().prewarm(config));
+                    tasks.spawn("prewarm", move |it| it.prewarm(config));
                 }
                 tokio::spawn(scrubs);
-                tokio::spawn(Box::pin(upgrades.run()));
+                tokio::spawn(auxiliary("upgrades", upgrades, UpgradeRunner::run));
                 if let Some(delay) = analyze_delay {
-                    tokio::spawn(tasks.clone().analyze_after_promotion(delay));
+                    tasks.spawn("analyze", move |it| it.analyze_after_promotion(delay));
                 }
-                tokio::spawn(tasks.watch_archiver(archive_command));
-                applier.run(shutdown).await;
+                tasks.spawn("archive command", move |it| {
+                    it.watch_archiver(archive_command.clone())
+                });
+                auxiliary("sync quorum", (applier, shutdown), |(it, stop)| {
+                    it.run(stop)
+                })
+                .await;
             });
             self.io_runtime.spawn(start);
         }
-    }
-
-    /// Starts verification, auditing, mirroring, restores, the catalog and scheduled backups.
-    pub(super) fn start_backups(&self, backups: backup::Backups) {
-        self.findings.watch_jobs(backups.jobs.subscribe());
-        self.findings
-            .watch_backup_progress(backups.progress.subscribe());
-        self.findings
-            .watch_backup_failure(backups.failure.subscribe());
-        let (Some(programs), Some(config)) = (backup_programs(self.config), &self.config.backup)
-        else {
-            return;
-        };
-        backups
-            .runtime
-            .spawn(Arc::clone(&backups.verifier).monitor(Arc::clone(&self.findings)));
-        if !config.audit_interval.is_zero() {
-            let auditor = backup::Auditor {
-                me: self.config.name.clone(),
-                cli: programs.clone(),
-                status: self.status.subscribe(),
-                clock: now,
-                verifier: Arc::clone(&backups.verifier),
-                config: config.clone(),
-                result: self.audited.clone(),
-                catalog_updates: Arc::clone(&backups.catalog_updates),
-            };
-            backups.runtime.spawn(auditor.run(self.shutdown.clone()));
-        }
-        if !config.copies.is_empty() {
-            let mirror = backup::MirrorTask {
-                me: self.config.name.clone(),
-                cli: programs.clone(),
-                copies: config.copies.clone(),
-                status: self.status.subscribe(),
-                clock: now,
-                jobs: self.findings.job_store.clone(),
-            };
-            backups.runtime.spawn(mirror.run(self.shutdown.clone()));
-        }
-        if let Some(planner) = self.planner.clone() {
-            let restores = backup::RestoreRunner {
-                me: self.config.name.clone(),
-                planner,
-                is_current: self.is_current.subscribe(),
-                propose: self.proposer(),
-                progress: self.restoring.clone(),
-            };
-            backups.runtime.spawn(restores.run(self.shutdown.clone()));
-        }
-        let catalog = backup::CatalogUpdater {
-            verifier: Arc::clone(&backups.verifier),
-            updates: Arc::clone(&backups.catalog_updates),
-            status: self.status.subscribe(),
-            propose: self.proposer(),
-        };
-        backups.runtime.spawn(catalog.run(self.shutdown.clone()));
-        let schedules = backup::ScheduleRunner {
-            me: self.config.name.clone(),
-            daemon_start: self.daemon_start.clone(),
-            cli: programs,
-            backups,
-            status: self.status.subscribe(),
-            is_current: self.is_current.subscribe(),
-            propose: self.proposer(),
-        };
-        schedules.start(self.shutdown.clone());
-    }
-
-    /// Starts the tasks that run the steps of a handoff on the primary.
-    pub(super) fn start_handoff_steps(&self, backups: Option<backup::Backups>) {
-        let protector = backups.zip(backup_programs(self.config));
-        let runner = StepRunner {
-            cluster: ClusterHandle::new(self.status.subscribe(), self.proposer()),
-            lease: Arc::new(self.lease.clone()),
-            callbacks: self.callbacks.clone(),
-            protector: protector.map(|(backups, cli)| backup::Protector { backups, cli }),
-        };
-        runner.start(self.io_runtime, &self.shutdown);
     }
 
     /// Starts the tasks that verify certificates, and that install and renew those of the built-in CA.
@@ -267,17 +190,29 @@ impl Subsystems<'_> {
         secret: crate::sys::secret::ClusterSecret,
         tls: crate::sys::tls::Tls,
     ) {
-        self.io_runtime.spawn(crate::certificates::checks::watch(
-            Arc::new(self.config.clone()),
-            tls.clone(),
-            self.store.clone(),
-            Arc::clone(&self.findings),
+        self.io_runtime.spawn(auxiliary(
+            "certificate checks",
+            (
+                Arc::new(self.config.clone()),
+                tls.clone(),
+                self.store.clone(),
+                Arc::clone(&self.findings),
+            ),
+            |(config, tls, store, findings)| {
+                crate::certificates::checks::watch(config, tls, store, findings)
+            },
         ));
-        self.io_runtime.spawn(crate::certificates::site_link::watch(
-            self.config.postgres.clone(),
-            tls.clone(),
-            self.status.subscribe(),
-            Arc::clone(&self.findings),
+        self.io_runtime.spawn(auxiliary(
+            "site certificates",
+            (
+                self.config.postgres.clone(),
+                tls.clone(),
+                self.status.subscribe(),
+                Arc::clone(&self.findings),
+            ),
+            |(postgres, tls, status, findings)| {
+                crate::certificates::site_link::watch(postgres, tls, status, findings)
+            },
         ));
         let server = self.server.as_ref();
         let installer = crate::certificates::CertificateInstaller {
@@ -292,38 +227,23 @@ impl Subsystems<'_> {
             is_current: self.is_current.subscribe(),
             propose: self.proposer(),
         };
-        let task = Box::pin(installer.run());
+        let task = auxiliary("certificates", installer, |it| it.run());
         self.io_runtime
             .spawn(run_when_released(hold.release.subscribe(), task));
         if self.config.security.builtin_tls {
-            self.io_runtime.spawn(super::client_file::run(
-                self.config.name.clone(),
-                self.config.state_dir.clone(),
-                self.store.watch(),
-                self.is_current.subscribe(),
+            self.io_runtime.spawn(auxiliary(
+                "client file",
+                (
+                    self.config.name.clone(),
+                    self.config.state_dir.clone(),
+                    self.store.watch(),
+                    self.is_current.subscribe(),
+                ),
+                |(name, directory, state, is_current)| {
+                    super::client_file::run(name, directory, state, is_current)
+                },
             ));
         }
-    }
-
-    /// Starts the task that runs the drills assigned to this member.
-    pub(super) fn start_drills(&self) {
-        let Some((postgres, _, _)) = &self.server else {
-            return;
-        };
-        let task = DrillTask {
-            cluster: ClusterHandle::new(self.status.subscribe(), self.proposer()),
-            daemon_start: self.daemon_start.clone(),
-            postgres: postgres.clone(),
-            lease: self.lease.clone(),
-            copies: backup::CopyDrills {
-                postgres: postgres.clone(),
-                binary: self.config.backup_binary.clone(),
-                repository: backup_programs(self.config),
-                status: self.status.subscribe(),
-                clock: now,
-            },
-        };
-        self.io_runtime.spawn(task.run(self.shutdown.clone()));
     }
 
     /// Starts the member loop.
@@ -356,7 +276,7 @@ impl Subsystems<'_> {
                 loop_status: self.loop_status.clone(),
             },
         };
-        let task = member_loop.run(self.shutdown.clone());
+        let task = essential("member loop", member_loop.run(self.shutdown.clone()));
         self.io_runtime
             .spawn(run_when_released(hold.release.subscribe(), task));
     }
@@ -374,7 +294,10 @@ impl Subsystems<'_> {
             is_current: self.is_current.clone(),
             limit: (times.renew * 2).max(Duration::from_millis(300)),
         };
-        tokio::spawn(reporter.run(self.shutdown.clone()));
+        tokio::spawn(essential(
+            "reporter",
+            reporter.run(self.shutdown.clone(), self.reexec.restarting()),
+        ));
     }
 
     /// Starts the leader loop.
@@ -395,7 +318,10 @@ impl Subsystems<'_> {
             backend: Arc::clone(&self.backend),
             initial_cluster,
         };
-        tokio::spawn(leader_loop.run(self.shutdown.clone()));
+        tokio::spawn(essential(
+            "leader loop",
+            leader_loop.run(self.shutdown.clone()),
+        ));
     }
 
     /// Returns the hold that delays every task that touches PostgreSQL.
@@ -425,30 +351,6 @@ impl Subsystems<'_> {
             webhooks: self.webhook_stats.subscribe(),
             status: self.status.clone(),
             telemetry,
-        }
-    }
-
-    /// Returns what the snapshot task needs.
-    pub(super) fn snapshot_context(
-        &self,
-        backup_lock: Arc<tokio::sync::Mutex<()>>,
-    ) -> snapshot::SnapshotContext {
-        snapshot::SnapshotContext {
-            me: self.config.name.clone(),
-            postgres: self
-                .server
-                .as_ref()
-                .map(|(postgres, _, _)| postgres.clone()),
-            directory: snapshot::directory(&self.config.state_dir),
-            repository: self
-                .config
-                .backup
-                .as_ref()
-                .map(|backup| backup.repository.clone()),
-            status: self.status.subscribe(),
-            is_current: self.is_current.subscribe(),
-            propose: self.proposer(),
-            backup_lock,
         }
     }
 
@@ -490,7 +392,7 @@ impl Subsystems<'_> {
         NodeId(self.store.identity().node_id)
     }
 
-    fn proposer(&self) -> Arc<dyn Propose> {
+    pub(super) fn proposer(&self) -> Arc<dyn Propose> {
         Arc::clone(&self.backend) as Arc<dyn Propose>
     }
 }

@@ -14,6 +14,7 @@ use cluster_host::clock::now_unix_ms;
 use tokio::sync::watch;
 
 use super::model::LocalStatus;
+use crate::sys::tasks::auxiliary;
 use crate::sys::timers::interval;
 
 const FILE: &str = "jobs.json";
@@ -82,7 +83,11 @@ impl JobStore {
                 tracing::warn!(path = %path.display(), %error, "could not read the job records")
             }
         }
-        self.clone().maintain(path, status)
+        auxiliary(
+            "job records",
+            (self.clone(), path, status),
+            |(it, path, status)| it.maintain(path, status),
+        )
     }
 
     async fn maintain(self, path: PathBuf, status: watch::Receiver<Arc<LocalStatus>>) {

@@ -194,7 +194,7 @@ impl LocalStatus {
     /// Whether this member is serving as the primary. Requires a valid lease, an activated epoch, a
     /// recent answer from PostgreSQL and a `pg_hba.conf` that admits clients.
     pub fn serves_as_primary(&self, lease: &dyn LeaseView) -> bool {
-        let is_recent = |at| lease.now().since(at) < Duration::from_secs(1);
+        let is_recent = |at| lease.now().since(at) < Duration::from_secs(2);
         self.admits_clients(lease) && self.postgres_answered_at.is_some_and(is_recent)
     }
 

@@ -13,10 +13,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clusterd_guard::sys;
+use tokio::sync::watch;
 
 /// Timeout for validating the files. Short, so that a stalled disk does not delay SIGTERM for long.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The lease is still renewed meanwhile.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Set for a re-executed daemon: the id of the reload request that it completes, or else empty.
 const REQUEST_VARIABLE: &str = "CLUSTERD_REEXECUTED_FOR";
 
@@ -78,6 +81,7 @@ pub struct Reexec {
     sources: Vec<PathBuf>,
     fingerprints: Option<Vec<Option<Fingerprint>>>,
     outcome: ReloadOutcome,
+    restarting: watch::Sender<bool>,
 }
 
 /// Identifies a version of a file: device, inode, size, ctime seconds and nanoseconds.
@@ -105,7 +109,19 @@ impl Reexec {
             fingerprints: fingerprints(&sources),
             sources,
             outcome,
+            restarting: watch::Sender::default(),
         })
+    }
+
+    /// Becomes true before this process ends. It waits briefly until every receiver is dropped.
+    pub fn restarting(&self) -> watch::Receiver<bool> {
+        self.restarting.subscribe()
+    }
+
+    /// Tells those receivers that this process is about to end.
+    pub async fn announce(&self) {
+        self.restarting.send_replace(true);
+        let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, self.restarting.closed()).await;
     }
 
     /// Whether any of the files may have changed since startup.
@@ -125,6 +141,7 @@ impl Reexec {
         // Even if no file of ours has changed: PostgreSQL is about to reread its certificate.
         self.check().await?;
         if self.files_changed() || !self.outcome.unapplied.is_empty() {
+            self.announce().await;
             self.exec_for(request);
         }
         Ok(ReloadOutcome::default())
@@ -178,7 +195,8 @@ impl Reexec {
     /// Replaces this process with a new instance; PostgreSQL keeps running under the guard. If
     /// `exec` fails the process exits, because it may have regained root, and the service manager
     /// restarts it.
-    pub fn exec_or_exit(&self) -> ! {
+    pub async fn exec_or_exit(&self) -> ! {
+        self.announce().await;
         self.exec_for("")
     }
 

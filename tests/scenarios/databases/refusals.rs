@@ -26,7 +26,7 @@ fn keeps_serving(cluster: &Cluster, primary: usize, session: &Session) -> Result
 
 #[test]
 fn a_primary_that_locks_out_a_restarted_daemon_keeps_serving() -> Result<()> {
-    let wanted = ClusterBuilder::new("refusing-primary").preset("wan");
+    let wanted = ClusterBuilder::new("refusing-primary");
     let mut cluster = wanted
         .setting("parameters.max_connections = \"15\"")
         .start()?;

@@ -9,7 +9,6 @@ const WAIT_HEALTHY: &str = "clusterctl wait --healthy --timeout 2min";
 const STARTED: &str = "SELECT pg_postmaster_start_time()";
 const ORDERS: &str = "SELECT count(*), sum(id) FROM orders";
 
-// Uses preset `wan`, so that a busy machine causes no failover.
 #[test]
 fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     let machines = Machines::boot(&["db1", "db2", "witness"])?;
@@ -37,11 +36,11 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     assert_eq!(sql(&db1, STARTED)?, started);
 
     // Debian's unit gets the server back, and it can be adopted again.
-    db1.sh("clusterctl init --adopt --preset wan; clusterctl unmanage --yes")?;
+    db1.sh("clusterctl init --adopt; clusterctl unmanage --yes")?;
     db1.sh("grep -qx auto /etc/postgresql/*/main/start.conf; pg_lsclusters | grep -q ' online '")?;
     assert_eq!(sql(&db1, "SHOW ssl_cert_file")?, certificate);
 
-    let result = json(&db1, "clusterctl init --adopt --preset wan")?;
+    let result = json(&db1, "clusterctl init --adopt")?;
     let string = result["join_string"].as_str().context("no join string")?;
     assert_eq!(result["parameters"], serde_json::json!({}));
     assert_eq!(sql(&db1, "SHOW shared_buffers")?, "128MB");

@@ -255,7 +255,7 @@ fn ansible_builds_extends_upgrades_and_rebuilds_a_cluster() -> Result<()> {
             "matriarch_package": debian::package()?,
             "matriarch_apt_update": false,
             // Installing packages loads the machine, and must not cause a failover.
-            "matriarch_preset": "wan",
+            "matriarch_preset": "lan",
             "matriarch_timeout": "4min",
             "matriarch_health_timeout": "2min",
             "matriarch_backup": { "repository": REPOSITORY },

@@ -32,8 +32,6 @@ fn debian_13_keeps_sessions_in_an_upgrade_and_data_in_a_purge() -> Result<()> {
     install_upgrade_and_purge(Machines::boot_debian_13(&HOSTS)?)
 }
 
-// Uses preset `wan`, so that the test checks what the package does, not how fast a busy machine
-// reloads the daemon.
 fn install_upgrade_and_purge(machines: Machines) -> Result<()> {
     let (db1, db2) = (machines.get("db1")?, machines.get("db2")?);
     let witness = machines.get("witness")?;
@@ -45,11 +43,17 @@ fn install_upgrade_and_purge(machines: Machines) -> Result<()> {
     db1.sh("test ! -e /etc/clusterd")?;
     require_manual(&db1)?;
 
-    db1.sh("clusterctl init --preset wan")?;
+    db1.sh("clusterctl init --zone east-1")?;
     let invitation = db1.sh("clusterctl invite")?;
-    db2.sh(&format!("clusterctl join {}", invitation.trim()))?;
+    db2.sh(&format!(
+        "clusterctl join --zone west-2 {}",
+        invitation.trim()
+    ))?;
     witness.sh(&format!("clusterctl join --witness {}", invitation.trim()))?;
     db1.sh(WAIT_HEALTHY)?;
+    for zone in ["db1.*east-1", "db2.*west-2"] {
+        db1.sh(&format!("clusterctl settings show | grep 'zones.{zone}'"))?;
+    }
     for machine in [&db1, &witness] {
         machine.sh("test -d /etc/clusterd/clusterd.toml.d")?;
     }

@@ -119,7 +119,6 @@ fn start_patroni(hosts: &[Machine; 3]) -> Result<()> {
     Ok(())
 }
 
-// Uses preset `wan`, so that a busy machine causes no failover.
 #[test]
 fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     let machines = Machines::debian_13(&template())?;
@@ -144,7 +143,7 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     db1.sh(&line(&guide, "clusterctl init --adopt --dry-run")?)?;
     db1.sh("test ! -e /etc/clusterd; systemctl is-active patroni")?;
     assert_eq!(sql(db1, "SELECT pg_postmaster_start_time()")?, started);
-    let init = line(&guide, "clusterctl init --adopt")? + " --preset wan --timeout 3min -o json";
+    let init = line(&guide, "clusterctl init --adopt")? + " --timeout 3min -o json";
     let result: Value = serde_json::from_str(&db1.sh(&init)?)?;
     guide.set(
         "STRING",

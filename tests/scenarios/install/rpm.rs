@@ -11,7 +11,6 @@ use super::package::{SESSION, WAIT_HEALTHY, open_session, query, require_of_both
 const DATA_DIR: &str = "/var/lib/pgsql/17/data";
 const TABLE: &str = "CREATE TABLE kept AS SELECT 42 AS answer";
 
-// Uses preset `wan`, because a debug build on a busy machine can take over 1.6 s to re-execute.
 #[test]
 fn a_new_cluster_keeps_sessions_in_an_upgrade_and_data_in_a_removal() -> Result<()> {
     let machines = pgdg::machines()?;
@@ -31,7 +30,7 @@ fn a_new_cluster_keeps_sessions_in_an_upgrade_and_data_in_a_removal() -> Result<
     db3.sh("rm -r /var/lib/postgresql")?;
 
     // The package's service is enabled without a database, with an unused one, and not at all.
-    db1.sh("systemctl enable postgresql-17; clusterctl init --preset wan")?;
+    db1.sh("systemctl enable postgresql-17; clusterctl init")?;
     pgdg::create_database(&db2)?;
     join(&db2, "db2", &db1)?;
     db2.sh(&format!("test -f {DATA_DIR}.unused/PG_VERSION"))?;

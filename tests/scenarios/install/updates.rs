@@ -26,7 +26,6 @@ printf "Package: postgresql\nDepends: postgresql-99\n$fields" >meta/DEBIAN/contr
 for name in minor major meta; do dpkg-deb -Znone --build $name /srv/shared/$name.deb; rm -r $name; done
 "#;
 
-// Uses preset `wan`, so that a busy machine causes no failover.
 #[test]
 fn init_sizes_the_database_and_package_updates_wait_for_a_rolling_restart() -> Result<()> {
     let machines = Machines::from_template(&format!(
@@ -97,7 +96,7 @@ fn init_sizes_and_join_warns(db1: &Machine, db2: &Machine) -> Result<()> {
     for printed in ["shared_buffers = 512MB", "\"shared_buffers\": \"512MB\""] {
         ensure!(plan.contains(printed), "{plan}");
     }
-    let result: Value = serde_json::from_str(&ctl(db1, "init --preset wan -o json")?)?;
+    let result: Value = serde_json::from_str(&ctl(db1, "init -o json")?)?;
     assert_eq!(result["parameters"]["max_parallel_workers"], "1");
 
     let join = format!("join {} 2>&1", ctl(db1, "invite")?.trim());

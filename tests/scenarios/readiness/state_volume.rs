@@ -32,7 +32,6 @@ fn mount_small(path: &Path) -> Result<()> {
 #[test]
 fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()> {
     let mut cluster = ClusterBuilder::new("full-state")
-        .preset("wan")
         .members(2, 1)
         .mode("sync")
         .make()?;
@@ -87,7 +86,6 @@ fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()>
 #[test]
 fn an_unwritable_or_hanging_state_volume_is_reported() -> Result<()> {
     let cluster = ClusterBuilder::new("bad-state")
-        .preset("wan")
         .members(1, 2)
         .host_disks(256)
         .start()?;

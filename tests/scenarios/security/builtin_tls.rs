@@ -7,8 +7,7 @@ use super::operator::{self, ctl, wait_sql, wait_verified_replication};
 
 #[test]
 fn builtin_tls_is_enabled_required_and_rotated_without_a_failed_write() -> Result<()> {
-    // The long lease of `wan` keeps a busy machine from causing a failover.
-    let wanted = ClusterBuilder::new("builtin-tls").preset("wan");
+    let wanted = ClusterBuilder::new("builtin-tls");
     let mut cluster = wanted.mode("sync").start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % 3;

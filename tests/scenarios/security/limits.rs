@@ -28,7 +28,7 @@ fn set_parameters(cluster: &Cluster, count: usize, round: usize) -> Result<Strin
 
 #[test]
 fn long_requests_are_refused_and_an_absent_member_catches_up() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("limits").preset("wan").start()?;
+    let mut cluster = ClusterBuilder::new("limits").start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
 
     let reason = "x".repeat(120_000);

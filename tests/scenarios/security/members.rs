@@ -35,9 +35,8 @@ fn secrets(current: &str, alternate: &str) -> String {
 
 #[test]
 fn cluster_secret_is_rotated_under_load_without_a_failover() -> Result<()> {
-    // The long lease of `wan` keeps a slow reload on a busy machine from causing a failover.
     let wanted = ClusterBuilder::new("rotate-secret").members(2, 1);
-    let cluster = wanted.preset("wan").start()?;
+    let cluster = wanted.start()?;
     let drill = Drill::begin(&cluster)?;
     wait_logged(&cluster, PROTECTED, 0)?;
     let steps = [

@@ -35,7 +35,7 @@ fn upgrade(active: &Cluster, passive: &Cluster, row: i32) -> Result<()> {
 
 #[test]
 fn the_passive_site_follows_an_undo_a_handoff_and_a_confirmation() -> Result<()> {
-    let site = |name| one_member(name).major(17).preset("wan");
+    let site = |name| one_member(name).major(17);
     let mut sites = Sites::paired(site("upgrade-east"), site("upgrade-west"))?;
     sites.first.sql(0, "CREATE TABLE t AS SELECT 1 AS n")?;
     let incarnations = sites.incarnations()?;

@@ -146,6 +146,14 @@ pub const ROWS: &[Row] = &[
         "mutants::a_guard_that_never_kills_is_caught",
     ),
     schedules(
+        "ResumesOnOwnState",
+        "mutants::resuming_without_a_renewal_is_caught",
+    ),
+    schedules(
+        "DeafLeaderAccuses",
+        "mutants::a_deaf_leader_that_accuses_is_caught",
+    ),
+    schedules(
         "GrantWithoutWaiting",
         "mutants::a_grant_without_waiting_is_caught",
     ),
@@ -252,6 +260,10 @@ pub const ROWS: &[Row] = &[
     schedules(
         "ReturningHostDoesNotAsk",
         "sites::mutants::a_returning_host_that_does_not_ask_is_caught",
+    ),
+    lease(
+        "ResumesOnOwnState",
+        "lease_model::search::resuming_without_a_renewal_is_caught",
     ),
     lease(
         "CountedFromTheReply",

@@ -28,6 +28,7 @@ pub struct Programs {
 impl Programs {
     pub fn find(args: &Demo) -> Result<Self, CliError> {
         let host = HostArgs {
+            zone: None,
             name: None,
             address: None,
             bin_dir: args.bin_dir.clone(),

@@ -28,6 +28,7 @@ pub(super) async fn check(vip: IpAddr, daemon: SocketAddr) -> Result<(), CliErro
         address: daemon.to_string(),
     };
     let deadline = Deadline::after(PATIENCE);
+    let mut failures = 0;
     loop {
         let Err(failure) = probe::run(&request).await else {
             return Ok(());
@@ -36,7 +37,9 @@ pub(super) async fn check(vip: IpAddr, daemon: SocketAddr) -> Result<(), CliErro
         if !interfaces.iter().any(|(_, network)| network.addr() == vip) {
             return Err(failure);
         }
-        if !deadline.pause().await {
+        // If the host has stalled, the deadline has passed during a single attempt.
+        failures += 1;
+        if !deadline.pause().await && failures >= 3 {
             // The stop prevents a restart, and the signal does not wait for a transaction.
             let _ = systemctl(&["stop", "--no-block", POOLER]);
             let _ = systemctl(&["kill", "--signal=KILL", POOLER]);

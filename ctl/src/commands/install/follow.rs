@@ -230,7 +230,10 @@ async fn pair(own: &Context, string: &JoinString) -> Result<(), CliError> {
         eprintln!("- copy the settings of {}", status.cluster);
         let rows = settings::settings(&active).await?.rows;
         assign(own, &rows, is_copied).await?;
-        if let Err(error) = assign(own, &rows, |key| DURABILITY_KEYS.contains(&key)).await {
+        // An automatic number follows this site's own members.
+        let is_automatic = rows.iter().any(|row| row.key == "auto_sync_standbys");
+        let is_wanted = |key: &str| DURABILITY_KEYS.contains(&key) && !(is_automatic && key == "k");
+        if let Err(error) = assign(own, &rows, is_wanted).await {
             eprintln!(
                 "clusterctl: warning: set the durability mode of {} here once the other hosts \
                  have joined: {error}",

@@ -17,7 +17,7 @@ impl World {
             };
             writable |= 1 << node;
             let dead = host.postgres.dies_at.is_some_and(|at| at <= self.now);
-            let is_halted = !host.host_up || host.host_frozen || dead;
+            let is_halted = !host.host_up || host.host_frozen || dead || host.postgres.is_suspended;
             if is_halted || host.thawed_until > self.now {
                 continue;
             }

@@ -22,6 +22,10 @@ pub enum Mutant {
     None,
     /// The guard ignores its deadline.
     GuardNeverKills,
+    /// A suspended primary resumes because its own copy of the cluster state still names it.
+    ResumesOnOwnState,
+    /// The leader counts the time in which it had no quorum against the primary.
+    DeafLeaderAccuses,
     /// The leader grants another member before the old lease has expired.
     GrantWithoutWaiting,
     /// A new leader assumes that the old primary's lease has expired.
@@ -81,7 +85,9 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants of the single-cluster simulation.
-    pub const ALL: [Mutant; 15] = [
+    pub const ALL: [Mutant; 17] = [
+        Mutant::ResumesOnOwnState,
+        Mutant::DeafLeaderAccuses,
         Mutant::GuardNeverKills,
         Mutant::GrantWithoutWaiting,
         Mutant::NewLeaderDoesNotWait,

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use cluster_core::change::Command;
 use cluster_core::decide::cannot_undo;
+use cluster_core::decide::member::outcome::ActionOutcome;
 use cluster_core::model::backup::restore::{RestoreSpec, RestoreTarget, RestoredCopy};
 use cluster_core::model::cluster::view::{ClusterView, PreRestoreData};
 use cluster_core::model::{
@@ -236,11 +237,7 @@ impl World {
 
     /// Resets the daemon's knowledge of the previous data directory.
     pub fn on_data_replaced(&mut self, node: usize) {
-        let daemon = &mut self.nodes[node].daemon;
-        daemon.seal = None;
-        daemon.needs_rewind = false;
-        daemon.rewind_impossible = false;
-        daemon.is_prepared = false;
-        daemon.is_dirty = true;
+        self.record(node, ActionOutcome::Rejoined { request: None });
+        self.nodes[node].daemon.is_dirty = true;
     }
 }

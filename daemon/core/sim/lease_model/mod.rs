@@ -59,6 +59,8 @@ pub enum Wrong {
     ReadyAfterARestart,
     /// A member promotes on the grant alone, without a confirmed renewal.
     PromotesWithoutARenewal,
+    /// A suspended primary resumes because its own copy of the cluster state still names it.
+    ResumesOnOwnState,
 }
 
 /// The bounds of a search.
@@ -125,6 +127,8 @@ pub struct Server {
     pub used: u8,
     /// The epoch and the guard's deadline, while PostgreSQL is out of recovery.
     pub writable: Option<(u8, BootTime)>,
+    /// The epoch of a suspended server. The model has no limit on a suspension.
+    pub suspended: Option<u8>,
     pub releasing: Option<u8>,
 }
 
@@ -227,6 +231,7 @@ impl State {
             holder: Holder::default(),
             used: 0,
             writable: None,
+            suspended: None,
             releasing: None,
         };
         let mut state = State {
@@ -330,11 +335,12 @@ impl State {
                 let lasts = server.holder.epoch == Epoch(u64::from(epoch))
                     && now < server.holder.valid_until;
                 let may = lasts || mutant == Wrong::PromotesWithoutARenewal;
-                if server.used < epoch && server.writable.is_none() && may {
+                let resumes = mutant == Wrong::ResumesOnOwnState && server.suspended == Some(epoch);
+                if server.used < epoch && server.writable.is_none() && may || resumes {
                     steps.push(Step::Promote { member });
                 }
             }
-            if bounds.releases && server.writable.is_some() {
+            if bounds.releases && (server.writable.is_some() || server.suspended.is_some()) {
                 steps.push(Step::Stop { member });
             }
         }
@@ -479,11 +485,15 @@ impl State {
                 }
                 let epoch = server.holder.epoch.0 as u8;
                 server.used = epoch;
+                server.suspended = None;
                 server.writable = Some((epoch, server.holder.valid_until));
             }
             Step::Stop { member } => {
                 let server = &mut next.servers[usize::from(member)];
-                server.releasing = server.writable.map(|(epoch, _)| epoch);
+                server.releasing = server
+                    .writable
+                    .map(|(epoch, _)| epoch)
+                    .or(server.suspended.take());
                 server.writable = None;
             }
             Step::Campaign { node, with } => next.campaign(node, with, states, mutant),
@@ -598,11 +608,11 @@ impl State {
         for member in 0..MEMBERS {
             let now = clock(bounds, member, self.tick);
             let server = &mut self.servers[member];
-            // The guard kills the primary at the last permitted instant.
+            // The guard suspends the primary at the last permitted instant.
             if server.writable.is_some_and(|(_, deadline)| now >= deadline)
                 && mutant != Wrong::GuardDependsOnTheDaemon
             {
-                server.writable = None;
+                server.suspended = server.writable.take().map(|(epoch, _)| epoch);
             }
         }
     }
@@ -693,6 +703,16 @@ impl State {
             .holder
             .confirmed(Epoch(u64::from(epoch)), sent, lease);
         debug_assert!(server.holder.epoch >= before.epoch);
+        let until = server.holder.valid_until;
+        let is_valid = server.holder.epoch == Epoch(u64::from(epoch))
+            && clock(bounds, node, self.tick) < until;
+        if server
+            .suspended
+            .take_if(|of| *of == epoch && is_valid)
+            .is_some()
+        {
+            server.writable = Some((epoch, until));
+        }
         if let Some((of, deadline)) = &mut server.writable
             && *of == epoch
         {

@@ -470,3 +470,8 @@ fn a_promotion_without_a_renewal_is_caught() {
         },
     );
 }
+
+#[test]
+fn resuming_without_a_renewal_is_caught() {
+    must_fail(Wrong::ResumesOnOwnState, &one_term());
+}

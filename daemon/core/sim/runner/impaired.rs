@@ -84,7 +84,8 @@ fn primary_with_failed_storage_waits_for_a_healthier_successor() {
         }
         world.keeps_primary(primary);
         world.nodes[standby].storage_stuck = None;
-        world.within(3 * lease(), "the repaired member takes over", |world| {
+        // The primary first gets `probe_limit` to recover too.
+        world.within(5 * lease(), "the repaired member takes over", |world| {
             world.open_primary() == Some(standby)
         });
     });

@@ -214,7 +214,15 @@ impl Deployment {
             }
             SiteCommand::DiscardDiverged { .. } => {
                 let world = &mut self.sites[own].world;
-                let given_up: Vec<Data> = intact_data(world).cloned().collect();
+                let mut given_up: Vec<Data> = intact_data(world).cloned().collect();
+                // A member can apply the command and begin its rewind within one step.
+                given_up.extend(
+                    world
+                        .site()
+                        .overwritten
+                        .iter()
+                        .map(|(_, data)| data.clone()),
+                );
                 world.site().kept.extend(given_up);
                 checks.reach(Outcome::Discarded);
             }
@@ -270,7 +278,9 @@ impl Deployment {
                 let lsn = limits.fold(lsn, Ord::min);
                 let commit = WalEnd { timeline, lsn };
                 let has_commit = |copy: &Data| copy.contains(commit);
-                if lsn <= begin || worlds().flat_map(intact_data).any(has_commit) {
+                let waiting = self.recovery.iter().flat_map(|it| it.data_of_waiting());
+                let mut copies = worlds().flat_map(intact_data).chain(waiting);
+                if lsn <= begin || copies.any(has_commit) {
                     continue;
                 }
                 if models().flat_map(|site| &site.kept).any(has_commit) {

@@ -79,7 +79,7 @@ impl Deployment {
             let is_at = |name: &String| has_address(name, NAMES[1 - own], host);
             postgres.writable().is_some()
                 && !host.host_frozen
-                && postgres.wedged_since.is_none()
+                && !postgres.is_stalled()
                 && hosts.iter().any(is_at)
         });
         let data = primary.and_then(|host| host.postgres.data.clone());

@@ -17,6 +17,7 @@ use crate::faults::mutant::Mutant;
 use crate::faults::{Fault, FaultKind};
 use crate::world::World;
 use crate::world::network::{MS, Micros, SECOND};
+use crate::world::postgres::Data;
 
 /// The generation in which a cluster forms.
 pub const FIRST: RaftGeneration = RaftGeneration(1);
@@ -51,6 +52,14 @@ pub struct Recovery {
 }
 
 impl Recovery {
+    /// The data of the survivors that are still in the old group.
+    pub fn data_of_waiting(&self) -> Vec<&Data> {
+        let waiting = self.survivors.difference(&self.moved);
+        waiting
+            .filter_map(|node| self.former.as_ref()?.0.intact_data(*node))
+            .collect()
+    }
+
     pub fn has_ended(&self) -> bool {
         self.stage == Stage::Ended
     }

@@ -2,6 +2,7 @@
 //! any two.
 
 use cluster_core::change::Command;
+use cluster_core::decide::member::outcome::ActionOutcome;
 use cluster_core::decide::{Action, cancellation};
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::view::Marker;
@@ -165,6 +166,7 @@ impl World {
                     member,
                     epoch: *epoch,
                 });
+                let now = self.local(node);
                 let host = &mut self.nodes[node];
                 if host.durable.min_epoch <= *epoch
                     && let Process::Recovery(recovery) = &mut host.postgres.process
@@ -173,10 +175,9 @@ impl World {
                         recovery.receiver = None;
                     }
                     recovery.follows = upstream;
-                    host.daemon.needs_rewind = false;
-                    host.daemon.rewind_impossible = false;
-                    host.daemon.seal = None;
-                    host.daemon.site.conflict = None;
+                    host.daemon
+                        .memory
+                        .completed(action, ActionOutcome::Plain, now);
                     host.durable.promoted = Epoch::NONE;
                     host.durable.line = host.durable.line.max(Some(*epoch));
                 }
@@ -239,11 +240,11 @@ impl World {
             Action::Promote {
                 epoch, timeline, ..
             } => self.promote(node, *epoch, *timeline, current_step),
-            Action::Prepare { .. } => {
+            Action::Prepare { epoch } => {
                 if current_step == 0 {
                     return Some(self.random.between(5 * MS, 120 * MS));
                 }
-                self.nodes[node].daemon.is_prepared = true;
+                self.record(node, ActionOutcome::Prepared(*epoch));
                 if self.mutant == Mutant::OpenBeforeActivation {
                     self.open(node, self.nodes[node].durable.used);
                 }
@@ -262,19 +263,25 @@ impl World {
             }
             Action::Drain { request, to } => self.drain(node, request, to, current_step),
             Action::Undrain => {
-                self.nodes[node].daemon.drained = None;
+                self.record(node, ActionOutcome::Undrained);
                 let epoch = self.nodes[node].durable.used;
                 self.open(node, epoch);
                 None
             }
-            Action::StopForRestart { epoch } => {
-                let next = self.stop_to_lower(node, *epoch, current_step);
-                self.nodes[node].daemon.lowering = None;
-                next
-            }
-            Action::StopToLower { epoch } => self.stop_to_lower(node, *epoch, current_step),
+            Action::StopForRestart { epoch } => self.stop_cleanly(
+                node,
+                action,
+                ActionOutcome::StoppedForRestart(*epoch),
+                current_step,
+            ),
+            Action::StopToLower { epoch } => self.stop_cleanly(
+                node,
+                action,
+                ActionOutcome::StoppedToLower(*epoch),
+                current_step,
+            ),
             Action::LowerParameters { start, .. } => {
-                self.lower_parameters(node, *start, current_step)
+                self.lower_parameters(node, action, *start, current_step)
             }
             Action::MarkUsed { epoch } => {
                 let durable = &mut self.nodes[node].durable;
@@ -304,7 +311,7 @@ impl World {
             // Simulated standbys never pause for a parameter change.
             Action::RestartStandby { request: None } => None,
             Action::Reload { request } => {
-                self.nodes[node].daemon.done_request = Some(request.clone());
+                self.record(node, ActionOutcome::RequestDone(request.clone()));
                 None
             }
             Action::SavePreviousData { restore } => {
@@ -389,14 +396,15 @@ impl World {
         else {
             return None;
         };
-        host.daemon.seal = Some(SealReport {
+        let seal = SealReport {
             member: host.name.clone(),
             incarnation,
             target,
             timeline: data.timeline(),
             end: data.end,
             is_running,
-        });
+        };
+        self.record(node, ActionOutcome::Sealed(seal));
         None
     }
 
@@ -417,8 +425,7 @@ impl World {
         let ready = self.now + self.random.between(30 * MS, 600 * MS);
         let host = &mut self.nodes[node];
         host.guard.armed = None;
-        host.daemon.is_prepared = false;
-        host.daemon.retries.completed(&Action::StartSealed);
+        host.daemon.memory.retries.completed(&Action::StartSealed);
         host.postgres.start(ready);
         None
     }
@@ -430,7 +437,7 @@ impl World {
             return Some(320 * MS);
         }
         if self.nodes[node].postgres.set_is_empty() {
-            self.nodes[node].daemon.needs_rewind = true;
+            self.record(node, ActionOutcome::NeedsRewind);
         }
         None
     }
@@ -464,9 +471,7 @@ impl World {
                 if let Process::Recovery(recovery) = &mut host.postgres.process {
                     recovery.promoting = Some((at, timeline));
                 }
-                host.daemon.seal = None;
-                host.daemon.is_prepared = false;
-                host.daemon.needs_rewind = false;
+
                 Some(at - self.now + 5 * MS)
             }
             _ => {
@@ -495,7 +500,8 @@ impl World {
         let answered_in = self.random.between(100 * MS, 250 * MS);
         if let Command::Release { epoch, .. } = command {
             // The member continues without waiting for the reply.
-            self.nodes[node].daemon.releasing = Some((*epoch, self.now + answered_in));
+            self.nodes[node].daemon.memory.releasing = Some(*epoch);
+            self.nodes[node].daemon.releasing_until = self.now + answered_in;
             return None;
         }
         Some(answered_in)
@@ -547,7 +553,7 @@ impl World {
                 if let Some(flushed) =
                     end.filter(|end| *end == flushed || end.0 + nudge == flushed.0)
                 {
-                    self.nodes[node].daemon.drained = Some((request.clone(), flushed));
+                    self.record(node, ActionOutcome::Drained(request.clone(), flushed));
                     return None;
                 }
                 Some(30 * MS)
@@ -592,7 +598,7 @@ impl World {
             return Some(220 * MS);
         }
         if self.nodes[node].postgres.set_is_empty() {
-            self.nodes[node].daemon.done_request = Some(request.clone());
+            self.record(node, ActionOutcome::RequestDone(request.clone()));
         }
         None
     }
@@ -633,7 +639,7 @@ impl World {
                     data.is_damaged = self.is_damaged(node);
                     let incarnation = self.new_incarnation();
                     self.replace_data(node, incarnation, data);
-                    self.nodes[node].daemon.needs_rewind = false;
+
                     self.coverage.count("world", "rewound");
                 }
                 None => self.abort_work(node, true),
@@ -684,12 +690,7 @@ impl World {
         self.replace_data(node, incarnation, data);
         let durable = &mut self.nodes[node].durable;
         durable.line = durable.line.max(Some(epoch));
-        let daemon = &mut self.nodes[node].daemon;
-        daemon.needs_rewind = false;
-        daemon.rewind_impossible = false;
-        if request.is_some() {
-            daemon.done_request = request;
-        }
+        self.record(node, ActionOutcome::Rejoined { request });
         self.coverage.count("world", "cloned");
     }
 
@@ -712,7 +713,7 @@ impl World {
         let source = &self.nodes[from];
         let works = source.host_up
             && !source.host_frozen
-            && source.postgres.wedged_since.is_none()
+            && !source.postgres.is_stalled()
             && self.network.both_ways(node, from)
             && (source.postgres.writable().is_some() || self.mutant == Mutant::CloneFromAnybody);
         if !works {
@@ -745,19 +746,21 @@ impl World {
         host.durable.marker = None;
         host.durable.promoted = Epoch::NONE;
         host.daemon.work = None;
-        host.daemon.seal = None;
-        host.daemon.site.conflict = None;
-        host.daemon.is_dirty = true;
+        self.on_data_replaced(node);
     }
 
     fn abort_work(&mut self, node: usize, keeps_marker: bool) {
-        let is_impossible = self.random.chance(300);
+        if self.random.chance(300) {
+            self.record(node, ActionOutcome::RewindImpossible);
+        }
+        if let Some(work) = self.nodes[node].daemon.work.take() {
+            self.record_failure(node, &work.began.0);
+        }
         let host = &mut self.nodes[node];
         if !keeps_marker {
             host.durable.marker = None;
         }
-        host.daemon.rewind_impossible |= is_impossible;
-        host.daemon.work = None;
+
         host.postgres.tool_runs = false;
         host.daemon.is_dirty = true;
         self.coverage.count("world", "copy failed");

@@ -9,9 +9,8 @@ use cluster_core::change::Command;
 use cluster_core::decide::pacing::{LEADER_INTERVAL, is_significant_change, leader_may_idle};
 use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
-use cluster_core::model::cluster::view::{ClusterView, FLAPPING_WINDOW, ReceivedReport};
-use cluster_core::model::operations::request::Step;
-use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId, RequestId};
+use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
+use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId};
 
 use crate::faults::mutant::Mutant;
 use crate::world::network::{MS, Message, Micros};
@@ -306,56 +305,39 @@ impl World {
             .map(|id| (*id, self.has_caught_up(node, *id)))
             .collect();
         let leader_state = &self.nodes[node].leader_state;
-        let granter = &leader_state.granter;
-        let settled_from = leader_state.lease_set_at.max(leader_state.led_since);
-        let recent: Vec<Duration> = leader_state
-            .grants
-            .iter()
-            .map(|at| now.since(*at))
-            .filter(|age| *age < FLAPPING_WINDOW)
-            .collect();
-        let ages: BTreeMap<RequestId, Duration> = leader_state
-            .requests
-            .iter()
-            .map(|(id, (_, since))| (id.clone(), now.since(*since)))
-            .collect();
-        let view = ClusterView {
+        let no_requests = BTreeMap::new();
+        let observed = ClusterView {
             is_called_by_quorum: self.is_called_by_majority(node),
-            me: self.nodes[node].id,
-            state,
-            times: state.settings.times(),
-            reports: &leader_state.reports,
-            leading_for: granter.stamp().saturating_sub(leader_state.led_since),
-            base_age: granter.base_age(),
-            grant_age: granter.grant_age(),
-            lease_waited_out: granter.lease_waited_out()
-                || self.mutant == Mutant::GrantWithoutWaiting,
-            wait_left: granter.wait_left(),
-            ended_age: leader_state
-                .ended
-                .map_or(Duration::ZERO, |(_, at)| now.since(at)),
-            voters: &self.log.voters,
             learners: &learners,
-            elect_asked_age: leader_state.elect_asked.map(|at| now.since(at)),
-            previous_lease_settled: state
-                .previous_lease
-                .is_some_and(|lease| granter.has_led_for(settled_from, lease)),
-            recent_grants: &recent,
-            request_ages: &ages,
             // Commands are stamped with time 0, from which the deadline of a drill counts.
             wall_unix_ms: Some(match self.injected_drills {
                 Some(_) => self.now / MS,
                 None => WALL_UNIX_MS + self.now / MS,
             }),
             site: self.site_view(node),
-            upgrade_age: leader_state
-                .upgrade_changed
-                .map_or(Duration::ZERO, |(_, at)| now.since(at)),
+            ..ClusterView::settled(
+                self.nodes[node].id,
+                state,
+                &leader_state.reports,
+                &self.log.voters,
+                &no_requests,
+            )
         };
-        query(&view)
+        leader_state
+            .memory
+            .with_view(observed, &leader_state.granter, now, |view| {
+                let mut view = view.clone();
+                view.lease_waited_out |= self.mutant == Mutant::GrantWithoutWaiting;
+                if self.mutant == Mutant::DeafLeaderAccuses {
+                    (view.listening_for, view.renewing_for) = (Duration::MAX, Duration::MAX);
+                }
+                query(&view)
+            })
     }
 
     fn note_ages(&mut self, node: usize, state: &ClusterState, now: BootTime) {
+        let quiet = Duration::from_micros(self.now - self.nodes[node].raft.quorum_at);
+        let quorum_age = self.is_called_by_majority(node).then_some(quiet);
         let leader_state = &mut self.nodes[node].leader_state;
         for (name, seen) in &mut leader_state.reports {
             seen.age = leader_state
@@ -363,27 +345,9 @@ impl World {
                 .get(name)
                 .map_or(Duration::ZERO, |at| now.since(*at));
         }
-        let mut known: BTreeMap<RequestId, (Step, BootTime)> = BTreeMap::new();
-        for request in state.requests.values().filter(|request| request.is_open()) {
-            let since = leader_state
-                .requests
-                .get(&request.id)
-                .filter(|(step, _)| *step == request.step)
-                .map_or(now, |(_, since)| *since);
-            known.insert(request.id.clone(), (request.step.clone(), since));
-        }
-        leader_state.requests = known;
-        let (revision, changed) = (state.site.revision, &mut leader_state.site_changed);
-        changed.take_if(|(seen, _)| *seen != revision);
-        changed.get_or_insert((revision, now));
-        let stage = state
-            .upgrades
-            .latest
-            .as_ref()
-            .map_or(0, |it| it.stage_index);
-        let changed = &mut leader_state.upgrade_changed;
-        changed.take_if(|(seen, _)| *seen != stage);
-        changed.get_or_insert((stage, now));
+        leader_state
+            .memory
+            .observe(state, &leader_state.granter, quorum_age, now);
     }
 
     fn has_caught_up(&self, leader: usize, id: NodeId) -> bool {
@@ -425,7 +389,7 @@ impl World {
             Verdict::Propose(command, _) => self.propose_decided(node, *command, now),
             Verdict::Voters(change, _) => self.change_voters(node, &change),
             Verdict::Elect(member, _) => {
-                self.nodes[node].leader_state.elect_asked = Some(now);
+                self.nodes[node].leader_state.memory.elect_asked = Some(now);
                 if let Some(to) = self.index_of(&member) {
                     self.send(node, to, Message::Elect);
                 }

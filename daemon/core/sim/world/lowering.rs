@@ -1,9 +1,10 @@
 //! Restarts that lower parameters: a clean stop, then a run without clients that writes its WAL
 //! records after the granted LSN.
 
+use cluster_core::decide::Action;
+use cluster_core::decide::member::outcome::ActionOutcome;
 use cluster_core::model::cluster::parameters::{PendingRestart, PendingRestartReport};
-use cluster_core::model::cluster::view::{LoweringRun, ParameterLowering};
-use cluster_core::model::{Cause, Epoch, Lsn, RequestKind};
+use cluster_core::model::{Lsn, RequestKind};
 
 use crate::world::World;
 use crate::world::network::{MS, Micros};
@@ -51,8 +52,13 @@ impl World {
         }
     }
 
-    pub fn stop_to_lower(&mut self, node: usize, epoch: Epoch, step: u8) -> Option<Micros> {
-        let local = self.local(node);
+    pub fn stop_cleanly(
+        &mut self,
+        node: usize,
+        action: &Action,
+        done: ActionOutcome,
+        step: u8,
+    ) -> Option<Micros> {
         match step {
             0 => Some(self.random.between(10 * MS, 200 * MS)),
             1 => {
@@ -65,17 +71,15 @@ impl World {
                 if host.postgres.runs() {
                     return None;
                 }
-                host.daemon.gave_up = Some((epoch, Cause::Restart));
+
                 if let Some(data) = &mut host.postgres.data
                     && data.ended_clean
                 {
                     data.end.0 += CHECKPOINT;
                     data.redo = data.end;
-                    host.daemon.lowering = Some(ParameterLowering {
-                        epoch,
-                        since: local,
-                        run: LoweringRun::Due,
-                    });
+                    self.record(node, done);
+                } else {
+                    self.record_failure(node, action);
                 }
                 None
             }
@@ -84,7 +88,13 @@ impl World {
 
     /// Runs one step. A crash after the first step leaves new WAL and an unclean shutdown. A crash
     /// after the second loses only the daemon's knowledge that the run succeeded.
-    pub fn lower_parameters(&mut self, node: usize, start: Lsn, step: u8) -> Option<Micros> {
+    pub fn lower_parameters(
+        &mut self,
+        node: usize,
+        action: &Action,
+        start: Lsn,
+        step: u8,
+    ) -> Option<Micros> {
         let duration = self.random.between(50 * MS, 400 * MS);
         let host = &mut self.nodes[node];
         let data = host.postgres.data.as_mut()?;
@@ -94,7 +104,7 @@ impl World {
                 data.has_signal = false;
                 data.ended_clean = false;
                 data.end.0 += VALUES;
-                host.daemon.seal = None;
+                host.daemon.memory.void_seal();
                 Some(duration)
             }
             1 if host.postgres.tool_runs => {
@@ -109,16 +119,12 @@ impl World {
             2 if data.recorded == Some((start, data.end)) => {
                 data.has_signal = true;
                 let end = data.end;
-                if let Some(lowering) = &mut host.daemon.lowering {
-                    lowering.run = LoweringRun::Recorded(end);
-                }
+                self.record(node, ActionOutcome::Lowered(end));
                 self.coverage.count("world", "lower values recorded");
                 None
             }
             _ => {
-                if let Some(lowering) = &mut host.daemon.lowering {
-                    lowering.run = LoweringRun::Failed;
-                }
+                self.record_failure(node, action);
                 None
             }
         }

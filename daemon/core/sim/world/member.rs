@@ -6,19 +6,20 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::member::eligibility::promotion_blockers;
-use cluster_core::decide::member::seal::seal_of_standby;
+use cluster_core::decide::member::memory::{MemberMemory, Observed};
+use cluster_core::decide::member::outcome::{ActionOutcome, FailedAt};
 use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
 use cluster_core::model::backup::drill::DrillFault;
 use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
 use cluster_core::model::cluster::view::{MemberView, ProcessSet};
-use cluster_core::model::{ClusterState, Epoch, MemberKind, MemberReport, Phase, PostgresStatus};
+use cluster_core::model::{ClusterState, MemberKind, MemberReport, PostgresStatus};
 
 use crate::faults::mutant::Mutant;
 use crate::runner::labels;
 use crate::world::network::{MS, Message, Micros, SECOND};
 use crate::world::postgres::{Process, REMOTE, Upstream};
-use crate::world::{DaemonState, Event, Guard, LeaderState, TICK, World};
+use crate::world::{DaemonState, Guard, LeaderState, TICK, World};
 
 /// One observation of a member.
 pub struct Observation {
@@ -104,18 +105,6 @@ impl World {
         leader_state.granter.advance_to(now, TICK);
         if is_done && matches!(entry.stamp.command, Command::Grant(_)) {
             leader_state.granter.granted();
-            leader_state.grants.push(now);
-        }
-        if is_done && matches!(entry.stamp.command, Command::SetPreset { .. }) {
-            leader_state.lease_set_at = leader_state.granter.stamp();
-        }
-        if let Some(epoch_state) = &state.latest_epoch
-            && epoch_state.phase != Phase::Granted
-            && leader_state
-                .ended
-                .is_none_or(|(epoch, _)| epoch != epoch_state.epoch)
-        {
-            leader_state.ended = Some((epoch_state.epoch, now));
         }
         if self.nodes[node].raft.noop == Some(id)
             && self.nodes[node].raft.leading == Some(entry.vote)
@@ -150,7 +139,7 @@ impl World {
         let host = &self.nodes[node];
         let is_marked = host.durable.marker.is_some();
         let mut postgres = host.postgres.status(self.now, &self.names);
-        if probe_fails && host.postgres.runs() && host.postgres.wedged_since.is_none() {
+        if probe_fails && host.postgres.runs() && !host.postgres.is_stalled() {
             postgres = PostgresStatus::Unknown {
                 why: "no answer yet".to_owned(),
             };
@@ -174,6 +163,8 @@ impl World {
             armed: host.guard.armed.filter(|_| host.postgres.runs()),
             has_foreign: host.postgres.is_foreign,
             guard_responds: true,
+            suspends: host.has_freezer,
+            is_suspended: host.postgres.is_suspended,
         };
         let probe = host.storage_stuck.map(|since| Probe {
             last_ok_age_ms: (self.now - since) / 1000,
@@ -211,16 +202,14 @@ impl World {
         observation
     }
 
-    /// Builds the core's view from an observation.
-    pub fn view<'a>(&'a self, node: usize, observation: &'a Observation) -> MemberView<'a> {
+    fn observed<'a>(&'a self, node: usize, observation: &'a Observation) -> Observed<'a> {
         let host = &self.nodes[node];
-        MemberView {
+        Observed {
             now: self.local(node),
             me: &host.name,
             is_witness: host.kind == MemberKind::Witness,
             state: &observation.state,
             state_is_current: host.daemon.is_current,
-            times: observation.state.settings.times(),
             durable: &host.durable,
             postgres: &observation.postgres,
             system_identifier: host
@@ -233,65 +222,81 @@ impl World {
             holder: &host.holder,
             health: observation.health.as_deref().unwrap_or(&self.good_health),
             busy: observation.busy.as_ref(),
-            seal: host.daemon.seal.as_ref(),
-            is_prepared: host.daemon.is_prepared,
-            drained: host.daemon.drained.as_ref(),
-            done_request: host.daemon.done_request.as_ref(),
-            abandoned_epoch: host.daemon.gave_up.as_ref(),
-            lowering: host.daemon.lowering.as_ref(),
-            releasing: host
-                .daemon
-                .releasing
-                .filter(|(_, until)| *until > self.now)
-                .map(|(epoch, _)| epoch),
-            needs_rewind: host.daemon.needs_rewind,
-            rewind_impossible: host.daemon.rewind_impossible,
             high_water: host
                 .durable
                 .incarnation
-                .and_then(|incarnation| host.flush_marks.of(incarnation)),
-            insufficient_space: host.shortage.as_ref(),
+                .and_then(|it| host.flush_marks.of(it)),
             managed_fork: self.managed_fork(node),
-            failed_clone_source: None,
-            failed_upstream: None,
-            source_conflict: host.daemon.site.conflict,
+            // Simulated servers have no configuration files.
             configured_upstream: None,
             clones_in_place: true,
             reports: &host.daemon.peers,
-            cannot_read_wal: false,
         }
     }
 
-    /// Seals a running standby that has no WAL receiver and has replayed all its WAL.
-    fn observe_seal(&mut self, node: usize, observation: &Observation) {
-        let host = &mut self.nodes[node];
-        let is_used_up = host.durable.used >= host.durable.min_epoch;
-        if is_used_up || host.durable.incarnation.is_none() {
-            host.daemon.seal = None;
-            return;
+    /// Builds the core's view from an observation.
+    pub fn view<'a>(&'a self, node: usize, observation: &'a Observation) -> MemberView<'a> {
+        self.nodes[node]
+            .daemon
+            .memory
+            .view(&self.observed(node, observation))
+    }
+
+    fn with_memory<T>(
+        &mut self,
+        node: usize,
+        observation: &Observation,
+        update: impl FnOnce(&mut MemberMemory, &Observed) -> T,
+    ) -> T {
+        let mut memory = std::mem::take(&mut self.nodes[node].daemon.memory);
+        let result = update(&mut memory, &self.observed(node, observation));
+        self.nodes[node].daemon.memory = memory;
+        result
+    }
+
+    /// Tells the member loop what an action has found or achieved.
+    pub fn record(&mut self, node: usize, outcome: ActionOutcome) {
+        let now = self.local(node);
+        self.nodes[node].daemon.memory.record(outcome, now);
+    }
+
+    /// Tells the member loop that an action has failed.
+    pub fn record_failure(&mut self, node: usize, action: &Action) {
+        let now = self.local(node);
+        self.nodes[node]
+            .daemon
+            .memory
+            .failed(action, FailedAt::Remote, String::new(), now);
+    }
+
+    fn remember(&mut self, node: usize, observation: &Observation) {
+        if let Some(shortage) = self.nodes[node].shortage {
+            self.record(node, ActionOutcome::NoSpace(shortage));
         }
-        if let PostgresStatus::Standby(standby) = &observation.postgres {
-            let is_detached = standby.follows.is_none() && standby.receiver.is_none();
-            // A seal that was read from the files stays valid.
-            if is_detached && standby.replay_is_slow {
-                return;
-            }
-            host.daemon.seal = seal_of_standby(&host.name, &host.durable, standby);
-        } else if let (PostgresStatus::Stopped(_), Some(seal)) =
-            (&observation.postgres, &mut host.daemon.seal)
-        {
-            seal.is_running = false;
-        }
+        let daemon = &mut self.nodes[node].daemon;
+        daemon
+            .memory
+            .releasing
+            .take_if(|_| daemon.releasing_until <= self.now);
+        let is_acting = daemon.action.is_some() || daemon.work.is_some();
+        self.with_memory(node, observation, |memory, seen| {
+            memory.observe(seen, is_acting, String::new)
+        });
     }
 
     fn decide(&mut self, node: usize) {
         let observation = self.observe(node);
         let seen = labels::postgres(&observation.postgres);
         self.note_status(node, seen);
+        self.remember(node, &observation);
         self.nodes[node].daemon.renews = wants_renewal(&self.view(node, &observation));
+        if self.mutant == Mutant::ResumesOnOwnState && self.nodes[node].daemon.renews.is_some() {
+            self.nodes[node].postgres.is_suspended = false;
+        }
         self.cancel_work(node, &observation);
         // While an action is in progress, decide only if the action could be preempted.
-        let is_primary = matches!(observation.postgres, PostgresStatus::Primary(_));
+        let is_primary = matches!(observation.postgres, PostgresStatus::Primary(_))
+            || observation.set.is_suspended;
         let running = self.nodes[node]
             .daemon
             .action
@@ -301,17 +306,7 @@ impl World {
             self.schedule_decision(node, BUSY_INTERVAL);
             return;
         }
-        self.observe_seal(node, &observation);
-        let daemon = &mut self.nodes[node].daemon;
-        let (mut retries, mut pause) = (std::mem::take(&mut daemon.retries), daemon.pause);
-        let view = self.view(node, &observation);
-        retries.observe(view.postgres, view.now, String::new);
-        let verdict = retries.review(&view, pause.review(&view, decide_member(&view)));
-        let daemon = &mut self.nodes[node].daemon;
-        (daemon.retries, daemon.pause) = (retries, pause);
-        if let Some(ended) = verdict.relinquishes(observation.state.epoch()) {
-            daemon.gave_up = Some(ended);
-        }
+        let verdict = self.with_memory(node, &observation, MemberMemory::decide);
         let may_rest = member_may_idle(&observation.state, Some(verdict.reason.code()));
         self.schedule_decision(
             node,
@@ -435,7 +430,6 @@ impl World {
                 if self.nodes[node].start != start {
                     return;
                 }
-                let stop_hard = self.state_of(node).settings.times().stop_hard;
                 let host = &mut self.nodes[node];
                 if host.daemon.confirmed_newest.replace(newest) != Some(newest) {
                     host.daemon.next_rule = host.daemon.next_rule.min(self.now);
@@ -443,7 +437,7 @@ impl World {
                 host.holder.confirmed(epoch, sent, lease);
                 host.daemon.is_dirty |= host.daemon.last_reason == "waiting-for-lease";
                 if host.holder.epoch == epoch {
-                    self.extend_guard(node, epoch, stop_hard);
+                    self.extend_guard(node, epoch);
                 }
             }
             Message::Refused { start, epoch } => {
@@ -463,72 +457,6 @@ impl World {
             }
             Message::Elect => self.campaign(node),
         }
-    }
-
-    /// The guard accepts only later deadlines, and only for the epoch it is armed for.
-    fn extend_guard(&mut self, node: usize, epoch: Epoch, stop_hard: Duration) {
-        let deadline = self.nodes[node].holder.valid_until;
-        let guard = &mut self.nodes[node].guard;
-        if guard.armed == Some(epoch) && guard.killed_epoch < epoch && deadline > guard.deadline {
-            guard.deadline = deadline;
-            guard.kill_at = deadline.before(stop_hard);
-        }
-        self.set_guard_timer(node);
-    }
-
-    /// Arms the guard before a promotion.
-    pub fn arm_guard(&mut self, node: usize, epoch: Epoch) -> bool {
-        let stop_hard = self.state_of(node).settings.times().stop_hard;
-        let deadline = self.nodes[node].holder.valid_until;
-        let guard = &mut self.nodes[node].guard;
-        if guard.killed_epoch >= epoch {
-            return false;
-        }
-        guard.armed = Some(epoch);
-        guard.deadline = deadline;
-        guard.kill_at = deadline.before(stop_hard);
-        self.set_guard_timer(node);
-        true
-    }
-
-    fn set_guard_timer(&mut self, node: usize) {
-        let host = &mut self.nodes[node];
-        if host.guard.armed.is_none() || host.guard.timer_at.is_some() {
-            return;
-        }
-        let at = host.guard_clock.real(host.guard.kill_at).max(self.now);
-        host.guard.timer_at = Some(at);
-        let delay = at - self.now;
-        self.after(delay, Event::Guard { node });
-    }
-
-    /// Kills PostgreSQL when the deadline is near, independently of the daemon.
-    pub fn run_guard(&mut self, node: usize) {
-        let now = self.local_of_guard(node);
-        let host = &self.nodes[node];
-        let Some(armed) = host.guard.armed else {
-            return;
-        };
-        if !host.host_up || host.host_frozen {
-            return;
-        }
-        if now < host.guard.kill_at {
-            self.set_guard_timer(node);
-            return;
-        }
-        if self.mutant == Mutant::GuardNeverKills || host.postgres.set_is_empty() {
-            return;
-        }
-        if host.guard.killed_epoch < armed {
-            self.coverage.count("world", "guard killed");
-            self.trace_member(node, || {
-                format!("guard kills: the lease of epoch {armed} ends")
-            });
-        }
-        self.nodes[node].guard.killed_epoch = armed;
-        let duration = self.random.between(MS, 90 * MS);
-        let at = self.now + duration;
-        self.nodes[node].postgres.begin_stop(at, false);
     }
 
     /// Advances PostgreSQL and the guard, which run without the daemon.
@@ -555,7 +483,7 @@ impl World {
     pub fn stream_wal(&mut self) {
         for node in 0..self.nodes.len() {
             let host = &self.nodes[node];
-            if !host.host_up || host.host_frozen || host.postgres.wedged_since.is_some() {
+            if !host.host_up || host.host_frozen || host.postgres.is_stalled() {
                 continue;
             }
             if host
@@ -578,7 +506,7 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             let host = &self.nodes[node];
-            if host.host_up && !host.host_frozen && host.postgres.wedged_since.is_none() {
+            if host.host_up && !host.host_frozen && !host.postgres.is_stalled() {
                 self.advance_commits(node);
             }
         }
@@ -586,7 +514,7 @@ impl World {
 
     fn receive_wal(&mut self, node: usize) {
         let host = &self.nodes[node];
-        if !host.host_up || host.host_frozen || host.postgres.wedged_since.is_some() {
+        if !host.host_up || host.host_frozen || host.postgres.is_stalled() {
             return;
         }
         let Process::Recovery(recovery) = &host.postgres.process else {
@@ -651,7 +579,7 @@ impl World {
         let host = &self.nodes[upstream.member];
         let works = host.host_up
             && !host.host_frozen
-            && host.postgres.wedged_since.is_none()
+            && !host.postgres.is_stalled()
             && (host.postgres.writable().is_some() || self.sends_as_standby(upstream.member))
             && !self.has_drill_fault(upstream.member, DrillFault::DropReplication)
             && self.network.both_ways(node, upstream.member);
@@ -671,8 +599,13 @@ impl World {
             return;
         };
         let mut observation = self.observe(node);
-        self.observe_seal(node, &observation);
-        let retries = &self.nodes[node].daemon.retries;
+        self.remember(node, &observation);
+        let daemon = &self.nodes[node].daemon;
+        let running = daemon.action.as_ref().map(|running| &running.action);
+        let seal = daemon
+            .memory
+            .reported_seal(&self.observed(node, &observation), running);
+        let retries = &daemon.memory.retries;
         let not_promotable =
             promotion_blockers(&self.view(node, &observation), retries, None, None);
         let mut health = observation
@@ -688,11 +621,17 @@ impl World {
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
         health.keeps_previous_data = self.nodes[node].durable.intact_previous_data().cloned();
         let host = &self.nodes[node];
-        let seal = host
-            .daemon
-            .seal
-            .clone()
-            .filter(|seal| seal.target == host.durable.min_epoch);
+        // A member that the leader cannot call probes all others.
+        let probes = |other: &usize| {
+            *other != node
+                && !self.network.can_call(leader, *other)
+                && self.is_responsive(*other)
+                && self.network.can_call(*other, node)
+        };
+        health.callers = (0..self.nodes.len())
+            .filter(probes)
+            .map(|it| self.names[it].clone())
+            .collect();
 
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),
@@ -723,8 +662,8 @@ impl World {
             health,
             busy: observation.busy,
             hears: Vec::new(),
-            drained: host.daemon.drained.clone(),
-            done_request: host.daemon.done_request.clone(),
+            drained: host.daemon.memory.drained.clone(),
+            done_request: host.daemon.memory.done_request.clone(),
             sync: self.sync_report(node),
             checkpointed: host.durable.used,
             verdict: String::new(),
@@ -745,6 +684,7 @@ impl World {
         if host.scrubber.is_none()
             && self.nodes.iter().all(|node| node.missing_volume.is_none())
             && host.storage_stuck.is_none()
+            && host.postgres.wedged_since.is_none()
             && host.shortage.is_none()
             && self.state_of(node).fast_forward.is_none()
             && !self.is_passive(node)

@@ -159,6 +159,8 @@ pub struct Postgres {
     pub stops_clean: bool,
     /// When the server stopped responding.
     pub wedged_since: Option<Micros>,
+    /// The guard has frozen it.
+    pub is_suspended: bool,
     /// initdb, pg_basebackup or pg_rewind is running.
     pub tool_runs: bool,
     /// The postmaster exits during startup.
@@ -191,6 +193,7 @@ impl Postgres {
             dies_at: None,
             stops_clean: false,
             wedged_since: None,
+            is_suspended: false,
             tool_runs: false,
             cannot_start: false,
             startup_takes: 0,
@@ -204,6 +207,10 @@ impl Postgres {
             diverged: Vec::new(),
             upgrade: UpgradeFiles::default(),
         }
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.wedged_since.is_some() || self.is_suspended
     }
 
     pub fn runs(&self) -> bool {
@@ -237,13 +244,14 @@ impl Postgres {
         self.stops_clean = false;
         self.wedged_since = None;
         self.is_foreign = false;
+        self.is_suspended = false;
     }
 
     /// Begins to kill or stop all processes. They have exited at `at`.
     pub fn begin_stop(&mut self, at: Micros, clean: bool) {
         if self.runs() {
             self.dies_at = Some(self.dies_at.map_or(at, |already| already.min(at)));
-            self.stops_clean = clean && (self.stops_clean || self.wedged_since.is_none());
+            self.stops_clean = clean && (self.stops_clean || !self.is_stalled());
         }
     }
 
@@ -265,7 +273,7 @@ impl Postgres {
             return None;
         }
         // All processes are killed together, so a promotion in progress does not complete.
-        if self.wedged_since.is_some() || self.dies_at.is_some() {
+        if self.is_stalled() || self.dies_at.is_some() {
             return None;
         }
         let data = self.data.as_mut()?;
@@ -323,6 +331,10 @@ impl Postgres {
         }
         if self.runs() && self.dies_at.is_some() {
             return PostgresStatus::Stopping;
+        }
+        if self.is_suspended {
+            let why = "suspended".to_owned();
+            return PostgresStatus::Unknown { why };
         }
         if let (true, Some(since)) = (self.runs(), self.wedged_since) {
             let was_primary = self.writable().is_some();

@@ -278,8 +278,7 @@ impl World {
         } else {
             leader_state.granter.lead(vote, std::time::Duration::ZERO);
         }
-        let stamp = leader_state.granter.stamp();
-        leader_state.led_since = stamp;
+        leader_state.memory.lead(&leader_state.granter, now);
         self.append_to_leader(node, entry_id);
         self.coverage.count("world", "election won");
         self.trace_member(node, || format!("leads term {}", vote.term));

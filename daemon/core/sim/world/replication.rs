@@ -525,7 +525,7 @@ impl World {
             let newest = self.log.newest();
             let entry = newest.ledger.entry(theirs.timeline());
             host.durable.line = host.durable.line.max(entry.map(|entry| entry.epoch));
-            host.daemon.seal = None;
+            host.daemon.memory.void_seal();
             self.coverage.count("world", "fast-forwarded");
         }
         None

@@ -8,11 +8,10 @@ use std::time::Duration;
 use cluster_core::decide::Action;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::{Health, LongOperation};
-use cluster_core::model::cluster::view::SourceConflict;
 use cluster_core::model::site::{
     Contact, DivergedCopy, Offer, RemoteProbe, RemoteServer, SiteReport, SiteView, WalEnd,
 };
-use cluster_core::model::{Addresses, Lsn, MemberKind, MemberName, PostgresStatus, TimelineId};
+use cluster_core::model::{Addresses, Lsn, MemberKind, PostgresStatus, TimelineId};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;
@@ -57,9 +56,6 @@ pub struct SiteMemory {
     pub poll_has_failed: bool,
     pub next_poll: Micros,
     pub primary_seen_at: Option<BootTime>,
-    pub conflict: Option<SourceConflict>,
-    /// The standby leader under which `conflict` was found, and whether a handoff was confirmed.
-    conflict_scope: (Option<MemberName>, bool),
     unattached_since: Option<Micros>,
     /// The current action was chosen in a standby cluster.
     pub was_passive: bool,
@@ -96,14 +92,14 @@ impl World {
 
     pub fn site_view(&self, node: usize) -> SiteView<'_> {
         let (host, now) = (&self.nodes[node], self.local(node));
-        let (memory, changed) = (&host.daemon.site, host.leader_state.site_changed);
+        let memory = &host.daemon.site;
         let mut view = SiteView {
             contact: match &memory.report {
                 Some((at, report)) if self.now <= at + MAX_REPORT_AGE => Contact::Report(report),
                 _ if memory.poll_has_failed => Contact::Unreachable,
                 _ => Contact::Unknown,
             },
-            unchanged_for: changed.map_or(Duration::ZERO, |(_, at)| now.since(at)),
+            unchanged_for: Duration::ZERO,
             without_primary_for: memory.primary_seen_at.map(|at| now.since(at)),
         };
         if self.mutant == Mutant::ReturningSiteDoesNotAsk
@@ -143,15 +139,6 @@ impl World {
                 for_ms: 0,
                 bytes: None,
             });
-        }
-        let (leader, is_confirmed) = (
-            state.current_standby_leader(),
-            state.site.confirmation().is_some(),
-        );
-        let scope = &memory.conflict_scope;
-        let is_idle = running.is_none() && host.daemon.work.is_none();
-        if is_idle && (scope.0.as_ref(), scope.1) != (leader, is_confirmed) {
-            (memory.conflict_scope, memory.conflict) = ((leader.cloned(), is_confirmed), None);
         }
         let copies = &mut host.postgres.diverged;
         copies.retain(|(index, _)| *index >= state.site.discarded_before);

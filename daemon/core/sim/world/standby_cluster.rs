@@ -2,11 +2,10 @@
 //! `daemon/src/reconcile/actions/standby_cluster.rs`.
 
 use cluster_core::decide::Action;
-use cluster_core::model::cluster::view::{
-    ConflictKind, CopyState, Divergence, InsufficientSpace, SourceConflict,
-};
+use cluster_core::decide::member::outcome::ActionOutcome;
+use cluster_core::model::cluster::view::{ConflictKind, CopyState, Divergence, InsufficientSpace};
 use cluster_core::model::replication::standby_cluster;
-use cluster_core::model::{Cause, Epoch, Lsn, MemberName};
+use cluster_core::model::{Epoch, Lsn, MemberName};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;
@@ -40,7 +39,7 @@ impl World {
     pub fn reachable_data(&self, node: usize, from: usize) -> Option<&Data> {
         let answers = self.nodes.get(from).is_none_or(|host| {
             !host.host_frozen
-                && host.postgres.wedged_since.is_none()
+                && !host.postgres.is_stalled()
                 && (host.postgres.writable().is_some() || self.sends_as_standby(from))
                 && self.network.both_ways(node, from)
         });
@@ -88,16 +87,16 @@ impl World {
         }
         let (from, known) = (self.source_index(from), self.divergence(node));
         let Some(upstream) = from.and_then(|from| self.reachable_data(node, from)) else {
-            let conflict = &mut self.nodes[node].daemon.site.conflict;
-            conflict.take_if(|_| known.is_none());
+            self.record_failure(node, action);
             return false;
         };
         let (is_remote, is_running) = (from == Some(REMOTE), self.sends_as_standby(node));
         let own = match (action, self.data_of(node)) {
             (Action::Rewind { .. }, Some(own)) => {
                 let is_current = known.is_some_and(|known| known.fork == fork_of(own, upstream));
-                let conflict = &mut self.nodes[node].daemon.site.conflict;
-                conflict.take_if(|_| !is_current);
+                if !is_current {
+                    self.record(node, ActionOutcome::ConflictOutdated);
+                }
                 return is_current;
             }
             (Action::Clone { .. }, _) if !(is_running && is_remote) => return true,
@@ -111,28 +110,19 @@ impl World {
         let kind = if is_remote && own.end_on(upstream.timeline()) > Some(upstream.end) {
             ConflictKind::Behind
         } else {
-            let known = known.filter(|known| known.end == own.wal_end());
             ConflictKind::Diverged(Divergence {
                 end: own.wal_end(),
                 fork: fork_of(own, upstream),
-                found_at_index: known.map_or(self.applied_index(node), |old| old.found_at_index),
-                copy: known.map_or(CopyState::Missing, |known| known.copy),
+                found_at_index: self.applied_index(node),
+                copy: CopyState::Missing,
             })
         };
-        self.set_conflict(node, kind);
+        self.record(node, ActionOutcome::Conflict(kind));
         false
     }
 
     pub fn divergence(&self, node: usize) -> Option<Divergence> {
-        match self.nodes[node].daemon.site.conflict?.kind {
-            ConflictKind::Diverged(divergence) => Some(divergence),
-            ConflictKind::OtherDatabase { .. } | ConflictKind::Behind => None,
-        }
-    }
-
-    fn set_conflict(&mut self, node: usize, kind: ConflictKind) {
-        let checked_at = self.local(node);
-        self.nodes[node].daemon.site.conflict = Some(SourceConflict { kind, checked_at });
+        self.nodes[node].daemon.memory.divergence()
     }
 
     pub fn keep_diverged(&mut self, node: usize, step: u8) -> Option<Micros> {
@@ -150,7 +140,7 @@ impl World {
                     CopyState::Missing
                 },
             };
-            self.set_conflict(node, ConflictKind::Diverged(found));
+            self.record(node, ActionOutcome::Conflict(ConflictKind::Diverged(found)));
             return None;
         };
         let lacks_space = self.site().lacks_space;
@@ -174,8 +164,7 @@ impl World {
             self.site().kept.push(data);
             CopyState::Kept
         };
-        let kind = ConflictKind::Diverged(Divergence { copy, ..divergence });
-        self.set_conflict(node, kind);
+        self.record(node, ActionOutcome::Copied(copy));
         None
     }
 
@@ -196,7 +185,7 @@ impl World {
                 Some(duration)
             }
             (_, Process::None, _) => {
-                host.daemon.gave_up = Some((epoch, Cause::DemoteCluster));
+                self.record(node, ActionOutcome::StoppedForDemotion(epoch));
                 None
             }
             _ => host.postgres.dies_at.map(|_| 20 * MS),

@@ -4,12 +4,13 @@
 use cluster_core::change::Command;
 use cluster_core::change::command::UpgradeCommand;
 use cluster_core::decide::member::UpgradeStep;
+use cluster_core::decide::member::outcome::ActionOutcome;
 use cluster_core::model::cluster::view::{Marker, PreRestoreData};
 use cluster_core::model::operations::upgrade::{
     Conversion, ConversionState, Converted, Upgrade, UpgradeFindings, UpgradeStage,
 };
 use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Cause, ClusterState, Epoch, Incarnation, Lsn};
+use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn};
 
 use crate::world::network::{MS, Message, Micros, SECOND};
 use crate::world::postgres::{Data, Process, initial_data};
@@ -135,7 +136,7 @@ impl World {
                 Some(duration)
             }
             (_, Process::None, _) => {
-                host.daemon.gave_up = Some((epoch, Cause::Upgrade));
+                self.record(node, ActionOutcome::StoppedForUpgrade(epoch));
                 None
             }
             _ => host.postgres.dies_at.map(|_| 2 * SHORT),
@@ -150,7 +151,7 @@ impl World {
         match part {
             0 => {
                 self.record_conversion(node, upgrade, ConversionState::Converting);
-                self.nodes[node].daemon.seal = None;
+                self.nodes[node].daemon.memory.void_seal();
                 Some(SHORT)
             }
             1 if !is_stopped || !data.ended_clean || data.was_in_recovery => {
@@ -259,7 +260,7 @@ impl World {
             }
             1 if postgres.runs() => None,
             1 => {
-                host.daemon.seal = None;
+                host.daemon.memory.void_seal();
                 if let Some(data) = postgres.data.take() {
                     let files = &mut postgres.upgrade;
                     let staged = files.staged.as_ref().filter(|_| is_linked);
@@ -326,7 +327,10 @@ impl World {
         match part {
             0 => return self.stop_for_swap(node, 0),
             1 if host.postgres.runs() => return None,
-            1 => (host.postgres.data, host.daemon.seal) = (None, None),
+            1 => {
+                host.postgres.data = None;
+                host.daemon.memory.void_seal();
+            }
             2 => (host.durable.incarnation, previous.is_returning) = (None, true),
             3 => host.durable.major = previous.major,
             _ => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::cluster::view::ReceivedReport;
-use crate::model::{ClusterState, MemberName, RecoverySetting, SettingsChange};
+use crate::model::{ClusterState, MemberName, RecoverySetting, Settings, SettingsChange};
 
 use super::command::{Command, Rejected};
 
@@ -14,7 +14,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 13;
+pub const FEATURE_VERSION: u32 = 14;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -56,6 +56,13 @@ pub const LIFECYCLE: u32 = 12;
 /// From this version on, the undo of an upgrade can be reversed, and a new cluster records the backup
 /// that it was restored from.
 pub const REDO_AND_REBUILD: u32 = 13;
+
+/// From this version on, members know the settings `auto_sync_standbys` and `require_other_zone`.
+pub const SYNC_POLICIES: u32 = 14;
+
+fn has_sync_policy(settings: &Settings) -> bool {
+    settings.auto_sync_standbys || settings.require_other_zone
+}
 
 /// The recovery settings that a change carries, singly or in a whole document.
 fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
@@ -108,6 +115,20 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. }
+                if change
+                    .auto_sync_standbys
+                    .or(change.require_other_zone)
+                    .is_some()
+                    || change.whole.as_deref().is_some_and(has_sync_policy) =>
+            {
+                SYNC_POLICIES
+            }
+            Command::Form { settings, .. } | Command::Restored { settings, .. }
+                if has_sync_policy(settings) =>
+            {
+                SYNC_POLICIES
+            }
             Command::ChangeSettings { change, .. }
                 if change.endpoint.is_some()
                     || change
@@ -267,6 +288,7 @@ fn proven_version(state: &ClusterState) -> u32 {
     let has_networks = site.pairing.iter().any(|it| !it.other_networks.is_empty());
     let evidence = [
         (SITES, !site.is_empty()),
+        (SYNC_POLICIES, has_sync_policy(&state.settings)),
         (DRILLS, !state.drills.is_empty()),
         (DRILLS, has_networks || configures_drills(&recovery)),
         (SECURITY, !state.security.is_empty()),

@@ -13,6 +13,7 @@ pub mod quorum_recovery;
 mod rank;
 pub mod reason;
 pub mod site_role;
+mod successor;
 pub mod survey;
 pub mod sync;
 mod verdict;

@@ -124,6 +124,7 @@ pub fn member_may_idle(state: &ClusterState, verdict: Option<&str>) -> bool {
         verdict,
         Some(
             "stopped-in-pause"
+                | "suspended"
                 | "backing-off"
                 | "rewind-needs-consent"
                 | "source-refused"

@@ -163,6 +163,9 @@ reasons! {
     /// Failover is delayed until the primary's lease expires, because there were several failovers
     /// in the last 10 minutes.
     Flapping(count: usize) => format!("{count} failovers"),
+    /// The primary has not renewed its lease. It gets more time, because it may be working or has no
+    /// successor.
+    AwaitingPrimary(cause: String) => cause,
     /// The cluster is paused: there is no automatic failover until `clusterctl resume`. The lease
     /// is still enforced.
     Paused,
@@ -254,6 +257,9 @@ reasons! {
     /// Moving Raft leadership off the primary's host, so that a failover does not have to wait for
     /// an election.
     LeaderOnPrimary(member: MemberName) => member,
+    /// Moving Raft leadership to a member that can reach the primary, or the members whose seals a
+    /// failover needs.
+    LeaderPartitioned(member: MemberName) => member,
 
     // Decisions of a member.
     /// This member is a witness: it votes but runs no PostgreSQL.
@@ -298,6 +304,8 @@ reasons! {
     PrimaryWithoutGrant,
     /// Stopping PostgreSQL immediately: its epoch as primary was revoked.
     Revoked(epoch: Epoch) => format!("epoch {epoch}"),
+    /// PostgreSQL is suspended, because the primary lease has expired. A renewal resumes it.
+    Suspended(epoch: Epoch) => format!("epoch {epoch}"),
     /// Stopping PostgreSQL: the primary lease has expired.
     LeaseLost(epoch: Epoch) => format!("epoch {epoch}"),
     /// Releasing the primary role, which this member can no longer hold.

@@ -83,6 +83,7 @@ pub fn action_after_promise(
         is_prepared: false,
         drained: None,
         done_request: None,
+        undisturbed_for: std::time::Duration::MAX,
         cannot_read_wal: false,
         needs_rewind: false,
         rewind_impossible: false,

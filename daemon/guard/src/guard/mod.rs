@@ -4,6 +4,7 @@
 //! loop, and the clock comparison decides. The loop advances a kill step by step, so clients are
 //! still served while a process is slow to die. Client requests are handled in `requests`.
 
+mod deadline;
 mod killing;
 mod shutdown;
 
@@ -171,6 +172,7 @@ impl Guard {
                 // No process can run any more, so leave the CPU to the kernel's cleanup.
                 (Some(killing), _) if killing.is_reported => Some(KILL_STEP_PAUSE * 5),
                 (Some(_), _) => Some(KILL_STEP_PAUSE),
+                (None, _) if self.is_freezing() => Some(KILL_STEP_PAUSE * 5),
                 (None, Some(_)) => Some(KILL_STEP_PAUSE * 10),
                 (None, None) => self.draining.map(|_| KILL_STEP_PAUSE * 10),
             };
@@ -210,30 +212,12 @@ impl Guard {
         let _ = poll(&mut list, pause.as_ref());
     }
 
-    /// Starts a kill if the process set's deadline has passed.
-    pub(crate) fn check_deadline(&mut self) {
-        let Some(armed) = self.set.as_ref().and_then(|set| set.armed) else {
-            return;
-        };
-        let is_killing = self
-            .killing
-            .as_ref()
-            .is_some_and(|killing| killing.scope == Scope::Everything);
-        let is_over = self.fenced_epochs.highest() >= Some(armed.epoch) && is_killing;
-        if clock::boottime_ns() >= armed.kill_at_ns
-            && !is_over
-            && !mutants::is_on(Mutant::GuardNeverKills)
-        {
-            self.begin_kill(Cause::Deadline, Scope::Everything);
-        }
-    }
-
     /// Sets the timer to the process set's deadline, or disarms it if there is none.
     pub(crate) fn set_timer(&self) {
         let at_ns = self
             .set
             .as_ref()
-            .and_then(ProcessSet::kill_at_ns)
+            .and_then(ProcessSet::deadline_ns)
             .unwrap_or(0);
         self.set_timer_to(Duration::from_nanos(at_ns));
     }

@@ -58,6 +58,9 @@ pub enum Request {
     StartPostmaster(StartPostmaster),
     /// Set or extend the deadline of a process set.
     Arm(Arm),
+    /// Like `Arm`, but the set is suspended before the deadline instead of being killed at it. Sent only
+    /// for a set that reports [`SetStatus::can_suspend`].
+    ArmSuspending(Arm, Suspension),
     /// Ask the postmaster to stop.
     Stop {
         /// The target process set. Any set but the current one is refused.
@@ -155,6 +158,16 @@ pub struct Arm {
     pub valid_until_ns: u64,
     /// When the guard kills the set; at or before `valid_until_ns`.
     pub kill_at_ns: u64,
+}
+
+/// When a process set without a lease is suspended. Only a later deadline of its epoch resumes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Suspension {
+    /// How long before the kill deadline freezing begins, which is also how long it may take.
+    pub lead_ns: u64,
+    /// How long the set stays suspended before it is killed.
+    pub limit_ns: u64,
 }
 
 /// How a postmaster is stopped.

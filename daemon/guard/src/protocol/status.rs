@@ -62,6 +62,15 @@ pub struct SetStatus {
     /// Older guards do not report this.
     #[serde(default)]
     pub is_spent: bool,
+    /// Whether the guard knows `ArmSuspending` and has a cgroup freezer.
+    #[serde(default)]
+    pub can_suspend: bool,
+    /// Whether the current deadline suspends the set instead of killing it.
+    #[serde(default)]
+    pub suspends: bool,
+    /// Whether the set is suspended now.
+    #[serde(default)]
+    pub is_suspended: bool,
 }
 
 /// How a process exited.

@@ -15,7 +15,9 @@ use crate::log_line;
 use crate::priority;
 use crate::process_set::{self, ProcessSet};
 use crate::processes;
-use crate::protocol::{Answer, Arm, Hello, Refusal, RefusalCode, Request, StopMode, VERSION};
+use crate::protocol::{
+    Answer, Arm, Hello, Refusal, RefusalCode, Request, StopMode, Suspension, VERSION,
+};
 use crate::server::{ClientId, Received};
 
 fn refuse<T>(code: RefusalCode, message: impl Into<String>) -> Result<T, Refusal> {
@@ -57,7 +59,8 @@ impl Guard {
                 Ok(Answer::Subscribed)
             }
             Request::StartPostmaster(start) => self.start_postmaster(&start),
-            Request::Arm(requested) => self.arm(requested),
+            Request::Arm(requested) => self.arm(requested, None),
+            Request::ArmSuspending(requested, suspension) => self.arm(requested, Some(suspension)),
             Request::Stop { set_id, mode } => self.stop(set_id, mode),
             Request::Reload { set_id } => self.reload(set_id),
             Request::Promote { set_id, epoch } => self.promote(set_id, epoch),
@@ -126,7 +129,7 @@ impl Guard {
         Ok(set)
     }
 
-    fn arm(&mut self, requested: Arm) -> Result<Answer, Refusal> {
+    fn arm(&mut self, requested: Arm, suspension: Option<Suspension>) -> Result<Answer, Refusal> {
         let (fenced, is_killing) = (self.fenced_epochs, self.killing.is_some());
         let set = self.current_set(requested.set_id)?;
         let before = set.armed;
@@ -140,8 +143,8 @@ impl Guard {
             return refuse(RefusalCode::Killing, "a kill is in progress");
         }
         if before != Some(armed) {
-            self.set_timer();
-            self.watchdog.feed();
+            set.suspension = suspension.filter(|_| set.can_suspend);
+            self.extend_deadline();
         }
         if before.is_none() {
             log_line!(

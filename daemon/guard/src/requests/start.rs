@@ -2,6 +2,7 @@
 
 use rustix::process::Signal;
 
+use crate::cgroup::Group;
 use crate::clock;
 use crate::guard::Guard;
 use crate::log_line;
@@ -48,6 +49,18 @@ impl Guard {
                 return refuse(RefusalCode::SetNotEmpty, message);
             }
         }
+        // A set that was killed while it was suspended has left its group frozen.
+        let group = self.groups.as_ref().map(|groups| &groups.postgres);
+        let can_suspend = group.is_some_and(Group::has_freezer);
+        if let Some(Err(error)) = group
+            .filter(|it| it.is_frozen())
+            .map(|it| it.set_frozen(false))
+        {
+            return refuse(
+                RefusalCode::SpawnFailed,
+                format!("could not thaw the control group: {error}"),
+            );
+        }
         let plan = ChildPlan::new(
             &request.program,
             &request.args,
@@ -56,10 +69,7 @@ impl Guard {
             self.account_to_become(),
             mutants::instead(Mutant::NoDeathSignal, Signal::CONT, Signal::QUIT),
         );
-        let group = self
-            .groups
-            .as_ref()
-            .map(|groups| groups.postgres.procs_file());
+        let group = group.map(Group::procs_file);
         let pid = plan
             .and_then(|plan| sys::start_child(&plan.protecting_postmaster(), group))
             .or_else(|error| {
@@ -77,6 +87,9 @@ impl Guard {
             armed: None,
             is_killed: false,
             may_refuse_connections: false,
+            can_suspend,
+            suspension: None,
+            frozen: None,
         });
         self.set_directory = Some(directory);
         self.set_timer();

@@ -88,6 +88,10 @@ fn to_other_cluster<'a>(
     settings: &str,
 ) -> Vec<(&'a str, String)> {
     let mut pairs = connection(options, address, user, &format!("{READ_WRITE} {settings}"));
+    // Its hosts are tried in turn.
+    if let Some((_, seconds)) = pairs.iter_mut().find(|(key, _)| *key == "connect_timeout") {
+        *seconds = "3".to_owned();
+    }
     if let Some(authority) = options.source_authority() {
         let mode = if authority.checks_names {
             "verify-full"
@@ -115,7 +119,11 @@ fn connection<'a>(
         ("port", port.to_string()),
         ("user", user.to_owned()),
         ("passfile", passfile.display().to_string()),
-        ("connect_timeout", "3".to_owned()),
+        // It includes the login. `tcp_user_timeout` finds a lost host sooner.
+        (
+            "connect_timeout",
+            crate::limits::LOGIN.as_secs().to_string(),
+        ),
         // Detect a dead peer within seconds rather than hours.
         ("keepalives_idle", "2".to_owned()),
         ("keepalives_interval", "1".to_owned()),

@@ -50,8 +50,8 @@ impl ConfigFiles {
         .await?
     }
 
-    /// A damaged file is replaced after the next lookup.
-    fn resolved(&self) -> Resolved {
+    /// The last known addresses of host names. A damaged file is replaced after the next lookup.
+    pub fn resolved(&self) -> Resolved {
         self.state_dir.read_json(RESOLVED)
     }
 
@@ -269,7 +269,7 @@ impl Postgres {
         }
         let rows = self
             .sessions()
-            .query(limits::OBSERVE, sql::END_SYNCHRONOUS_WALSENDERS, &[&pids])
+            .query(limits::STATEMENT, sql::END_SYNCHRONOUS_WALSENDERS, &[&pids])
             .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }

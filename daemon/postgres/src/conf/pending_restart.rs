@@ -104,7 +104,7 @@ impl Sessions {
     pub(crate) async fn running_recovery_parameters(&self) -> Result<RecoveryParameters, Error> {
         let names = RECOVERY_PARAMETERS.map(|(name, _)| name);
         let queried: Vec<&str> = names.to_vec();
-        let limit = limits::OBSERVE;
+        let limit = limits::STATEMENT;
         let rows = self
             .query(limit, sql::RECOVERY_PARAMETERS_IN_FORCE, &[&queried])
             .await?;

@@ -140,8 +140,10 @@ impl Dependencies {
                 let result = if locked.contains(&oid) || locked.contains(&0) {
                     Err(Error::LoginBlocked)
                 } else {
-                    let inspection =
-                        tokio::time::timeout(SESSION_LIMIT, Box::pin(self.inspect(oid)));
+                    let inspection = tokio::time::timeout(
+                        SESSION_LIMIT + self.sessions.login_time(),
+                        Box::pin(self.inspect(oid)),
+                    );
                     inspection.await.unwrap_or(Err(Error::SqlTimedOut {
                         limit: SESSION_LIMIT,
                     }))

@@ -160,7 +160,7 @@ impl Roles {
     /// # Errors
     /// The server does not respond.
     pub async fn fingerprint(&self) -> Result<String, Error> {
-        let (options, limit) = (&self.options, limits::OBSERVE);
+        let (options, limit) = (&self.options, limits::STATEMENT);
         let (replication, rewind) = (&options.replication.name, &options.rewind.name);
         Ok(self
             .sessions

@@ -69,7 +69,7 @@ impl Sessions {
     /// The loaded sync quorum, as a new session inherits it from the postmaster.
     pub async fn loaded_sync_quorum(&self) -> Result<LoadedSyncQuorum, Error> {
         let session = self.new_or_shared().await?;
-        let limit = limits::OBSERVE;
+        let limit = limits::STATEMENT;
         let row = session
             .query_one(limit, sql::LOADED_SYNC_QUORUM, &[])
             .await?;
@@ -84,7 +84,7 @@ impl Sessions {
     /// Terminates the walsenders with these application names. Their standbys reconnect at once,
     /// and the new walsenders use the current configuration.
     pub async fn end_walsenders(&self, names: &[String]) -> Result<(), Error> {
-        self.query(limits::OBSERVE, sql::END_WALSENDERS, &[&names])
+        self.query(limits::STATEMENT, sql::END_WALSENDERS, &[&names])
             .await?;
         Ok(())
     }
@@ -93,7 +93,7 @@ impl Sessions {
     /// Returns how many were terminated.
     pub async fn end_unknown_walsenders(&self, pids: &[i32]) -> Result<usize, Error> {
         let row = self
-            .query_one(limits::OBSERVE, sql::END_UNKNOWN_WALSENDERS, &[&pids])
+            .query_one(limits::STATEMENT, sql::END_UNKNOWN_WALSENDERS, &[&pids])
             .await?;
         Ok(usize::try_from(row.get::<_, i64>(0)).unwrap_or(0))
     }
@@ -106,7 +106,7 @@ impl Sessions {
             None => self.shared().await?,
         };
         session
-            .query_one(limits::OBSERVE, sql::COMMIT_PROBE, &[])
+            .query_one(limits::STATEMENT, sql::COMMIT_PROBE, &[])
             .await?;
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Sessions {
     /// standby within `limit`. The session is then terminated. No table is modified.
     pub async fn canary_waits(&self, limit: Duration) -> Result<bool, Error> {
         let canary = self.connect().await?;
-        let query_limit = limits::OBSERVE;
+        let query_limit = limits::STATEMENT;
         canary
             .batch(query_limit, "SET synchronous_commit = on")
             .await?;

@@ -94,7 +94,7 @@ impl Postgres {
             env: environment(),
             output: self.log().output_file(),
         };
-        self.sessions().close_shared().await;
+        self.sessions().close_shared();
         let stays_stopped = self.inner.stays_stopped.lock().await;
         if *stays_stopped {
             return Err(Error::StaysStopped);
@@ -138,7 +138,7 @@ impl Postgres {
             }
             ServerProcess::Ending { .. } => {}
         }
-        self.sessions().close_shared().await;
+        self.sessions().close_shared();
         self.wait_stopped(limit).await
     }
 
@@ -166,7 +166,7 @@ impl Postgres {
 
     /// Kills every process of this server, and returns once that is verified.
     pub async fn kill(&self, reason: &str) -> Result<(), Error> {
-        self.sessions().close_shared().await;
+        self.sessions().close_shared();
         Ok(self.supervisor().kill(reason).await?)
     }
 

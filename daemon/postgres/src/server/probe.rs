@@ -135,11 +135,11 @@ impl Sessions {
         let begin = Instant::now();
         let session = match self.commit_session() {
             Some(session) => session,
-            None => match self.connect_with(Duration::ZERO).await {
-                Err(error) if error.is_refusal() || matches!(error, Error::SqlTimedOut { .. }) => {
-                    self.shared().await?
-                }
-                connected => Arc::clone(lock(&self.commits).insert(Arc::new(connected?))),
+            // A slow login must not count as a slow commit.
+            None => match timeout(limits::PROMPT, self.connect_with(Duration::ZERO)).await {
+                Ok(Ok(session)) => Arc::clone(lock(&self.commits).insert(Arc::new(session))),
+                Ok(Err(error)) if !error.is_refusal() => return Err(error),
+                Ok(Err(_)) | Err(_) => self.shared().await?,
             },
         };
         let committed = session.query(limit, sql::COMMIT_PROBE, &[]).await;
@@ -152,7 +152,7 @@ impl Sessions {
     /// The number of client connections, if they leave no slot for an ordinary role.
     pub async fn exhausting_connections(&self) -> Result<Option<i32>, Error> {
         let session = self.shared().await?;
-        let row = session.query_one(limits::OBSERVE, sql::CONNECTIONS, &[]);
+        let row = session.query_one(limits::STATEMENT, sql::CONNECTIONS, &[]);
         let row = row.await?;
         let (available, used): (i32, i32) = (row.get(0), row.get(1));
         Ok((used >= available).then_some(used))

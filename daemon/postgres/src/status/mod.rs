@@ -1,7 +1,7 @@
 //! Observes the server without changing it: with SQL if it responds, otherwise from its files and
 //! processes.
 //!
-//! [`Postgres::observe`] takes at most about a second. A restarted standby reports too low a
+//! [`Postgres::observe`] takes at most about two seconds. A restarted standby reports too low a
 //! position for a while, so a position counts as its end of WAL only once recovery is shown to have
 //! reached it.
 
@@ -122,13 +122,18 @@ fn unchanged_for<T: PartialEq>(
 impl Postgres {
     /// The current status of this member's PostgreSQL server.
     pub async fn observe(&self) -> PostgresStatus {
-        let process = self.postmaster().process_within(limits::CONNECT).await;
+        let process = self.postmaster().process_within(limits::PROMPT).await;
         self.observe_process(process).await.0
+    }
+
+    /// Whether the latest observation timed out although the postmaster was running.
+    pub fn is_late(&self) -> bool {
+        self.sessions().is_late.load(Ordering::Relaxed)
     }
 
     /// The primary as SQL shows it, with its walsenders and its exact flush position.
     pub async fn query_primary(&self) -> Option<Primary> {
-        let process = self.postmaster().process_within(limits::CONNECT).await;
+        let process = self.postmaster().process_within(limits::PROMPT).await;
         match self.observe_process(process).await {
             (PostgresStatus::Primary(primary), None) => Some(primary),
             _ => None,
@@ -182,20 +187,36 @@ impl Postgres {
         observer: &mut Observer,
         pid: i32,
     ) -> Result<PostgresStatus, Error> {
-        let limit = limits::OBSERVE;
+        let had_session = !self.sessions().is_shared_closed();
+        let last_answer = observer
+            .last_answer
+            .filter(|(answered, ..)| *answered == pid);
+        // A primary that does not answer leaves the load balancers, so it gets longer than a standby.
+        let limit = if had_session && matches!(last_answer, Some((_, _, true))) {
+            limits::LATE
+        } else {
+            limits::OBSERVE
+        };
         // Open sessions keep working while a blocked postmaster accepts no connection.
         let blocked = processes::blocked_at(pid).map(|switches| (pid, switches));
         if unchanged_for(&mut observer.blocked, blocked) >= Some(BLOCKED_LIMIT) {
+            self.sessions().is_late.store(false, Ordering::Relaxed);
             return Err(Error::SqlTimedOut { limit });
         }
+
         let mut answer = timeout(limit, self.query_server(observer, pid)).await;
         if matches!(&answer, Ok(Err(error)) if error.is_disconnect()) {
-            self.sessions().close_shared().await;
+            self.sessions().close_shared();
             answer = timeout(limit, self.query_server(observer, pid)).await;
         }
         let answer = answer.unwrap_or(Err(Error::SqlTimedOut { limit }));
-        if answer.as_ref().is_err_and(|error| !error.is_refusal()) {
-            self.sessions().close_shared().await;
+        let is_late = matches!(answer, Err(Error::SqlTimedOut { .. }));
+        self.sessions().is_late.store(is_late, Ordering::Relaxed);
+        // On a busy host, a new session would take longer than the one that is late.
+        let may_answer =
+            is_late && last_answer.is_some_and(|(_, at, _)| at.elapsed() < limits::LATE);
+        if had_session && !may_answer && answer.as_ref().is_err_and(|error| !error.is_refusal()) {
+            self.sessions().close_shared();
         }
         let status = answer.map_err(|error| self.sessions().explain_timeout(pid, error))?;
         observer.evidence = Evidence::from_query(pid, &status);
@@ -203,7 +224,7 @@ impl Postgres {
     }
 
     async fn observe_stopped(&self, observer: &mut Observer) -> Result<PostgresStatus, Error> {
-        self.sessions().close_shared().await;
+        self.sessions().close_shared();
         observer.last_answer = None;
         observer.evidence = Evidence::default();
         observer.retry_seen = None;
@@ -277,13 +298,13 @@ impl Postgres {
     ) -> Result<PostgresStatus, Error> {
         if let Some(after) = observer.reconnect_after
             && Instant::now() < after
-            && self.sessions().is_shared_closed().await
+            && self.sessions().is_shared_closed()
         {
             return Err(Error::SqlTimedOut {
                 limit: limits::OBSERVE,
             });
         }
-        let limit = limits::OBSERVE;
+        let limit = limits::LATE;
         let session = self.sessions().shared().await?;
         // Read the walsenders before our own flush LSN, so that a walsender that appears ahead
         // really is (`docs/internals/design.md`, section 7). The queries are pipelined and run in

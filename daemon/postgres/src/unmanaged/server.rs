@@ -24,7 +24,7 @@ use crate::{Error, Major, durable_file, limits, logging, tool, version};
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The timeout of one connection attempt.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_LIMIT: Duration = crate::limits::LOGIN;
 
 /// The timeout of one statement; summing the sizes of many databases can be slow.
 pub(super) const QUERY_LIMIT: Duration = Duration::from_secs(60);

@@ -117,7 +117,7 @@ impl Postgres {
         config.user(&self.options().superuser).dbname("template1");
         let began = Instant::now();
         loop {
-            match Session::open(&config, limits::CONNECT).await {
+            match Session::open(&config, limits::LOGIN).await {
                 Err(_) if began.elapsed() < QUERY_LIMIT => sleep(Duration::from_millis(50)).await,
                 result => return result,
             }

@@ -37,7 +37,7 @@ impl FlushWatch {
             Some(session) if !self.sessions.databases.should_move(&session) => session,
             Some(_) | None => self.sessions.connect().await?,
         };
-        let limit = limits::OBSERVE;
+        let limit = limits::STATEMENT;
         let rows = session.query(limit, sql::FLUSHED, &[]).await?;
         self.session = Some(session);
         Ok(rows.first().map(|row| FlushPosition {

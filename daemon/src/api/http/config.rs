@@ -1,7 +1,6 @@
 //! Handlers for `/config`, which exposes the settings and the pause as one JSON document.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
@@ -14,12 +13,10 @@ use crate::ops::handle::ClusterHandle;
 use crate::ops::settings::{ApplyError, SettingsPlan, SettingsUpdate};
 use crate::ops::{OpError, requests, settings};
 use crate::status::model::{LeaseView, ProposeError};
+use crate::sys::limits;
 
 use super::reply::HttpReply;
 use super::{HttpState, actor, read_body};
-
-/// How long to wait for a committed pause or resume to be applied on this member.
-const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A validated request.
 struct ConfigPlan {
@@ -190,7 +187,7 @@ async fn set_pause(cluster: &ClusterHandle, is_paused: bool, by: &str) -> Result
     };
     let mut local_status = cluster.subscribe();
     let applied = local_status.wait_for(|status| status.state.pause.is_some() == is_paused);
-    let is_applied = tokio::time::timeout(LOCAL_APPLY_TIMEOUT, applied)
+    let is_applied = tokio::time::timeout(limits::APPLY, applied)
         .await
         .is_ok_and(|seen| seen.is_ok());
     match rejection {

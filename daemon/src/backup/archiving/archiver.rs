@@ -26,6 +26,7 @@ use crate::backup::identity::RepositoryVerifier;
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The task that archives WAL files.
+#[derive(Clone)]
 pub struct Archiver {
     /// The destination repository.
     pub verifier: Arc<RepositoryVerifier>,

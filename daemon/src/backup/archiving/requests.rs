@@ -1,5 +1,6 @@
 //! The socket on which `archive_command` names a WAL file and waits for the outcome.
 
+use crate::sys::limits;
 use std::path::Path;
 use std::time::Duration;
 
@@ -7,7 +8,6 @@ use cluster_backup::format::names::WalName;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-const READ_LIMIT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Binds the socket, waiting for its directory to be created.
@@ -42,9 +42,11 @@ impl Request {
                 continue;
             };
             let mut line = String::new();
-            let read =
-                tokio::time::timeout(READ_LIMIT, BufReader::new(&mut stream).read_line(&mut line))
-                    .await;
+            let read = tokio::time::timeout(
+                limits::LOCAL,
+                BufReader::new(&mut stream).read_line(&mut line),
+            )
+            .await;
             // A command that was killed with its server sends no complete line.
             if matches!(read, Ok(Ok(_))) && line.ends_with('\n') {
                 return Request { stream, line };

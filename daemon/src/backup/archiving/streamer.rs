@@ -25,6 +25,7 @@ use super::progress::ArchiveProgress;
 use crate::backup::identity::RepositoryVerifier;
 
 /// The task that uploads partial segments.
+#[derive(Clone)]
 pub struct Streamer {
     /// The destination repository.
     pub verifier: Arc<RepositoryVerifier>,

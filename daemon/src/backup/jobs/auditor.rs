@@ -44,6 +44,7 @@ const LISTING_SHARE: u32 = 100;
 const MAX_LISTED_SEGMENTS: u64 = 20_000;
 
 /// The task that audits the WAL archive.
+#[derive(Clone)]
 pub struct Auditor {
     /// This member's name.
     pub me: MemberName,

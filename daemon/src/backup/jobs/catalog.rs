@@ -84,6 +84,7 @@ impl CatalogUpdates {
 }
 
 /// The task that proposes catalog updates.
+#[derive(Clone)]
 pub struct CatalogUpdater {
     /// The pending updates.
     pub updates: Arc<CatalogUpdates>,

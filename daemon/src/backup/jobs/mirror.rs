@@ -33,6 +33,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(20);
 const LATE_AFTER: Duration = Duration::from_secs(3600);
 
 /// The task that maintains the mirrors.
+#[derive(Clone)]
 pub struct MirrorTask {
     /// This member's name.
     pub me: MemberName,

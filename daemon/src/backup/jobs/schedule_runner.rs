@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::backup::control::{BackupControl, RequestedBackupType};
 use crate::status::model::{LocalStatus, Propose, ProposeError};
+use crate::sys::tasks::auxiliary;
 
 use super::base_backup::Backups;
 use crate::backup::cli::BackupCli;
@@ -43,7 +44,11 @@ impl ScheduleRunner {
     pub fn start(self, shutdown: watch::Receiver<bool>) {
         let runtime = self.backups.runtime.clone();
         for kind in RunKind::ALL {
-            runtime.spawn(self.clone().run(kind, shutdown.clone()));
+            runtime.spawn(auxiliary(
+                "backup schedule",
+                (self.clone(), shutdown.clone()),
+                move |(it, stop)| it.run(kind, stop),
+            ));
         }
     }
 

@@ -18,6 +18,7 @@ use cluster_postgres::Postgres;
 use tokio::sync::{Mutex, watch};
 
 use crate::status::model::{LocalStatus, Propose};
+use crate::sys::tasks::auxiliary;
 
 use runner::SnapshotRunner;
 
@@ -27,6 +28,7 @@ pub fn directory(state_dir: &Path) -> PathBuf {
 }
 
 /// The inputs to `start`.
+#[derive(Clone)]
 pub struct SnapshotContext {
     /// This member's name.
     pub me: MemberName,
@@ -59,7 +61,11 @@ pub fn start(context: SnapshotContext, shutdown: watch::Receiver<bool>) -> anyho
     std::thread::Builder::new()
         .name("clusterd-snap".to_owned())
         .spawn(move || {
-            runtime.block_on(SnapshotRunner::new(context, handle).run(shutdown));
+            runtime.block_on(auxiliary(
+                "snapshots",
+                (context, handle, shutdown),
+                |(context, handle, stop)| SnapshotRunner::new(context, handle).run(stop),
+            ));
             // A stalled disk must not delay the exit.
             runtime.shutdown_background();
         })

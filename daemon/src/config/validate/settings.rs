@@ -9,6 +9,8 @@ use cluster_core::model::{MemberName, Settings, SettingsChange};
 use super::{Validator, Values, scalar};
 use crate::raft::ListedMember;
 
+const AUTOMATIC: &str = "auto_sync_standbys";
+
 /// Every key of `[settings]` with its default.
 pub(in crate::config) fn defaults() -> Values {
     let tables = ["zones", "parameters"].map(|key| (key.to_owned(), toml::Table::new().into()));
@@ -21,6 +23,8 @@ pub(in crate::config) fn defaults() -> Values {
         };
         defaults.insert(setting.key.to_owned(), value);
     }
+    // Stored settings that lack the key are those of an older cluster.
+    defaults.insert(AUTOMATIC.to_owned(), true.into());
     defaults
 }
 
@@ -76,6 +80,9 @@ impl Validator<'_> {
     /// Checks names and types, resolves aliases and adds the omitted keys.
     fn with_defaults(&mut self, given: &Values) -> Values {
         let mut all = defaults();
+        if given.contains_key("k") || given.contains_key("sync_standbys") {
+            all.insert(AUTOMATIC.to_owned(), false.into());
+        }
         for (name, value) in given {
             let aliased = SETTINGS.iter().find(|setting| setting.alias == Some(name));
             let key = aliased.map_or(name.as_str(), |setting| setting.key);

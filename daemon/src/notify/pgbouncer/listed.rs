@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::PgbouncerConfig;
 use crate::status::model::LocalStatus;
+use crate::sys::tasks::auxiliary;
 
 /// The name of the marker file in the state directory.
 const MARKER_FILE: &str = "pgbouncers-paused";
@@ -166,10 +167,17 @@ impl ListedPoolers {
     /// Spawns the tasks that resume the instances until shutdown.
     pub fn start(&self, local_status: watch::Receiver<Arc<LocalStatus>>, clock: fn() -> BootTime) {
         if let Some(inner) = self.0.clone() {
-            let resumer = Arc::clone(&inner);
-            let receiver = local_status.clone();
-            tokio::spawn(async move { resumer.resume_when_ready(receiver, clock).await });
-            tokio::spawn(async move { inner.resume_as_primary(local_status).await });
+            let input = (inner, local_status);
+            tokio::spawn(auxiliary(
+                "resuming PgBouncer",
+                input.clone(),
+                move |(it, status)| async move { it.resume_when_ready(status, clock).await },
+            ));
+            tokio::spawn(auxiliary(
+                "resuming PgBouncer",
+                input,
+                |(it, status)| async move { it.resume_as_primary(status).await },
+            ));
         }
     }
 }

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::config::WebhookConfig;
 use crate::status::model::{LocalStatus, Propose};
+use crate::sys::tasks::auxiliary;
 
 const FILE_NAME: &str = "webhooks.json";
 const FILE_VERSION: u32 = 1;
@@ -165,8 +166,16 @@ pub(super) fn start(
         }
     };
     let positions = watch::Sender::new(stored.for_hooks(hooks, since_unix_ms));
-    tokio::spawn(save(path, stored, positions.subscribe()));
-    tokio::spawn(replicate(positions.clone(), status, proposer));
+    tokio::spawn(auxiliary(
+        "webhook positions",
+        (path, stored, positions.subscribe()),
+        |(path, stored, positions)| save(path, stored, positions),
+    ));
+    tokio::spawn(auxiliary(
+        "webhook replication",
+        (positions.clone(), status, proposer),
+        |(positions, status, proposer)| replicate(positions, status, proposer),
+    ));
     positions
 }
 

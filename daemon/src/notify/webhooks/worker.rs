@@ -39,6 +39,7 @@ struct Backoff {
     error: String,
 }
 
+#[derive(Clone)]
 pub(super) struct Worker {
     pub endpoint: Arc<Endpoint>,
     pub status: watch::Receiver<Arc<LocalStatus>>,
@@ -49,7 +50,8 @@ pub(super) struct Worker {
 
 impl Worker {
     pub async fn run(mut self) {
-        tokio::spawn(report_obstacle(
+        let mut children = tokio::task::JoinSet::new();
+        children.spawn(report_obstacle(
             Arc::clone(&self.endpoint),
             self.job.clone(),
         ));

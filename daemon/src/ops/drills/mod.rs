@@ -3,8 +3,6 @@
 mod failover;
 pub(crate) mod runner;
 
-use std::time::Duration;
-
 use cluster_core::change::command::{COMMAND_VERSION, DrillCommand};
 use cluster_core::change::{Command, StampedCommand, apply, conflicts, feature};
 use cluster_core::decide::leader::drills::plan;
@@ -16,9 +14,8 @@ use super::OpError;
 use super::handle::ClusterHandle;
 use crate::peer::wire::drills::encode;
 use crate::status::model::{LeaseView, LocalStatus, ProposeError};
+use crate::sys::limits;
 
-/// How long this member may take to apply a committed command.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest actor or reason, in bytes.
 const TEXT_LIMIT: usize = 1000;
 
@@ -127,7 +124,7 @@ async fn applied(
     cluster: &ClusterHandle,
     matches: impl Fn(&Drill) -> bool,
 ) -> Result<v1::Drill, OpError> {
-    let deadline = tokio::time::Instant::now() + APPLY_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + limits::APPLY;
     let mut updates = cluster.subscribe();
     loop {
         let status = std::sync::Arc::clone(&updates.borrow_and_update());

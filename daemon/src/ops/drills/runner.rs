@@ -26,6 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const DETAIL_LIMIT: usize = 1000;
 
 /// Runs the drills that are assigned to this daemon process.
+#[derive(Clone)]
 pub(crate) struct DrillTask {
     pub cluster: ClusterHandle,
     pub daemon_start: String,

@@ -22,6 +22,7 @@ use crate::backup::{ProtectionError, Protector};
 use crate::notify::callbacks::Callbacks;
 use crate::ops::handle::ClusterHandle;
 use crate::status::model::{LeaseView, LocalStatus, ProposeError};
+use crate::sys::tasks::auxiliary;
 
 /// The delay before an outcome is proposed again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -78,12 +79,15 @@ impl StepRunner {
     /// Spawns one task per step, so that a long backup does not delay the hook.
     pub(crate) fn start(self, runtime: &Handle, shutdown: &watch::Receiver<bool>) {
         for step in [HandoffStep::Migration, HandoffStep::Protection] {
-            let (runner, mut shutdown) = (self.clone(), shutdown.clone());
+            let task = auxiliary("handoff", self.clone(), move |it| async move {
+                it.run(step).await
+            });
+            let mut shutdown = shutdown.clone();
             runtime.spawn(async move {
                 tokio::select! {
                     biased;
                     _ = shutdown.wait_for(|stop| *stop) => {}
-                    () = Box::pin(runner.run(step)) => {}
+                    () = task => {}
                 }
             });
         }

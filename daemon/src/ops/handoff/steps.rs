@@ -1,7 +1,5 @@
 //! Starts and cancels the steps of a handoff. Starting a step again has no effect unless it failed.
 
-use std::time::Duration;
-
 use cluster_backup::format::time;
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Applied, Command};
@@ -14,9 +12,7 @@ use crate::ops::OpError;
 use crate::ops::handle::request_id;
 use crate::status::model::ProposeError;
 use crate::status::timestamp::timestamp_iso;
-
-/// How long this member may take to apply a committed command.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::sys::limits;
 
 /// The options of every change.
 #[derive(Clone, Debug, Default)]
@@ -145,7 +141,7 @@ impl HandoffContext {
             }
             None => now.state.site.handoff.is_none(),
         });
-        match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
+        match tokio::time::timeout(limits::APPLY, applied).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown.into()),
         }

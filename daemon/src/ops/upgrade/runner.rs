@@ -26,6 +26,7 @@ enum Work {
 }
 
 /// Runs this member's work for each upgrade.
+#[derive(Clone)]
 pub(crate) struct UpgradeRunner {
     pub cluster: ClusterHandle,
     pub postgres: Postgres,

@@ -250,6 +250,8 @@ fn settings_round_trip() {
         mode: Mode::Strict,
         k: 3,
         k_min: 2,
+        auto_sync_standbys: true,
+        require_other_zone: true,
         zones: BTreeMap::from([(name("a"), "east".to_owned())]),
         members: BTreeMap::from([(name("b"), own)]),
         maximum_lag_on_failover_bytes: 5,

@@ -33,11 +33,10 @@ impl Shared {
         callers.reason_to_yield(own, &configurations, holder, timeout, boottime())
     }
 
-    /// Whether this member is the primary, and its own vote does not give a candidate the majority.
+    /// Whether this member's own vote does not give a candidate the majority.
     pub fn prefers_another_leader(&self) -> bool {
         let configurations = self.configurations();
-        self.holder() == Some(self.identity.node_id)
-            && configurations.iter().all(|voters| voters.len() > 3)
+        configurations.iter().all(|voters| voters.len() > 3)
     }
 
     /// A member that is starting, or whose loop is stalled, sends no reports. It probes the leader

@@ -240,8 +240,8 @@ impl Ticker {
         }
     }
 
-    /// Placement's candidate cannot win its first election among five voters, because the followers
-    /// still trust this leader. The primary would win the next one, as its timers have long expired.
+    /// A chosen successor cannot win its first election among five voters, because the followers
+    /// still trust this leader. It would itself win the next one, as its timers have long expired.
     fn abstain_if_deposed(&mut self, is_leading: bool, now: Instant) {
         let was_leading = std::mem::replace(&mut self.was_leading, is_leading);
         if was_leading && !is_leading && self.shared.prefers_another_leader() {

@@ -34,6 +34,8 @@ struct MonitorState {
     since: Option<Instant>,
     acknowledged: BTreeMap<u64, Instant>,
     suspension: Option<Suspension>,
+    /// The last tick, and since when the ticks have been regular.
+    ticks: Option<(Instant, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -173,9 +175,17 @@ impl QuorumMonitor {
             };
         }
         let age = age.unwrap_or_default();
+        // A leader that did not run has sent nothing that the others could have acknowledged.
+        let limit = self.times.election_max * 2;
+        let running_since = match state.ticks {
+            Some((last, _)) if now > last + limit => now,
+            Some((_, since)) => since,
+            None => state.since.unwrap_or(now),
+        };
+        state.ticks = Some((now, running_since));
         let election = self.times.election();
         match state.suspension {
-            None if age > self.times.election_max * 2 => {
+            None if age.min(now - running_since) > limit => {
                 state.suspension = Some(self.suspension_from(now));
                 QuorumAction::Suspend
             }

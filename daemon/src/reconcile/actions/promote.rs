@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::Reason;
+use cluster_core::decide::member::outcome::PRE_PROMOTE_REFUSED;
 use cluster_core::decide::sync::standby_names::first_value;
 use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::site::RoleSetup;
@@ -33,9 +34,6 @@ const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A promotion that takes longer is aborted, and its epoch stays used.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The reason for releasing a grant that the `pre_promote` callback refused.
-pub(crate) const PRE_PROMOTE_REFUSED: &str = "pre_promote refused it";
 
 impl ActionExecutor {
     /// The order is essential: mark the epoch as used on disk, arm the guard, and only then
@@ -72,7 +70,7 @@ impl ActionExecutor {
         // for the durable write.
         let (used, armed, configured, slots, dropped) = tokio::join!(
             used,
-            self.wait_until_armed(epoch, context.times.renew * 4),
+            self.wait_until_armed(epoch, context.times.lease),
             self.postgres.apply_config(&inputs),
             self.postgres.slots().apply(&wanted),
             self.postgres.slots().drop_unfinished(),
@@ -80,6 +78,16 @@ impl ActionExecutor {
         used?;
         armed?;
         configured.map_err(failed_to("configure PostgreSQL for the promotion"))?;
+        // The epoch is used, so giving up because of a late renewal would cost another failover.
+        let mut lease = self.lease.watch();
+        let renewed = async {
+            drop(
+                lease
+                    .wait_for(|it| it.may_promote(epoch, now(), &context.times))
+                    .await,
+            )
+        };
+        let _ = timeout(context.times.lost_after(), context.cancellable(renewed)).await;
         if !self
             .lease
             .holder()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_backup::wal::wal_reader::Next;
 use cluster_core::decide::WalFrom;
+use cluster_core::decide::member::dead_ends;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::view::ConflictKind;
 use cluster_core::model::replication::standby_cluster::{self, RemotePrimary};
@@ -151,13 +152,7 @@ impl ActionExecutor {
             return Ok(false);
         };
         let state = &context.state;
-        let history = state
-            .followable()
-            .map(|primary| state.ledger.ancestry(primary.timeline));
-        // A standby cluster has no ledger to tell. It receives the record again if it does continue.
-        let is_torn = history
-            .as_ref()
-            .is_none_or(|history| history.contains(&(timeline, Some(end))))
+        let is_torn = dead_ends::erases_torn_record(state, timeline, end)
             && matches!(
                 self.postgres.wal_after(timeline, end).await,
                 Ok(Next::TornRecord)
@@ -168,12 +163,7 @@ impl ActionExecutor {
             .timelines_after(timeline)
             .await
             .map_err(failed_to("read the timeline history"))?;
-        let is_abandoned = |later: &TimelineId| {
-            history
-                .as_ref()
-                .is_some_and(|history| history.iter().all(|(id, _)| id != later))
-        };
-        let has_abandoned = later.iter().any(is_abandoned);
+        let has_abandoned = later.iter().any(|it| dead_ends::is_abandoned(state, *it));
         if !is_torn && !has_abandoned {
             return Ok(false);
         }

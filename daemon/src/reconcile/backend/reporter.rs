@@ -41,7 +41,13 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(190);
 
 impl Reporter {
     /// Runs until `shutdown`.
-    pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
+    pub async fn run(
+        mut self,
+        mut shutdown: watch::Receiver<bool>,
+        restarting: watch::Receiver<bool>,
+    ) {
+        // Dropped once a report has told the leader of the restart.
+        let mut restarting = Some(restarting);
         let mut sent: Option<MemberReport> = None;
         // The earliest time for an unchanged report, and the time at which the latest report is
         // repeated.
@@ -53,11 +59,17 @@ impl Reporter {
             tokio::select! {
                 _ = shutdown.wait_for(|stop| *stop) => return,
                 changed = self.own.changed() => if changed.is_err() { return },
+                Some(()) = async { restarting.as_mut()?.changed().await.ok() } => sent = None,
                 () = tokio::time::sleep_until(repeat_at) => {}
             }
-            let Some(report) = self.own.borrow_and_update().clone() else {
+            let _awaited = restarting.take_if(|it| *it.borrow() && sent.is_none());
+            let Some(mut report) = self.own.borrow_and_update().clone() else {
+                repeat_at = tokio::time::Instant::now() + self.limit;
                 continue;
             };
+            report.health.callers = self.backend.store.callers();
+            report.health.is_restarting |=
+                restarting.is_none() && report.lease_left_ms.is_some() && !report.set_is_empty;
             let has_changed = sent.as_ref().is_none_or(|before| {
                 cluster_core::decide::pacing::is_significant_change(before, &report)
             });
@@ -90,8 +102,7 @@ impl Reporter {
                 tokio::spawn(async move {
                     if store.elect().await {
                         tracing::info!(
-                            reason = "leader-on-primary",
-                            "starting a Raft election to move leadership off the primary"
+                            "starting a Raft election, because the leader has asked for it"
                         );
                     }
                 });

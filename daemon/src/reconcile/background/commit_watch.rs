@@ -14,6 +14,7 @@ use cluster_postgres::logging::LogMonitor;
 use tokio::sync::watch;
 
 use crate::fencing::lease::now;
+use crate::sys::tasks;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
@@ -41,9 +42,13 @@ pub struct CommitFindings {
 }
 
 impl BackgroundTasks {
-    pub(crate) async fn watch_commits(self) {
+    pub(super) fn start_commit_watch(&self) {
         let (sender, counted) = watch::channel(Some(0));
-        tokio::spawn(self.clone().follow_log(sender));
+        self.spawn("follow log", move |it| it.follow_log(sender.clone()));
+        self.spawn("watch commits", move |it| it.watch_commits(counted.clone()));
+    }
+
+    async fn watch_commits(self, counted: watch::Receiver<Option<u64>>) {
         let mut recent = RecentSessions::default();
         let mut tick = interval(CHECK_INTERVAL);
         loop {
@@ -92,10 +97,7 @@ impl BackgroundTasks {
         let mut count = false;
         loop {
             let before = monitor.cancelled_waits();
-            let polling = tokio::task::spawn_blocking(move || (monitor.poll(count), monitor));
-            let Ok((outcome, polled)) = polling.await else {
-                return;
-            };
+            let (outcome, polled) = tasks::blocking(move || (monitor.poll(count), monitor)).await;
             monitor = polled;
             let cancelled = monitor.cancelled_waits() - before;
             if cancelled > 0 {

@@ -24,7 +24,7 @@ use super::Findings;
 const TICK: Duration = Duration::from_secs(1);
 /// How often a working link is tried. PostgreSQL forks for each connection.
 const RECHECK: Duration = Duration::from_secs(18);
-/// The `connect_timeout` of a WAL receiver.
+/// Covers one lost packet.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const REMEDY: &str = "allow connections between all members on these ports, and check their listen and advertised addresses";
 

@@ -38,6 +38,13 @@ impl BackgroundTasks {
                     self.reset_commit_probe();
                     (self.postgres.sql_refusal(), ON_STANDBY)
                 }
+                // A server that commits is only slow, however late it answers the member loop.
+                PostgresStatus::Unresponsive {
+                    was_primary: true, ..
+                } if self.postgres.is_late() => {
+                    self.probe_commit().await;
+                    continue;
+                }
                 // Let the last successful commit age, so that the probe limit eventually triggers.
                 PostgresStatus::Unresponsive {
                     was_primary: true, ..

@@ -61,6 +61,7 @@ pub struct QuorumStatus {
 }
 
 /// The task that applies the sync quorum.
+#[derive(Clone)]
 pub struct QuorumApplier {
     /// The local PostgreSQL.
     pub postgres: Postgres,

@@ -8,11 +8,11 @@ use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
 
 use super::LeaderLoop;
-use super::memory::LeaderMemory;
+use super::memory::LoopState;
 
 impl LeaderLoop {
     /// Publishes a verdict, and logs it if it has changed.
-    pub(super) fn publish_verdict(&self, memory: &mut LeaderMemory, verdict: &RuleVerdict) {
+    pub(super) fn publish_verdict(&self, memory: &mut LoopState, verdict: &RuleVerdict) {
         let reason = verdict.reason();
         let (code, text) = (reason.code(), reason.to_string());
         let is_same = memory
@@ -39,9 +39,9 @@ impl LeaderLoop {
         // Withdraw the request to take over leadership; the chosen member limits its own election
         // rate.
         if memory
+            .core
             .elect_asked
-            .as_ref()
-            .is_some_and(|(_, at)| now().since(*at) > Duration::from_secs(1))
+            .is_some_and(|at| now().since(at) > Duration::from_secs(1))
         {
             status.asked_to_lead = None;
         }

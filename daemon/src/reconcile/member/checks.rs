@@ -14,7 +14,7 @@ use crate::fencing::lease::now;
 use crate::status::site::is_warm_leader;
 
 use super::MemberLoop;
-use super::memory::MemberMemory;
+use super::memory::LoopState;
 
 /// A standby that has not streamed for this long is reported. Longer than a failover with preset `lan`.
 const DISCONNECTED_LIMIT_MS: u64 = 5000;
@@ -42,7 +42,7 @@ pub(super) fn omit_expected_failures(state: &ClusterState, report: &mut MemberRe
 impl MemberLoop {
     pub(crate) fn update_checks(
         &self,
-        memory: &mut MemberMemory,
+        memory: &mut LoopState,
         postgres: &PostgresStatus,
         reason: &Reason,
     ) {
@@ -68,7 +68,7 @@ impl MemberLoop {
         self.findings
             .set_check(CALLBACK_FAILED, self.callbacks.check());
         self.findings
-            .set_check(LAST_ACTION, Some(memory.retries.check()));
+            .set_check(LAST_ACTION, Some(memory.core.retries.check()));
         let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
             if !standby.replay_is_held
                 && !standby.is_archive_only

@@ -5,6 +5,8 @@ use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
 use cluster_postgres::intact_links;
 
+use cluster_core::model::cluster::check::DAEMON_TASKS;
+use cluster_core::model::cluster::endpoint::ENDPOINT;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_core::model::cluster::member::LongOperation;
 use cluster_core::model::cluster::view::{DurableState, MemberView};
@@ -17,10 +19,11 @@ use crate::notify::callbacks::{ServerObservation, ServerState};
 use crate::raft::AppliedState;
 use crate::reconcile::background::parameters::{refusal, role};
 use crate::status::model::LeaseView;
+use crate::sys::tasks;
 
 use super::checks::omit_expected_failures;
-use super::memory::MemberMemory;
-use super::running::{ATTACHING, RESTARTING, is_long};
+use super::memory::LoopState;
+use super::running::{RESTARTING, is_long};
 use super::{LoopStatus, MemberLoop};
 
 use crate::reconcile::observe::Observation;
@@ -52,7 +55,7 @@ impl MemberLoop {
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn publish(
         &self,
-        memory: &mut MemberMemory,
+        memory: &mut LoopState,
         observation: &Observation,
         durable: &DurableState,
         verdict: &MemberVerdict,
@@ -73,7 +76,12 @@ impl MemberLoop {
             let found = refusal(&executor.postgres, &executor.me, &applied.state.settings);
             self.findings.set_refusal(found);
         }
+        self.findings.set_check(DAEMON_TASKS, tasks::check());
         let mut health = self.findings.health();
+        // A pooler that nothing drives may lead to a former primary.
+        if let Some(endpoint) = &mut health.endpoint {
+            endpoint.is_ready &= !tasks::is_down(ENDPOINT);
+        }
         health.feature_version = Some(FEATURE_VERSION);
         health.raft_election_ms = Some(millis(self.store.timers().election()));
         health.keeps_previous_data = durable.intact_previous_data().cloned();
@@ -89,11 +97,8 @@ impl MemberLoop {
                 health.intact_links = intact_links(primary, standbys.stalling(now()));
             }
         }
-        // A standby cluster follows its source even in a promised epoch, so a seal that is not
-        // required now could be outdated when the leader uses it.
-        let may_receive = busy.as_ref().is_some_and(|busy| busy.with == ATTACHING)
-            || applied.state.settings.standby_cluster.is_some() && !applied.state.site.is_frozen();
-
+        health.is_restarting =
+            observation.set.armed.is_some() && self.lease.first_renewal().is_none();
         let mut report = MemberReport {
             member: self.identity.me.clone(),
             node: self.identity.node,
@@ -107,7 +112,7 @@ impl MemberLoop {
             postgres: observation.postgres.clone(),
             min_epoch: durable.min_epoch,
             used: durable.used,
-            seal: memory.seal.clone().filter(|_| !may_receive),
+            seal: memory.reported_seal.clone(),
             set_is_empty: observation.set.is_empty,
             lease_left_ms: (!left.is_zero()).then(|| millis(left)),
             applied_index: applied.index,
@@ -115,8 +120,8 @@ impl MemberLoop {
             health,
             busy: busy.filter(|busy| is_long(&busy.with)),
             hears: self.merged.borrow().keys().cloned().collect(),
-            drained: memory.drained.clone(),
-            done_request: memory.done_request.clone(),
+            drained: memory.core.drained.clone(),
+            done_request: memory.core.done_request.clone(),
             sync: memory.sync_report(
                 &observation.postgres,
                 &self.quorum_status.borrow(),

@@ -17,9 +17,6 @@ use tokio::time::Instant;
 /// The action name of a requested restart.
 pub(crate) const RESTARTING: &str = "restart";
 
-/// The action name of [`Action::Attach`].
-pub(crate) const ATTACHING: &str = "attach";
-
 /// The action name of [`Action::KeepDiverged`].
 const KEEPING_DIVERGED: &str = "copy of diverged data";
 
@@ -81,7 +78,7 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::ReadEndOfWal { .. } => "reading the end of WAL",
         Action::ReplayEverything { .. } => "replaying all WAL",
         Action::StartSealed => "start",
-        Action::Attach { .. } => ATTACHING,
+        Action::Attach { .. } => "attach",
         Action::StopDiverged => "stop",
         Action::KeepDiverged => KEEPING_DIVERGED,
         Action::Rewind { .. } => "rewind",

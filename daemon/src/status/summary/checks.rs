@@ -1,9 +1,10 @@
 //! Problems from the readiness checks, and faults of members that no check covers.
 
 use cluster_core::model::cluster::check::{
-    ADDRESS_CHANGED, CALLBACK_FAILED, CONNECTION_SLOTS, DATA_INTEGRITY, DATA_VOLUME, MEMBER_LINKS,
-    OUTDATED_ADDRESS, PROMOTABLE, REPLAY_BACKLOG, REPLICATION_CAPACITY, SITE_LINK, SLOT_UNUSABLE,
-    STATE_VOLUME, SUBSCRIPTION_DURABILITY, TABLE_STATISTICS, UNMANAGED_SLOTS, is_advisory,
+    ADDRESS_CHANGED, CALLBACK_FAILED, CONNECTION_SLOTS, DAEMON_TASKS, DATA_INTEGRITY, DATA_VOLUME,
+    FAULT_TOLERANCE, MEMBER_LINKS, OUTDATED_ADDRESS, PROMOTABLE, REPLAY_BACKLOG,
+    REPLICATION_CAPACITY, SINGLE_ZONE, SITE_LINK, SLOT_UNUSABLE, STATE_VOLUME,
+    SUBSCRIPTION_DURABILITY, TABLE_STATISTICS, UNMANAGED_SLOTS, is_advisory,
 };
 use cluster_core::model::cluster::host::{DATABASE_DEPENDENCIES, HOST_DIFFERENCES};
 use cluster_proto::v1;
@@ -60,6 +61,9 @@ fn title(status: &v1::Status, check: &v1::Check) -> String {
             format!("The {name} check has no recent result on {member}")
         }
         name if is_unknown => format!("The {name} check has no recent result"),
+        SINGLE_ZONE => "Commits may be stored in only one zone".to_owned(),
+        FAULT_TOLERANCE => "The cluster could survive more failures".to_owned(),
+        DAEMON_TASKS => format!("A task of clusterd has failed on {member}"),
         MEMBER_LINKS => format!("{member} cannot connect to every other member"),
         OUTDATED_ADDRESS => format!("{member} dials an outdated address"),
         ADDRESS_CHANGED => format!("The address of {member} has changed"),

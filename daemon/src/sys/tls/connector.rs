@@ -18,6 +18,7 @@ use super::failures;
 use super::handle::{Outgoing, Tls};
 use super::member::MEMBER_SERVER_NAME;
 use super::site::{SiteLink, Weakness};
+use crate::sys::resolver::Resolver;
 
 /// The response header with which a member that requires built-in TLS marks its answers to other
 /// members' plain-text calls.
@@ -59,7 +60,7 @@ pub fn channel(endpoint: Endpoint, connect_timeout: Duration, tls: Option<&Conne
     let Some(connector) = tls.cloned() else {
         return endpoint.connect_timeout(connect_timeout).connect_lazy();
     };
-    let mut tcp = HttpConnector::new();
+    let mut tcp = HttpConnector::new_with_resolver(Resolver);
     tcp.set_nodelay(endpoint.get_tcp_nodelay());
     tcp.set_keepalive(endpoint.get_tcp_keepalive());
     tcp.set_connect_timeout(Some(connect_timeout));
@@ -118,7 +119,7 @@ impl Connector {
 
     async fn connect(
         self,
-        tcp: HttpConnector,
+        tcp: HttpConnector<Resolver>,
         uri: Uri,
         handshake_timeout: Duration,
     ) -> Result<TokioIo<Box<dyn Stream>>, BoxError> {

@@ -31,6 +31,10 @@ fn verified(site: &Site, host: &str) -> Result<String> {
 }
 
 pub(super) fn check_logins(site: &Site) -> Result<()> {
+    // PgBouncer's console then lists a name that is not valid UTF-8.
+    site.application.sh(&format!(
+        r#"PGPASSWORD=wrong psql -h {VIP} -p 6432 -U app "$(printf 'b\374cher')" 2>&1 | grep -aq FATAL"#
+    ))?;
     for host in [DNS_NAME, VIP, site.members[2].address()] {
         assert_eq!(verified(site, host)?, "app");
     }

@@ -17,6 +17,7 @@ pub mod server;
 pub mod sizing;
 pub mod systemd;
 pub mod unused;
+mod zone;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -81,6 +82,7 @@ pub fn config_path(name: &str) -> PathBuf {
 pub struct Host {
     binary_dir: PathBuf,
     dry_run: bool,
+    zone: Option<String>,
     timeout: Duration,
     /// Set by the first wait, so that a prompt does not use up the time.
     deadline: OnceLock<Deadline>,
@@ -109,6 +111,7 @@ impl Host {
         Ok(Host {
             binary_dir,
             dry_run: args.dry_run,
+            zone: args.zone.clone(),
             timeout: args.timeout,
             deadline: OnceLock::new(),
             changed: AtomicBool::new(false),

@@ -131,6 +131,7 @@ pub(super) async fn conclude(
     existing: &Existing,
     status: &v1::Status,
 ) -> Result<(), CliError> {
+    host.set_zone(client, &existing.name).await?;
     files::remove(&config_path(UNFINISHED))?;
     let join_string = invite::create(client, invite::DEFAULT_LIFETIME, Purpose::Member);
     let join_string = Box::pin(join_string).await?;

@@ -47,6 +47,8 @@ pub async fn run(global: &Global, args: &Join) -> Result<(), CliError> {
     if standby::is_unfinished()? {
         Box::pin(adopt::finish(global, &host, &client)).await?;
     }
+    // Before the member can become a synchronous standby.
+    host.set_zone(&client, &name).await?;
     let status = Box::pin(wait_until_ready(&host, &client, &name)).await?;
     let joined = Box::pin(report::joined(&client, &status, &name, host.changed())).await?;
     joined.write(global.output)?;

@@ -5,6 +5,7 @@
 
 use crate::model::cluster::lease::Preset;
 use crate::model::cluster::state::{REVISIONS_KEPT, SettingsRevision};
+use crate::model::settings::Mode;
 use crate::model::text::MAX_TEXT_BYTES;
 use crate::model::{ClusterState, EventKind, Settings, SettingsChange};
 
@@ -45,6 +46,40 @@ pub(in crate::change) fn change(
         state.previous_lease = Some(before);
     }
     Ok(applied)
+}
+
+/// Keeps `sync_standbys` in step with the members, if it is automatic.
+pub(in crate::change) fn scale_sync_standbys(state: &mut ClusterState, at: EntryContext) {
+    if !state.settings.auto_sync_standbys {
+        return;
+    }
+    let minimum = if state.settings.mode == Mode::Strict {
+        state.settings.k_min
+    } else {
+        1
+    };
+    let k = state.sync_standbys_for_minority().max(minimum);
+    if k == state.settings.k {
+        return;
+    }
+    // A log entry makes one revision at most, and the initial settings are none.
+    if let Some(revision) = state
+        .settings_log
+        .last_mut()
+        .filter(|it| it.revision == at.index)
+    {
+        revision
+            .changes
+            .push(format!("k {} -> {k}", state.settings.k));
+        revision.settings.k = k;
+    } else if state.system_identifier.is_some() {
+        let next = Settings {
+            k,
+            ..state.settings.clone()
+        };
+        store_revision(state, at, next, "auto_sync_standbys");
+    }
+    state.settings.k = k;
 }
 
 /// Stores validated settings and records the differences.

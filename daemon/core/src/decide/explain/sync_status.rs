@@ -14,7 +14,8 @@ use crate::model::{MemberName, SyncQuorum, SyncQuorumId};
 use super::fault_tolerance::{FaultTolerance, fault_tolerance};
 use crate::decide::leader::Verdict;
 use crate::decide::reason::Reason;
-use crate::decide::sync::quorum_change::{standby_facts, sync_report};
+use crate::decide::sync::facts::standby_facts;
+use crate::decide::sync::quorum_change::sync_report;
 use crate::decide::sync::selection::{
     PROBATION, STALLED_AFTER, Selection, StandbyFacts, select_quorum,
 };

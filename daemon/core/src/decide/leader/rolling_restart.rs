@@ -19,7 +19,8 @@ use super::requests::{done, fail, switchover_target};
 use super::restart_result::{START_LIMIT, restart_result};
 use super::{Verdict, propose};
 use crate::decide::reason::Reason;
-use crate::decide::sync::quorum_change::{standby_facts, sync_report};
+use crate::decide::sync::facts::standby_facts;
+use crate::decide::sync::quorum_change::sync_report;
 use crate::decide::sync::selection::{Selection, StandbyFacts, select_quorum};
 
 /// Restarts every member with a pending restart: the standbys first, then the primary, by

@@ -334,8 +334,7 @@ pub(super) fn kill_leftovers() -> MemberVerdict {
 }
 
 /// Waits for an unresponsive postmaster, then kills it so that it can be restarted.
-pub(super) fn unresponsive(for_ms: u64) -> MemberVerdict {
-    let age = Duration::from_millis(for_ms);
+pub(super) fn unresponsive(age: Duration) -> MemberVerdict {
     if age < UNRESPONSIVE_LIMIT {
         idle(Reason::Unresponsive(age))
     } else {

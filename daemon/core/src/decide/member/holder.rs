@@ -10,8 +10,8 @@ use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::{Cause, Epoch, EpochState, PostgresStatus, RequestId, RequestKind};
 
-use super::storage::{cannot_write, excuses_silence};
-use super::{Action, MemberVerdict, UNRESPONSIVE_LIMIT, UpgradeStep, act, idle, kill_leftovers};
+use super::storage::{cannot_write, hangs};
+use super::{Action, MemberVerdict, UpgradeStep, act, idle, kill_leftovers};
 use super::{lower_parameters, seal};
 use crate::decide::reason::Reason;
 
@@ -53,9 +53,7 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
             match cannot_write(view) {
                 // Release immediately, so that the leader need not wait for missed renewals.
                 Some(failure) => release_grant(view, epoch, Cause::from_text(&failure.cause())),
-                None if age < UNRESPONSIVE_LIMIT || excuses_silence(view) => {
-                    idle(Reason::Unresponsive(age))
-                }
+                None if !hangs(view, *for_ms) => idle(Reason::Unresponsive(age)),
                 None => release_grant(view, epoch, Cause::PostgresWedged),
             }
         }

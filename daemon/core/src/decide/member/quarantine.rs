@@ -229,6 +229,7 @@ mod tests {
             is_prepared: false,
             drained: None,
             done_request: None,
+            undisturbed_for: std::time::Duration::MAX,
             cannot_read_wal: false,
             needs_rewind: false,
             rewind_impossible: false,

@@ -64,7 +64,9 @@ fn next_step(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
         }
         PostgresStatus::Starting { .. } => idle(Reason::Starting),
         PostgresStatus::Stopping => idle(Reason::Stopping),
-        PostgresStatus::Unresponsive { for_ms, .. } => super::unresponsive(*for_ms),
+        PostgresStatus::Unresponsive { for_ms, .. } => {
+            super::unresponsive(super::stall::own_part(view, *for_ms))
+        }
         PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
         PostgresStatus::Primary(_) => act(
             Action::Fence {

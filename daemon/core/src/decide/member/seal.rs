@@ -71,7 +71,9 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
             read_end_if(is_due, view, target).unwrap_or_else(|| idle(Reason::Starting))
         }
         PostgresStatus::Stopping => idle(Reason::Stopping),
-        PostgresStatus::Unresponsive { for_ms, .. } => super::unresponsive(*for_ms),
+        PostgresStatus::Unresponsive { for_ms, .. } => {
+            super::unresponsive(std::time::Duration::from_millis(*for_ms))
+        }
         PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
         PostgresStatus::Empty => idle(Reason::NothingToSeal(
             "the data directory is empty".to_owned(),

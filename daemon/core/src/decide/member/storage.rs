@@ -3,16 +3,18 @@
 //! Storage that completes writes is slow, not failed. Failed storage costs a member its role only if
 //! another member is better off (`docs/internals/design.md`, section 12).
 
-use crate::model::cluster::member::{Health, Probe};
+use std::time::Duration;
+
+use super::action::UNRESPONSIVE_LIMIT;
+use super::stall::own_part;
+use crate::decide::successor::{self, Fault, impairment, unwritable_volume};
+use crate::model::cluster::member::Probe;
 use crate::model::cluster::view::MemberView;
 use crate::model::{MemberReport, PostgresStatus};
 
-/// A volume with fewer free bytes is too full for a new primary: a few WAL segments.
-const MIN_FREE_BYTES: u64 = 64 << 20;
-
 /// Other writes excuse a probe for at most this many times `probe_limit`, because a device or a server
 /// can also hang in part.
-const PROGRESS_FACTOR: u64 = 12;
+const PROGRESS_FACTOR: u32 = 12;
 
 /// A write probe that has not succeeded within `probe_limit`.
 #[derive(Clone, Copy, Debug)]
@@ -53,19 +55,31 @@ pub(super) fn cannot_write(view: &MemberView) -> Option<WriteFailure> {
     let failure = probes.into_iter().find_map(|(probe_name, probe)| {
         let probe = probe?;
         let for_ms = probe.last_ok_age_ms;
-        let is_late = for_ms > view.state.settings.probe_limit_ms;
+        let is_late = own_part(view, for_ms) > probe_limit(view);
         (is_late && is_failing(&probe) && !is_only_slow(view, &probe))
             .then_some(WriteFailure { probe_name, for_ms })
     });
-    failure.filter(|_| new_epoch_helps(view))
+    failure.filter(|failure| new_epoch_helps(view, failure.for_ms))
 }
 
-/// Whether a primary that does not respond is left running, because its storage is the cause.
-pub(super) fn excuses_silence(view: &MemberView) -> bool {
-    view.health
-        .commit
-        .is_some_and(|probe| is_only_slow(view, &probe))
-        || !new_epoch_helps(view)
+/// Whether a primary that has not answered the daemon for `for_ms` steps down. It does not while it
+/// commits, or while its storage is the cause.
+pub(super) fn hangs(view: &MemberView, for_ms: u64) -> bool {
+    let lasted = own_part(view, for_ms);
+    let is_slow = |probe: Probe| {
+        is_only_slow(view, &probe) || !is_failing(&probe) && lasted < longest_wait(view)
+    };
+    lasted >= UNRESPONSIVE_LIMIT
+        && !view.health.commit.is_some_and(is_slow)
+        && new_epoch_helps(view, for_ms)
+}
+
+fn probe_limit(view: &MemberView) -> Duration {
+    Duration::from_millis(view.state.settings.probe_limit_ms)
+}
+
+fn longest_wait(view: &MemberView) -> Duration {
+    probe_limit(view).saturating_mul(PROGRESS_FACTOR)
 }
 
 /// Why this member's storage rules out its promotion. It does not if the cluster needs a primary and has
@@ -86,49 +100,24 @@ fn is_only_slow(view: &MemberView, probe: &Probe) -> bool {
     let limit = view.state.settings.probe_limit_ms;
     !probe.has_failed
         && probe.progress_age_ms.is_some_and(|age| age <= limit)
-        && probe.last_ok_age_ms <= limit.saturating_mul(PROGRESS_FACTOR)
-}
-
-fn unwritable_volume(health: &Health) -> Option<&'static str> {
-    let volumes = [
-        (health.data_volume, "its data volume is not writable"),
-        (health.wal_volume, "its WAL volume is not writable"),
-    ];
-    volumes
-        .into_iter()
-        .find_map(|(probe, text)| probe.filter(is_failing).map(|_| text))
-}
-
-fn impairment(health: &Health) -> Option<&'static str> {
-    let is_full = health.free_bytes.is_some_and(|free| free < MIN_FREE_BYTES);
-    unwritable_volume(health).or(is_full.then_some("its data volume is full"))
+        && probe.last_ok_age_ms <= limit.saturating_mul(PROGRESS_FACTOR.into())
 }
 
 /// The reports of the other members that may be promoted and whose storage works.
 pub(super) fn better_off<'a>(view: &'a MemberView) -> impl Iterator<Item = &'a MemberReport> {
-    view.state
-        .databases()
-        .filter(|(name, _)| view.state.never_promoted(name).is_none())
-        .filter_map(|(name, _)| view.recent(name))
-        .filter(|report| report.not_promotable.is_empty() && impairment(&report.health).is_none())
+    others(view)
+        .filter(|it| successor::may_be_promoted(view.state, it) && impairment(&it.health).is_none())
 }
 
-/// A restart ends a hang of PostgreSQL, but only another member helps against a failed volume.
-fn new_epoch_helps(view: &MemberView) -> bool {
-    let is_successor = |report: &MemberReport| {
-        let PostgresStatus::Standby(standby) = &report.postgres else {
-            return false;
-        };
-        // What has filled this volume is in the WAL that the standby has yet to replay.
-        let backlog = match view.postgres {
-            PostgresStatus::Primary(primary) => standby.replayed.bytes_behind(primary.flushed),
-            _ => 0,
-        };
-        report
-            .health
-            .free_bytes
-            .is_none_or(|free| free.saturating_sub(backlog) >= MIN_FREE_BYTES)
-    };
-    unwritable_volume(view.health).is_none()
-        || view.state.pause.is_none() && better_off(view).any(is_successor)
+fn others<'a>(view: &'a MemberView) -> impl Iterator<Item = &'a MemberReport> {
+    view.state
+        .databases()
+        .filter_map(|(name, _)| view.recent(name))
+}
+
+/// Without a successor, a restart is the last resort against a hang. It cannot repair a volume.
+fn new_epoch_helps(view: &MemberView, for_ms: u64) -> bool {
+    let may_restart = view.state.pause.is_none() && unwritable_volume(view.health).is_none();
+    successor::is_better_off(view.state, others(view), Fault::Server(view.postgres))
+        || may_restart && own_part(view, for_ms) >= longest_wait(view)
 }

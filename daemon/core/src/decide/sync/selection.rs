@@ -83,6 +83,14 @@ impl StandbyFacts {
         if self.cannot_seal { 0 } else { self.priority }
     }
 
+    /// Whether it is late, but shows no other sign of a fault.
+    pub(super) fn is_only_late(&self) -> bool {
+        is_late(self)
+            && self.priority > 0
+            && self.cannot_acknowledge.is_none()
+            && self.reachability != Reachability::Unreachable
+    }
+
     /// Whether it is connected and acknowledges WAL in time.
     pub fn acknowledges(&self) -> bool {
         self.is_connected && self.late_for.is_none_or(|late| late < STALLED_AFTER)
@@ -159,11 +167,14 @@ pub fn select_quorum(
     // A standby that is on its way out stays only until another one replaces it.
     let stays = |name: &&MemberName| facts.get(*name).is_some_and(|standby| standby.rank() > 0);
     let is_short = (pool.iter().filter(stays).count() as u64) < u64::from(k);
+    let is_local = |name: &&MemberName| facts.get(*name).is_some_and(|it| it.is_in_zone_of_primary);
+    let lacks_other_zone = pool.iter().filter(stays).all(|name| is_local(&name));
     for (name, standby) in facts {
         let is_member =
             current.set.get(name).copied() == standby.incarnation && is_member(current, name);
         let is_proven = standby.verified_for.is_some_and(|proven| {
             is_short
+                || lacks_other_zone && !standby.is_in_zone_of_primary
                 || standby.reachability == Reachability::Reachable
                     && (!standby.has_failed || proven >= PROBATION)
         });
@@ -182,14 +193,20 @@ pub fn select_quorum(
         .iter()
         .filter(|name| acknowledges(facts, name))
         .count() as u64;
-    let chosen = if confirmed >= u64::from(k) {
+    // A quorum that is in one zone already cannot be made to wait for another.
+    let keeps_zones = settings.requires_other_zone()
+        && facts.values().any(|it| !it.is_in_zone_of_primary)
+        && current.set.keys().filter(is_local).count() < current.k as usize;
+    let chosen = if confirmed >= u64::from(k) || keeps_zones {
         chosen
     } else {
         pool
     };
     let possible = u32::try_from(chosen.len()).unwrap_or(u32::MAX);
     let next_k = k.min(possible);
-    if settings.mode == Mode::Strict && next_k < settings.k_min {
+    if settings.mode == Mode::Strict && next_k < settings.k_min
+        || keeps_zones && chosen.iter().filter(is_local).count() >= next_k as usize
+    {
         return Selection::TooFew {
             confirm: classified.acknowledging.len(),
         };

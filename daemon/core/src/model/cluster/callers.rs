@@ -86,9 +86,13 @@ impl Callers {
         configurations: &[BTreeSet<u64>],
         since: BootTime,
     ) -> bool {
-        let recent = self.called_at.iter().filter(|(_, at)| **at > since);
-        let nodes = recent.map(|(node, _)| *node).chain([own]).collect();
-        is_quorum(&nodes, configurations)
+        is_quorum(&self.since(since).chain([own]).collect(), configurations)
+    }
+
+    /// The nodes that have called after `since`.
+    pub fn since(&self, since: BootTime) -> impl Iterator<Item = u64> {
+        let recent = self.called_at.iter().filter(move |(_, at)| **at > since);
+        recent.map(|(node, _)| *node)
     }
 
     /// Why the leader `own` must yield, if it must. `timeout` is from [`call_timeout`].

@@ -112,6 +112,13 @@ pub const TABLE_STATISTICS: &str = "table-statistics";
 /// Name of the check that exists while clients use every connection slot that is not reserved.
 pub const CONNECTION_SLOTS: &str = "connection-slots";
 
+/// Name of the check that fails while a commit can be acknowledged within the primary's zone.
+pub const SINGLE_ZONE: &str = "single-zone";
+/// Name of the warning that `sync_standbys` tolerates fewer failures than the Raft quorum does.
+pub const FAULT_TOLERANCE: &str = "fault-tolerance";
+/// Name of the check that exists while a task of the daemon has failed recently.
+pub const DAEMON_TASKS: &str = "daemon-tasks";
+
 /// Whether the named check finds problems that do not impair this cluster. They are warnings that
 /// affect neither its health nor its readiness.
 pub fn is_advisory(name: &str) -> bool {
@@ -120,6 +127,7 @@ pub fn is_advisory(name: &str) -> bool {
         CERTIFICATE_EXPIRY,
         CONNECTION_SLOTS,
         DATA_LAYOUT,
+        FAULT_TOLERANCE,
         HBA_ORDER,
         PAIRED_ADDRESSES,
         super::host::POSTGRES_VERSION,

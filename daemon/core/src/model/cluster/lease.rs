@@ -75,10 +75,10 @@ pub struct LeaseTimes {
     pub election_min: Duration,
     /// Maximum Raft election timeout.
     pub election_max: Duration,
-    /// K_soft: how long before lease expiry the daemon stops answering as primary and stops
-    /// PostgreSQL.
+    /// K_soft: how long before lease expiry the daemon stops answering as primary, and
+    /// PostgreSQL is suspended or stopped.
     pub stop_soft: Duration,
-    /// K_hard: how long before lease expiry the guard kills PostgreSQL.
+    /// K_hard: how long before lease expiry the guard kills a PostgreSQL that is not suspended.
     pub stop_hard: Duration,
     /// S: how long before `D − K_soft` the leader suspects the holder and starts sealing standbys.
     pub suspect_early: Duration,
@@ -172,6 +172,17 @@ impl LeaseTimes {
             .saturating_sub(self.suspect_early)
     }
 
+    /// How long the guard keeps a primary suspended before it kills it. Direct clients of an isolated
+    /// primary wait that long, because its kernel still answers their keepalives.
+    pub fn suspension_limit(&self) -> Duration {
+        Duration::from_secs((self.lease * 10 / 3).as_secs())
+    }
+
+    /// After this long without a renewal, a primary has been killed, so patience saves nothing.
+    pub fn lost_after(&self) -> Duration {
+        self.lease + self.suspension_limit()
+    }
+
     /// Returns one message for each violated timing constraint.
     pub fn problems(&self) -> Vec<String> {
         let mut messages = Vec::new();
@@ -244,6 +255,11 @@ impl Holder {
     /// missed.
     pub fn drop_lease(&mut self) {
         self.valid_until = BootTime::default();
+    }
+
+    /// Whether the lease of `epoch` was dropped, as opposed to having expired.
+    pub fn is_dropped(&self, epoch: Epoch) -> bool {
+        self.epoch == epoch && self.valid_until == BootTime::default()
     }
 
     /// Whether this member may serve as primary of `epoch`: `now < valid_until − K_soft`.

@@ -275,6 +275,12 @@ pub struct Health {
     /// On a primary: the stalled standbys whose replication connection shows no network fault.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub intact_links: BTreeSet<MemberName>,
+    /// The members that have just called this one. A member without a Raft leader calls all others.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub callers: BTreeSet<MemberName>,
+    /// On a primary: its daemon is about to restart, or has not renewed the lease since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restarting: bool,
     /// The running manual jobs, and the last manual verification and prune that ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<ManualJob>,

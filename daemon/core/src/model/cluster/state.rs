@@ -351,6 +351,33 @@ impl ClusterState {
         }
     }
 
+    /// Whether `primary` has a zone, and another database member is outside it.
+    pub fn has_other_zone(&self, primary: &MemberName) -> bool {
+        self.settings.zones.contains_key(primary)
+            && self
+                .databases()
+                .any(|(name, _)| !self.settings.shares_zone(primary, name))
+    }
+
+    /// The number of synchronous standbys with which no commit is lost, whichever minority of the
+    /// members fails.
+    pub fn sync_standbys_for_minority(&self) -> u32 {
+        let voters = || {
+            self.members
+                .iter()
+                .filter(|(_, it)| it.joining != Some(it.node))
+        };
+        let eligible = voters().filter(|(name, member)| {
+            member.kind == MemberKind::Database
+                && (self.sync_priority(name) > 0 || self.maintenance.contains_key(*name))
+        });
+        let count =
+            (voters().count().saturating_sub(1) / 2).min(eligible.count().saturating_sub(1));
+        u32::try_from(count)
+            .unwrap_or(u32::MAX)
+            .clamp(1, crate::model::settings::MAX_SYNC_STANDBYS)
+    }
+
     /// Why the member's tags prevent its promotion, if they do.
     pub fn never_promoted(&self, name: &MemberName) -> Option<&'static str> {
         match self.tags_of(name).priority() {

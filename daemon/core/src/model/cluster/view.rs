@@ -51,6 +51,10 @@ pub struct ClusterView<'a> {
     pub leading_for: Duration,
     /// Whether a majority of the voters has recently been able to call this leader.
     pub is_called_by_quorum: bool,
+    /// How long this leader has been running and in contact with a quorum, without interruption.
+    pub listening_for: Duration,
+    /// How much of that time the primary has been renewing its lease, without interruption.
+    pub renewing_for: Duration,
     /// The time since the latest of: process start, becoming leader, and the last confirmed
     /// renewal.
     pub base_age: Duration,
@@ -102,6 +106,8 @@ impl<'a> ClusterView<'a> {
             reports,
             leading_for: Duration::ZERO,
             is_called_by_quorum: true,
+            listening_for: Duration::MAX,
+            renewing_for: Duration::MAX,
             base_age: Duration::ZERO,
             grant_age: None,
             lease_waited_out: true,
@@ -128,6 +134,13 @@ impl<'a> ClusterView<'a> {
     pub fn is_corrupt(&self, member: &MemberName) -> bool {
         let seen = self.reports.get(member);
         seen.is_some_and(|seen| seen.report.health.is_corrupt())
+    }
+
+    /// The fresh reports of the database members.
+    pub fn fresh_databases(&self) -> impl Iterator<Item = &MemberReport> {
+        self.state
+            .databases()
+            .filter_map(|(name, _)| self.fresh(name))
     }
 
     /// A member's latest report, if it is fresh.
@@ -338,6 +351,10 @@ pub struct ProcessSet {
     pub has_foreign: bool,
     /// Whether the guard is responding.
     pub guard_responds: bool,
+    /// Whether the guard suspends the processes at that deadline instead of killing them.
+    pub suspends: bool,
+    /// Whether they are suspended now.
+    pub is_suspended: bool,
 }
 
 /// The input of a member's control loop.
@@ -413,6 +430,8 @@ pub struct MemberView<'a> {
     pub failed_upstream: Option<&'a MemberName>,
     /// Whether the old data directory may be removed before a clone if both do not fit.
     pub clones_in_place: bool,
+    /// The time since a stall that says nothing about this server, such as one of all members.
+    pub undisturbed_for: Duration,
     /// All members' reports, as last relayed by the leader.
     pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
 }

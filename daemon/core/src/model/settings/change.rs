@@ -38,6 +38,12 @@ pub struct SettingsChange {
     /// See [`Settings::k_min`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k_min: Option<u32>,
+    /// See [`Settings::auto_sync_standbys`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auto_sync_standbys: Option<bool>,
+    /// See [`Settings::require_other_zone`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub require_other_zone: Option<bool>,
     /// See [`Settings::preset`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preset: Option<Preset>,
@@ -132,6 +138,13 @@ impl SettingsChange {
         };
         next.mode = self.mode.unwrap_or(next.mode);
         next.k = self.k.unwrap_or(next.k);
+        // A number that the operator chooses stays, even in a document that repeats the other setting.
+        let is_overridden = settings.auto_sync_standbys && next.k != settings.k;
+        let is_automatic = self
+            .auto_sync_standbys
+            .unwrap_or(next.auto_sync_standbys && self.k.is_none());
+        next.auto_sync_standbys = is_automatic && !is_overridden;
+        next.require_other_zone = self.require_other_zone.unwrap_or(next.require_other_zone);
         next.k_min = self.k_min.unwrap_or(next.k_min);
         next.preset = self.preset.unwrap_or(next.preset);
         let bytes = self.maximum_lag_on_failover_bytes;

@@ -106,6 +106,10 @@ impl Settings {
                 next.k_min, self.k_min
             ));
         }
+        if self.requires_other_zone() && !next.requires_other_zone() {
+            warnings
+                .push("require_other_zone: commits may be acknowledged within one zone".to_owned());
+        }
         if let (None, Some(remote)) = (&self.standby_cluster, &next.standby_cluster) {
             warnings.push(format!(
                 "standby_cluster: the primary is demoted and writes stop; all members follow \

@@ -69,6 +69,13 @@ pub static SETTINGS: &[Descriptor] = &[
     setting!("k_min", k_min, COUNT,
         "The minimum number of synchronous standbys in `strict` mode, from 1 to `sync_standbys`.")
         .with_alias("min_sync_standbys").required().in_config_file(),
+    setting!("auto_sync_standbys", auto_sync_standbys, BOOLEAN,
+        "Whether `sync_standbys` follows the number of members, so that any minority may fail: 1 of three, \
+         2 of five. It is on in a new cluster. Setting `sync_standbys` turns it off.")
+        .in_config_file(),
+    setting!("require_other_zone", require_other_zone, BOOLEAN,
+        "In `strict` mode, whether commits block while no standby outside the primary's zone acknowledges them.")
+        .in_config_file(),
     setting!("preset", preset, PRESET, "The lease duration and Raft timers.").required(),
     setting!("maximum_lag_on_failover", maximum_lag_on_failover_bytes, SIZE,
         "In `async` mode, a standby that lags by more than this is not promoted automatically.")
@@ -267,7 +274,8 @@ mod tests {
     use super::*;
 
     /// A valid value other than the default for every setting, in the released row order.
-    const SAMPLES: &str = "mode=strict;k=3;k_min=2;preset=wan;maximum_lag_on_failover=2MB;\
+    const SAMPLES: &str = "mode=strict;k=3;k_min=2;auto_sync_standbys=true;require_other_zone=true;\
+        preset=wan;maximum_lag_on_failover=2MB;\
         seal_patience=1min;probe_limit=1s;keep_standby_sessions=true;backup_schedule=every 6h;\
         incrementals=100;full_backup_schedule=weekly sun 02:00;\
         differential_backup_schedule=daily 02:00;verify_schedule=0 3 * * sun;verify_level=archive;\

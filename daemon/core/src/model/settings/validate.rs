@@ -139,6 +139,10 @@ impl Settings {
     /// Problems that are refused in new input but tolerated in stored settings.
     pub fn input_problems(&self) -> Vec<String> {
         let mut messages = access::input_problems(&self.access);
+        let has_zones = self.zones.values().min() != self.zones.values().max();
+        if self.require_other_zone && !(self.mode == Mode::Strict && has_zones) {
+            messages.push("require_other_zone: needs mode=strict, and members in two zones (set zones.MEMBER)".to_owned());
+        }
         for (prefix, parameters) in self.parameter_maps() {
             let directives = parameters
                 .iter()

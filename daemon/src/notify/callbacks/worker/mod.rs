@@ -51,6 +51,7 @@ pub(super) struct CallbackQueue {
 }
 
 /// The worker thread of one callback.
+#[derive(Clone)]
 pub(super) struct Worker {
     pub(super) context: CallbackContext,
     pub(super) program: CallbackCommand,

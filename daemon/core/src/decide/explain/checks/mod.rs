@@ -4,7 +4,7 @@
 mod member;
 
 use crate::decide::explain::sync_status::sync_status;
-use crate::model::cluster::check::Problem;
+use crate::model::cluster::check::{FAULT_TOLERANCE, Problem, SINGLE_ZONE};
 use crate::model::cluster::endpoint::ENDPOINT_VIP;
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberName, PostgresStatus};
@@ -60,6 +60,8 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
         if has_primary {
             of_cluster.extend(synchronous(view).map(|found| ("synchronous-standbys", found)));
             of_cluster.push(("failover", failover(view)));
+            of_cluster.extend(zones(view).map(|found| (SINGLE_ZONE, found)));
+            of_cluster.extend(tolerance(view).map(|found| (FAULT_TOLERANCE, found)));
             if view
                 .state
                 .settings
@@ -225,6 +227,54 @@ fn synchronous(view: &ClusterView) -> Option<Outcome> {
     } else {
         Outcome::Passed
     })
+}
+
+/// `None` unless commits are meant to reach a second zone.
+fn zones(view: &ClusterView) -> Option<Outcome> {
+    let (state, holder) = (view.state, &view.state.granted()?.holder);
+    let settings = &state.settings;
+    if settings.requires_other_zone() && !state.has_other_zone(holder) {
+        let message = format!(
+            "require_other_zone has no effect, because {holder} has no zone or no member is in another"
+        );
+        return Some(Outcome::Failed(problem(
+            message,
+            "set `zones.MEMBER` for every member",
+        )));
+    }
+    let zone = settings
+        .zones
+        .get(holder)
+        .filter(|_| settings.wanted_k() > 0 && state.has_other_zone(holder))?;
+    let is_local = |name: &&MemberName| settings.shares_zone(holder, name);
+    let mut quorums = state.live_quorums.iter();
+    if quorums.all(|it| it.set.keys().filter(is_local).count() < it.k as usize) {
+        return Some(Outcome::Passed);
+    }
+    let found = problem(
+        format!(
+            "commits can be acknowledged within zone {zone}, so its loss would block the failover"
+        ),
+        "bring up a synchronous standby in another zone; to make commits wait for one in the future, run `clusterctl settings set mode=strict require_other_zone=true`",
+    );
+    let is_possible = standbys(view).any(|name| !is_local(&name) && state.sync_priority(name) > 0);
+    Some(if is_possible {
+        Outcome::Failed(found)
+    } else {
+        Outcome::Warning(found)
+    })
+}
+
+/// `None` unless `sync_standbys` tolerates fewer failures than the Raft quorum does.
+fn tolerance(view: &ClusterView) -> Option<Outcome> {
+    let (k, possible) = (
+        view.state.settings.wanted_k(),
+        view.state.sync_standbys_for_minority(),
+    );
+    (1..possible).contains(&k).then(|| Outcome::Warning(problem(
+        format!("with sync_standbys = {k}, failover is certain only if no more than {k} of the members fail together; they could survive {possible}"),
+        "run `clusterctl settings set auto_sync_standbys=true`; each commit then waits for more standbys",
+    )))
 }
 
 fn failover(view: &ClusterView) -> Outcome {

@@ -193,13 +193,25 @@ fn first_quorum(
     // then have to remove them.
     let running = sealed.iter().filter(|seal| seal.is_running).count();
     let is_named = |seal: &&&SealReport| seal.is_running || running < k as usize;
+    // Fewer than `k` are in the new primary's zone, so that every commit reaches another.
+    let is_local = |name| state.settings.shares_zone(&chosen.member, name);
+    let (mut local, remote): (Vec<&SealReport>, Vec<_>) = sealed
+        .iter()
+        .filter(is_named)
+        .copied()
+        .partition(|seal| is_local(&seal.member));
+    if !remote.is_empty()
+        || state.settings.requires_other_zone() && state.has_other_zone(&chosen.member)
+    {
+        local.truncate(k.saturating_sub(1) as usize);
+    }
     SyncQuorum {
         id: SyncQuorumId(state.last_quorum.0 + 1),
         epoch,
         k,
-        set: sealed
+        set: local
             .iter()
-            .filter(is_named)
+            .chain(&remote)
             .map(|seal| (seal.member.clone(), seal.incarnation))
             .collect(),
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::database::upgrade_gap;
 use crate::decide::explain::{self, Outcome};
 use crate::decide::limitations::Limitations;
-use crate::decide::sync::quorum_change::cannot_confirm;
+use crate::decide::sync::facts::cannot_confirm;
 use crate::model::cluster::check::{REPLICATION_LOGIN, STREAMING};
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::standby_cluster::REMOTE;
