@@ -49,11 +49,15 @@ async fn wait_until<T, S: Debug>(what: &str, mut poll: impl FnMut() -> Result<T,
     }
 }
 
-/// The directed links that drop all messages.
+/// The directed links that drop all messages, and the delay on the others.
 #[derive(Default)]
-struct Cuts(Mutex<BTreeSet<(u64, u64)>>);
+struct Cuts(Mutex<BTreeSet<(u64, u64)>>, Duration);
 
 impl LinkFaults for Cuts {
+    fn delay(&self) -> Duration {
+        self.1
+    }
+
     fn delivers(&self, from: u64, to: u64) -> bool {
         !self.0.lock().unwrap().contains(&(from, to))
     }
@@ -136,8 +140,7 @@ impl Group {
             hosts,
             cuts: Arc::default(),
             failures: Arc::default(),
-            // Use the slowest preset, so that a busy machine does not fail the tests.
-            times: Preset::Wan.times(),
+            times: Preset::Lan.times(),
             data_dirs: BTreeMap::new(),
             snapshot_every: 500,
             join_only: false,
@@ -452,6 +455,22 @@ async fn three_members_elect_commit_and_survive_leader_loss() {
     let addresses = &group.store(leader).state().state.members[&name("a")].addresses;
     assert_eq!(addresses.http, "three");
     assert_eq!(*group.failures.lock().unwrap(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_reply_later_than_an_election_timeout_elect_and_renew() {
+    let mut group = Group::of(3).await;
+    group.cuts = Arc::new(Cuts(Mutex::default(), group.times.election_max));
+    group.start_all().await;
+    let first = group.leader().await;
+    group.stop(first).await;
+    group.commit_among(&group.others(first)).await;
+    let leader = group.store(group.leader().await);
+    grant_to_a(leader).await;
+    leader
+        .renew(&name("a"), Epoch(1), Incarnation(1))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

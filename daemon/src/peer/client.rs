@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::change::{Command, Rejected};
+use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
@@ -380,7 +381,7 @@ pub(super) fn connect_lazily(
         .tcp_nodelay(true)
         .tcp_keepalive(Some(Duration::from_secs(5)))
         .http2_keep_alive_interval(limit)
-        .keep_alive_timeout(limit)
+        .keep_alive_timeout(limit.max(ROUND_TRIP_LIMIT))
         .keep_alive_while_idle(false);
     Ok(crate::sys::tls::channel(endpoint, limit, tls.as_ref()))
 }

@@ -3,13 +3,14 @@
 use std::future::Future;
 use std::time::Duration;
 
+use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
 use openraft::{AsyncRuntime, TokioInstant, TokioRuntime};
 use tokio::time::Instant;
 
 use crate::sys::timers;
 
-/// Differs from [`TokioRuntime`] only in [`AsyncRuntime::sleep_until`], which drives openraft's
-/// tick.
+/// Differs from [`TokioRuntime`] in [`AsyncRuntime::sleep_until`], which drives openraft's tick,
+/// and in [`AsyncRuntime::timeout`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct CoalescedRuntime;
 
@@ -42,7 +43,8 @@ impl AsyncRuntime for CoalescedRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(limit: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(limit, future)
+        // openraft would discard a vote that takes longer than the shortest election timeout.
+        TokioRuntime::timeout(limit.max(ROUND_TRIP_LIMIT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(

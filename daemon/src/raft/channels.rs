@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use tonic::transport::{Channel, Endpoint};
 
@@ -33,12 +34,12 @@ impl Channels {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
-        // A connection to a vanished host must be dropped within about one election timeout, or the
+        // A connection to a vanished host must be dropped before TCP has backed off far, or the
         // link stays dead for many seconds after the host returns. Idle connections are not pinged.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .tcp_nodelay(true)
             .http2_keep_alive_interval(times.election_max)
-            .keep_alive_timeout(times.election_max)
+            .keep_alive_timeout(times.election_max.max(ROUND_TRIP_LIMIT))
             .keep_alive_while_idle(false);
         let channel = channel(endpoint, times.election_max, tls);
         channels.insert(address.to_owned(), channel.clone());

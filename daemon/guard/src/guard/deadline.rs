@@ -79,8 +79,8 @@ impl Guard {
         Err(io::Error::other("a process is outside its control group"))
     }
 
-    /// A process that waits for a disk freezes before it runs user code again. A kill could not stop it
-    /// any sooner.
+    /// A process that waits for a disk, or for a CPU with SIGSTOP pending, stops before it runs user code
+    /// again. A kill could not stop it any sooner.
     fn verify_frozen(&mut self, is_due: bool) -> io::Result<()> {
         let group = self.group()?;
         if !group.is_frozen() {
@@ -88,7 +88,10 @@ impl Guard {
                 return Ok(());
             }
             let mut all = group.processes()?.into_iter().filter_map(processes::read);
-            if all.any(|process| process.state == 'R') {
+            let frozen = self.set.iter().flat_map(|set| &set.frozen);
+            let signaled: BTreeSet<i32> =
+                frozen.flat_map(|it| &it.stopped).map(|it| it.pid).collect();
+            if all.any(|process| process.state == 'R' && !signaled.contains(&process.pid)) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_core::model::cluster::callers::is_quorum;
+use cluster_core::model::cluster::callers::{ROUND_TRIP_LIMIT, is_quorum};
 use cluster_core::model::cluster::lease::LeaderVote;
 use clusterd_guard::mutants::{self, Mutant};
 use futures_util::StreamExt;
@@ -51,9 +51,9 @@ impl Shared {
         // Being ready implies that entries from earlier votes are applied. Wait for those committed
         // under this one.
         let mut applied = self.machine.watch();
-        let limit = self.times.election_min;
+
         tokio::time::timeout(
-            limit,
+            ROUND_TRIP_LIMIT,
             applied.wait_for(|applied| applied.index >= core_state.committed),
         )
         .await

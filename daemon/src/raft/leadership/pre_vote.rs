@@ -41,10 +41,12 @@ pub(crate) struct PreVote {
     backoff: Option<(Instant, bool)>,
     /// Whether a quorum answered the latest probe; `None` before the first result.
     is_answered: Option<bool>,
-    /// This member has yielded leadership, and lets the others win until this time.
+    /// This member lets the others win until this time.
     abstains_until: Option<Instant>,
     /// A quorum has responded but not called for a lease.
     is_unreachable: bool,
+    /// The term at the last tick.
+    term: u64,
 }
 
 /// Whether elections are enabled, and why.
@@ -79,7 +81,12 @@ impl PreVote {
         max_interval: Duration,
         now: Instant,
     ) -> Duration {
-        let times = shared.times;
+        let (times, allowance) = (shared.times, shared.quorum_monitor.latency.allowance());
+        let term = shared.raft.metrics().borrow().current_term;
+        if std::mem::replace(&mut self.term, term) != term && allowance > times.heartbeat {
+            // Another election would void the votes that are still on their way.
+            self.abstain_until(now + allowance.mul_f32(1.0 + rand::random::<f32>()));
+        }
         let since_tick = self
             .last_tick
             .replace(now)
@@ -91,7 +98,7 @@ impl PreVote {
             .resumed
             .map_or(last_contact, |resumed| resumed.max(last_contact));
         let silent_for = now.saturating_duration_since(silent_since);
-        if silent_for < times.election_max {
+        if silent_for < times.election_max + allowance {
             self.reset(shared, now);
             return silent_for;
         }
@@ -104,7 +111,8 @@ impl PreVote {
             Some(round) => {
                 // Treat a slow probe as failed, because the election timeout may fire at any time
                 // now.
-                if now.saturating_duration_since(round.begun) >= times.election_min / 2 {
+                if now.saturating_duration_since(round.begun) >= times.election_min / 2 + allowance
+                {
                     self.is_answered = Some(false);
                 }
                 self.round = Some(round);
@@ -117,7 +125,7 @@ impl PreVote {
         // The last message of the lost leader is no evidence, so the period begins after it.
         let period = silent_for
             .saturating_sub(times.heartbeat)
-            .min(times.election());
+            .min(times.election() + allowance);
         let wanted = match self.is_answered {
             None => return silent_for,
             Some(false) => Elections::NoQuorum,
@@ -128,7 +136,7 @@ impl PreVote {
                 self.reached(times.election_max, now)
             }
             // The others may not have noticed yet that there is no leader.
-            Some(true) if silent_for < times.election() => Elections::BackingOff,
+            Some(true) if silent_for < times.election() + allowance * 2 => Elections::BackingOff,
             Some(true) => Elections::NotCalled,
         };
         self.is_unreachable = wanted == Elections::NotCalled && silent_for > times.lease;
@@ -217,12 +225,12 @@ fn start_probe(shared: &Arc<Shared>, now: Instant) -> Round {
         .flatten()
         .filter_map(|voter| Some((*voter, membership.get_node(voter)?.clone())))
         .collect();
-    let (shared, limit) = (Arc::clone(shared), shared.times.election_max);
+    let shared = Arc::clone(shared);
     Round {
         begun: now,
         task: tokio::spawn(async move {
             let links = Arc::clone(&shared.links);
-            let reached = probe_voters(links, voters, configurations, limit).await;
+            let reached = probe_voters(links, voters, configurations).await;
             // Handle the result without waiting for the next tick.
             shared.wake.notify_one();
             reached
@@ -236,14 +244,13 @@ async fn probe_voters(
     links: Arc<TransportContext>,
     voters: BTreeMap<u64, PeerNode>,
     configurations: Vec<BTreeSet<u64>>,
-    limit: Duration,
 ) -> bool {
     let own = links.identity.node_id;
     let mut answered = BTreeSet::from([own]);
     let mut probes = JoinSet::new();
     for (voter, node) in voters.into_iter().filter(|(voter, _)| *voter != own) {
         let peer = PeerClient::new(Arc::clone(&links), voter, &node);
-        probes.spawn(async move { peer.is_reachable(limit).await.then_some(voter) });
+        probes.spawn(async move { peer.is_reachable().await.then_some(voter) });
     }
     while !is_quorum(&answered, &configurations) {
         match probes.join_next().await {

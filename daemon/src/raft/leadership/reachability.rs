@@ -23,6 +23,7 @@ impl Shared {
     pub fn call_timeout(&self) -> Duration {
         let of_cluster = self.machine.watch().borrow().state.settings.times();
         call_timeout(&of_cluster).max(call_timeout(&self.times))
+            + self.quorum_monitor.latency.allowance()
     }
 
     /// Why this leader must yield, if it must.
@@ -50,8 +51,8 @@ impl Shared {
             && let Some(node) = membership.membership().get_node(&leader.0)
         {
             let peer = PeerClient::new(Arc::clone(&self.links), leader.0, node);
-            let limit = self.times.election_max;
-            tokio::spawn(async move { peer.is_reachable(limit).await });
+
+            tokio::spawn(async move { peer.is_reachable().await });
         }
     }
 

@@ -187,7 +187,7 @@ impl Ticker {
             start: self.start.clone(),
         };
         let attempt = tokio::spawn(async move {
-            let limit = shared.times.election();
+            let limit = shared.times.election() + shared.quorum_monitor.latency.allowance();
             match shared.write(command, limit).await {
                 Ok((log_id, _)) => {
                     // The entry's leader id proves which vote it was written under.

@@ -17,12 +17,15 @@ use cluster_core::model::cluster::callers::Callers;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use tokio::time::Instant;
 
+use super::latency::Latency;
 use crate::raft::boottime;
 use crate::raft::types::Vote;
 
 /// Tracks follower acknowledgements and decides whether the leader may send.
 #[derive(Debug)]
 pub struct QuorumMonitor {
+    /// Extends the timers of this process.
+    pub latency: Latency,
     times: LeaseTimes,
     inner: Mutex<MonitorState>,
     callers: Mutex<Callers>,
@@ -64,6 +67,7 @@ impl QuorumMonitor {
     pub fn new(times: LeaseTimes) -> QuorumMonitor {
         QuorumMonitor {
             times,
+            latency: Latency::default(),
             inner: Mutex::default(),
             callers: Mutex::default(),
         }
@@ -185,7 +189,7 @@ impl QuorumMonitor {
         state.ticks = Some((now, running_since));
         let election = self.times.election();
         match state.suspension {
-            None if age.min(now - running_since) > limit => {
+            None if age.min(now - running_since) > limit + self.latency.allowance() => {
                 state.suspension = Some(self.suspension_from(now));
                 QuorumAction::Suspend
             }

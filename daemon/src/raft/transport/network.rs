@@ -7,6 +7,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
@@ -15,7 +16,7 @@ use openraft::error::{
     Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout,
     Unreachable,
 };
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
+use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
@@ -26,10 +27,11 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::append_stream::{self, AppendStream, AppendStreams, StreamTarget};
+use super::append_stream::{AppendStream, AppendStreams, StreamTarget};
 use super::check_quorum::QuorumMonitor;
 use super::handshake::{Call, ClusterSecret, SeenMarks};
 use super::locations::Locations;
+pub use super::method::Method;
 use crate::peer::handshake;
 use crate::raft::channels::Channels;
 use crate::raft::failure::Failure;
@@ -44,6 +46,9 @@ use crate::sys::tls::Connector;
 pub trait LinkFaults: Send + Sync + 'static {
     /// Whether a message from node `from` reaches node `to`.
     fn delivers(&self, from: u64, to: u64) -> bool;
+
+    /// How long every message takes to arrive.
+    fn delay(&self) -> Duration;
 }
 
 /// The transport state shared by all peer clients of this process.
@@ -166,39 +171,6 @@ impl SentEntries {
     }
 }
 
-/// A Raft RPC method.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Method {
-    /// Entries or a heartbeat.
-    AppendEntries,
-    /// Entries or a heartbeat, sent over the append stream.
-    AppendStream,
-    /// A vote request.
-    Vote,
-    /// A snapshot chunk.
-    InstallSnapshot,
-}
-
-impl Method {
-    /// The method name on the wire.
-    pub fn name(self) -> &'static str {
-        match self {
-            Method::AppendEntries => "AppendEntries",
-            Method::AppendStream => append_stream::METHOD,
-            Method::Vote => "Vote",
-            Method::InstallSnapshot => "InstallSnapshot",
-        }
-    }
-
-    fn kind(self) -> RPCTypes {
-        match self {
-            Method::AppendEntries | Method::AppendStream => RPCTypes::AppendEntries,
-            Method::Vote => RPCTypes::Vote,
-            Method::InstallSnapshot => RPCTypes::InstallSnapshot,
-        }
-    }
-}
-
 /// openraft's error type for a failed RPC.
 pub type CallError<E> = RPCError<u64, PeerNode, RaftError<u64, E>>;
 
@@ -235,9 +207,8 @@ impl PeerClient {
 
     /// Sends entries or a heartbeat, and processes the reply even if openraft has stopped waiting.
     ///
-    /// openraft allows each append one heartbeat interval, which a busy host can exceed. A late
-    /// reply still proves that the peer accepts this leader and has the entries. Otherwise load
-    /// alone could make a leader suspend its heartbeats, or resend the same entries forever.
+    /// A large message can outlast openraft's timeout. Its reply still proves that the peer has the
+    /// entries, which would otherwise be sent forever.
     pub fn append(
         &self,
         message: AppendEntriesRequest<TypeConfig>,
@@ -246,8 +217,9 @@ impl PeerClient {
         let peer = self.clone();
         let sent_at = Instant::now();
         tokio::spawn(async move {
-            let limit = peer.links.times.election_min;
-            let answer = peer.call(Method::AppendEntries, &message, limit).await;
+            let answer = peer
+                .call(Method::AppendEntries, &message, ROUND_TRIP_LIMIT)
+                .await;
             if let Ok(answer) = &answer {
                 peer.record_reply(&message, answer, sent_at);
             }
@@ -324,7 +296,7 @@ impl PeerClient {
         let payload = codec::to_json(message).map_err(|error| unreachable(&error))?;
         let transfer = size::transfer_time(payload.len());
         let _sending = transfer.and_then(|_| self.large_message.try_lock().ok());
-        let limit = limit + transfer.unwrap_or_default();
+        let (limit, sent) = (limit + transfer.unwrap_or_default(), Instant::now());
         let reply = match tokio::time::timeout(limit, self.send(method, payload)).await {
             Err(_elapsed) => return Err(self.timed_out(method, limit)),
             Ok(Err(error)) => return Err(unreachable(&error)),
@@ -334,6 +306,7 @@ impl PeerClient {
             tokio::time::sleep(limit).await;
             return Err(self.timed_out(method, limit));
         }
+        self.links.quorum_monitor.latency.record(sent);
         if let Some(seen) = reply.seen {
             self.links
                 .check_own_mark(self.target, seen.into())
@@ -348,11 +321,11 @@ impl PeerClient {
 
     /// Whether the peer responds. The probe is a vote request for term 0 with an empty log, which
     /// every node rejects without changing state.
-    pub async fn is_reachable(&self, limit: Duration) -> bool {
+    pub async fn is_reachable(&self) -> bool {
         let own = self.links.identity.node_id;
         let probe = VoteRequest::new(Vote::new(0, own), None);
         let answer: Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> =
-            self.call(Method::Vote, &probe, limit).await;
+            self.call(Method::Vote, &probe, ROUND_TRIP_LIMIT).await;
         // A founder that voted before it got the first entry knows no members, so it calls none.
         if answer
             .as_ref()
@@ -373,6 +346,9 @@ impl PeerClient {
     }
 
     async fn send(&self, method: Method, payload: Vec<u8>) -> io::Result<v1::RaftReply> {
+        if let Some(faults) = &self.links.faults {
+            tokio::time::sleep(faults.delay()).await;
+        }
         let (address, channel, stream) = self.connection()?;
         let message = self.message(payload);
         if method == Method::AppendEntries && stream.is_supported() {
@@ -441,10 +417,14 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         if self.large_message.try_lock().is_err() {
             return Err(unreachable(&io::Error::other("still sending an entry")));
         }
-        let limit = option.hard_ttl();
-        match tokio::time::timeout(limit, self.append(message)).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) => Err(self.timed_out(Method::AppendEntries, limit)),
+        // A late rejection must reach openraft too. Heartbeats continue meanwhile.
+        let (vote, mut reply) = (message.vote, self.append(message));
+        loop {
+            match tokio::time::timeout(option.hard_ttl(), &mut reply).await {
+                Ok(reply) => return reply.unwrap_or_else(|error| Err(unreachable(&error))),
+                Err(_) if self.links.quorum_monitor.is_suspended() => {}
+                Err(_) => drop(self.send_one_way_heartbeat(vote)),
+            }
         }
     }
 
@@ -474,7 +454,12 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         message: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, PeerNode, RaftError<u64>>> {
-        self.call(Method::Vote, &message, option.hard_ttl()).await
+        self.call(
+            Method::Vote,
+            &message,
+            option.hard_ttl().max(ROUND_TRIP_LIMIT),
+        )
+        .await
     }
 
     fn backoff(&self) -> Backoff {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::change::{Command, feature};
+use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::state::Identity;
 use cluster_core::model::{MemberName, MemberReport, NodeId};
@@ -165,7 +166,13 @@ impl Backend {
             name: &leader.name,
             address: &leader.address,
         };
-        match self.peers.report(target, &report, limit).await {
+        let mut role = self.store.role();
+        let addressed = role.borrow().leader;
+        let reply = tokio::select! {
+            reply = self.peers.report(target, &report, limit.max(ROUND_TRIP_LIMIT)) => reply,
+            _ = role.wait_for(|role| role.leader != addressed) => return None,
+        };
+        match reply {
             Ok(view) => Some(view),
             Err(error) => {
                 tracing::debug!(%error, "could not send the report to the Raft leader");

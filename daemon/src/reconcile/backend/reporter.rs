@@ -32,7 +32,7 @@ pub struct Reporter {
     pub view: watch::Sender<Option<Arc<MergedView>>>,
     /// Set once, when this member has applied everything that the leader had at first contact.
     pub is_current: watch::Sender<bool>,
-    /// Timeout for one report, and the interval at which the latest report is repeated.
+    /// The least timeout for one report, and the interval at which the latest report is repeated.
     pub limit: Duration,
 }
 

@@ -18,6 +18,10 @@ pub fn call_timeout(times: &LeaseTimes) -> Duration {
     (times.renew * 3).max(MIN_CALL_TIMEOUT)
 }
 
+/// How long a reply from another member is awaited. A renewal needs two round trips, which then still
+/// fit into the default lease.
+pub const ROUND_TRIP_LIMIT: Duration = Duration::from_millis(1200);
+
 /// Whether `nodes` include a majority of every configuration.
 pub fn is_quorum(nodes: &BTreeSet<u64>, configurations: &[BTreeSet<u64>]) -> bool {
     configurations
