@@ -45,7 +45,7 @@ paths:
     summary: "Same as `/async`"
   /endpoint:
     $ref: "#/components/pathItems/HealthCheck"
-    summary: "The endpoint's pooler on this host accepts clients. It holds them if there is no primary"
+    summary: "The endpoint's pooler on this host accepts clients. It holds them if there is no primary. With `?vip=vacant`, no other working member may hold the virtual IP address"
   /read-only-sync:
     $ref: "#/components/pathItems/HealthCheck"
     summary: "Leader or synchronous replica"

@@ -23,7 +23,7 @@ const PING_LIMIT: Duration = Duration::from_millis(350);
 const ORPHANED_PAUSE: Duration = Duration::from_secs(5);
 /// A pooler gives up if it cannot reach an open primary for this long, so that clients try another.
 /// It exceeds the longest network blip that sessions survive.
-const ISOLATION_LIMIT: Duration = Duration::from_secs(10);
+const ISOLATION_LIMIT: Duration = Duration::from_secs(13);
 /// How long a primary may need for the transactions that waited during a long stop.
 const BACKLOG_LIMIT: Duration = Duration::from_secs(30);
 
@@ -198,7 +198,9 @@ pub async fn follow<Reply>(
                 sleep(HEARTBEAT / 2).await;
             }
             let server = holder.postgres.clone();
-            let error = match timeout(POLL_LIMIT, Box::pin(poll(holder, request))).await {
+            // A busy primary may answer every poll late.
+            let limit = POLL_LIMIT * if is_retry { 2 } else { 1 };
+            let error = match timeout(limit, Box::pin(poll(holder, request))).await {
                 Ok(Ok(instruction)) => return Ok(instruction),
                 Ok(Err(error)) => error,
                 Err(_elapsed) => "no response".to_owned(),
@@ -279,7 +281,7 @@ mod tests {
             (Some((5, false)), Some((1, true)), true, Route::Hold),
             (Some((5, false)), Some((6, true)), true, serve()),
             (None, Some((0, true)), true, serve()),
-            (Some((5, true)), Some((9, false)), true, Route::Off),
+            (Some((5, true)), Some((14, false)), true, Route::Off),
             (Some((5, true)), Some((9, false)), false, Route::Hold),
         ] {
             let contact = Contact {

@@ -168,7 +168,7 @@ impl EndpointTasks {
 fn is_isolated(status: &LocalStatus, now: BootTime) -> bool {
     // A Raft leader that is cut off still answers its own reports.
     let without_quorum = status.raft.quorum_age.unwrap_or_default();
-    now.since(status.merged_at).max(without_quorum) > status.times.suspension_limit()
+    now.since(status.merged_at).max(without_quorum) > status.times.lost_after()
 }
 
 fn source(status: &LocalStatus, now: BootTime, is_current: bool) -> Source {

@@ -2,6 +2,7 @@
 
 use cluster_core::decide::explain::vip_problem;
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::callers::call_timeout;
 use cluster_core::model::cluster::endpoint::{ENDPOINT, ENDPOINT_ACCESS};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{ClusterState, MemberReport};
@@ -89,4 +90,23 @@ fn describe(state: &ClusterState, report: Option<&MemberReport>, has_failed: boo
         Some(_) => "serving",
         None => "starting",
     }
+}
+
+/// Whether the cluster knows of no other working holder of the virtual IP address. Missing VRRP
+/// advertisements do not show that, because a blip or a stall interrupts them too.
+pub fn is_vip_vacant(status: &LocalStatus, now: BootTime) -> bool {
+    let timeout = call_timeout(&status.times);
+    let is_held = status.reports.iter().any(|(name, seen)| {
+        let health = &seen.report.health;
+        *name != status.me
+            && seen.age <= timeout + status.times.renew
+            && !health.is_leaving
+            && health
+                .endpoint
+                .as_ref()
+                .is_some_and(|it| it.holds_vip && it.is_ready)
+    });
+    !is_held
+        && status.raft.quorum_age <= Some(timeout)
+        && now.since(status.merged_at) <= status.times.lease
 }

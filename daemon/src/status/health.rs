@@ -30,6 +30,8 @@ pub struct Health {
     pub is_running: bool,
     /// The endpoint's pooler on this host accepts clients.
     pub serves_endpoint: bool,
+    /// This host may take the virtual IP address.
+    pub is_vip_vacant: bool,
     /// The operator has excluded this member from read traffic, or its data volume is full.
     pub noloadbalance: bool,
     /// Every commit waits for this standby.
@@ -88,6 +90,7 @@ impl Health {
             is_running: is_responsive && topology::postgres_state(own) == "running",
             serves_endpoint: own.health.endpoint.as_ref().is_some_and(|it| it.is_ready)
                 && is_alive(local_status, now),
+            is_vip_vacant: super::endpoint::is_vip_vacant(local_status, now),
             noloadbalance: tags.noloadbalance || own.health.is_too_full_for_logins(),
             is_sync: is_standby && sync == Role::SyncStandby,
             is_quorum: is_standby && sync == Role::QuorumStandby,
@@ -103,7 +106,8 @@ impl Health {
     pub fn is_ok(&self, path: &str, query: &Query) -> bool {
         let path = if path == "/" { "/primary" } else { path };
         if path.trim_matches('/') == "endpoint" {
-            return self.serves_endpoint && self.has_tags(query);
+            let is_eligible = self.is_vip_vacant || query.first("vip") != Some("vacant");
+            return self.serves_endpoint && is_eligible && self.has_tags(query);
         }
         let has = |fragment: &str| path.contains(fragment);
         if has("standby_leader") || has("standby-leader") {

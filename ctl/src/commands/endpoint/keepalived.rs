@@ -20,21 +20,29 @@ const PATIENCE: Duration = Duration::from_millis(3500);
 /// This host's interfaces with their addresses.
 pub(super) type Interfaces = [(String, IpNet)];
 
-/// Fails if this host must not have the address. Its pooler is then stopped first: clients that await
-/// a reply would never learn that the address has moved.
+/// Fails if this host must not take or keep the address. A holder's pooler is stopped first: clients
+/// that await a reply would never learn that the address has moved.
 pub(super) async fn check(vip: IpAddr, daemon: SocketAddr) -> Result<(), CliError> {
-    let request = Probe {
-        path: "/endpoint".to_owned(),
-        address: daemon.to_string(),
+    let is_held = || {
+        let interfaces = services::interfaces().map_err(CliError::unexpected)?;
+        Ok::<_, CliError>(interfaces.iter().any(|(_, network)| network.addr() == vip))
     };
     let deadline = Deadline::after(PATIENCE);
     let mut failures = 0;
     loop {
+        let path = if is_held()? {
+            "/endpoint"
+        } else {
+            "/endpoint?vip=vacant"
+        };
+        let request = Probe {
+            path: path.to_owned(),
+            address: daemon.to_string(),
+        };
         let Err(failure) = probe::run(&request).await else {
             return Ok(());
         };
-        let interfaces = services::interfaces().map_err(CliError::unexpected)?;
-        if !interfaces.iter().any(|(_, network)| network.addr() == vip) {
+        if !is_held()? {
             return Err(failure);
         }
         // If the host has stalled, the deadline has passed during a single attempt.

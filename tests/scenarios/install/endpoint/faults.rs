@@ -28,6 +28,21 @@ pub(super) fn silence_primary(site: &Site, paths: &[Applications; 2]) -> Result<
     primary.reconnect_and_power_on()
 }
 
+/// Interrupts the links between the members, and so VRRP, while the clients still reach all of them.
+fn blip(site: &Site, applications: &Applications) -> Result<()> {
+    let mark = applications.mark();
+    for member in &site.members {
+        let others = site.members.iter().filter(|it| it.name() != member.name());
+        member.cut(&Cut::Peers(
+            others.map(|it| it.address().to_owned()).collect(),
+        ))?;
+    }
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    site.members.iter().try_for_each(|member| member.heal())?;
+    site.wait_until_healthy()?;
+    expect_errors(applications, &mark, 0, "a blip")
+}
+
 fn wait_for_problem(observer: &Machine, code: &str) -> Result<()> {
     wait_until(code, WAIT_TIMEOUT, || match Status::read(observer) {
         Ok(status) if status.has_problem(code) => Ok(()),
@@ -66,6 +81,7 @@ fn place_leader(site: &Site, host: &Machine, is_leader: bool) -> Result<()> {
 fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Result<()> {
     let site = Site::with_endpoint()?;
     let applications = site.through_vip()?;
+    blip(&site, &applications)?;
 
     let holder = site.vip_holder()?;
     holder.sh(
