@@ -345,9 +345,13 @@ impl World {
                 .get(name)
                 .map_or(Duration::ZERO, |at| now.since(*at));
         }
-        leader_state
-            .memory
-            .observe(state, &leader_state.granter, quorum_age, now);
+        leader_state.memory.observe(
+            state,
+            &leader_state.reports,
+            &leader_state.granter,
+            quorum_age,
+            now,
+        );
     }
 
     fn has_caught_up(&self, leader: usize, id: NodeId) -> bool {

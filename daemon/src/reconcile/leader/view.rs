@@ -55,6 +55,7 @@ impl LeaderLoop {
             .unwrap_or_default();
         memory.core.observe(
             state,
+            reports,
             &granter,
             is_called_by_quorum.then_some(quorum_age),
             at,

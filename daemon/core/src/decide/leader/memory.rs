@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::model::cluster::callers::call_timeout;
 use crate::model::cluster::lease::{BootTime, Granter};
-use crate::model::cluster::view::{ClusterView, FLAPPING_WINDOW};
+use crate::model::cluster::view::{ClusterView, FLAPPING_WINDOW, ReceivedReport};
 use crate::model::operations::request::Step;
 use crate::model::site::SiteView;
-use crate::model::{ClusterState, Epoch, Phase, RequestId};
+use crate::model::{ClusterState, Epoch, MemberName, Phase, PostgresStatus, RequestId};
 
 /// The memory of one leadership. A `Duration` in it is a [`Granter::stamp`].
 #[derive(Clone, Debug, Default)]
@@ -53,6 +53,7 @@ impl LeaderMemory {
     pub fn observe(
         &mut self,
         state: &ClusterState,
+        reports: &BTreeMap<MemberName, ReceivedReport>,
         granter: &Granter,
         quorum_age: Option<Duration>,
         now: BootTime,
@@ -63,7 +64,10 @@ impl LeaderMemory {
         if is_deaf {
             self.listening_since = stamp;
         }
-        if is_deaf || granter.base_age() > limit {
+        let primary = state.granted().and_then(|it| reports.get(&it.holder));
+        let is_stalled = primary
+            .is_some_and(|it| matches!(it.report.postgres, PostgresStatus::Unresponsive { .. }));
+        if is_deaf || is_stalled || granter.base_age() > limit {
             self.renewing_since = stamp;
         }
         self.note_changes(state, stamp, now);

@@ -259,8 +259,8 @@ fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) ->
     replication_lost(seen, lasted)
 }
 
-/// For how long a late standby has been evidence of a fault. After an interruption that the lease has
-/// shared, replication gets one lease to recover, because TCP retransmits with a backoff.
+/// For how long a late standby has been evidence of a fault. After an interruption of the lease or
+/// the server, replication gets one lease to recover, because TCP retransmits with a backoff.
 fn settled_for(view: &ClusterView, seen: &PrimaryView) -> Duration {
     if !seen.latest_epoch.is_activated {
         return Duration::MAX;

@@ -53,7 +53,7 @@ pub struct ClusterView<'a> {
     pub is_called_by_quorum: bool,
     /// How long this leader has been running and in contact with a quorum, without interruption.
     pub listening_for: Duration,
-    /// How much of that time the primary has been renewing its lease, without interruption.
+    /// How much of that time the primary has been responding and renewing its lease, without interruption.
     pub renewing_for: Duration,
     /// The time since the latest of: process start, becoming leader, and the last confirmed
     /// renewal.
