@@ -158,6 +158,7 @@ fn a_commit_within_one_zone_is_reported_and_can_be_forbidden() -> Result<()> {
     cluster.ctl(&forbid)?;
     cluster.members[far].kill_host()?;
     wait_status(&cluster, "are waiting for synchronous standbys", true)?;
+    wait_status(&cluster, "require_other_zone=false", true)?;
     std::thread::sleep(2 * LEASE);
     waits_for_far(&cluster)?;
     cluster.members[far].start()?;

@@ -144,7 +144,12 @@ impl Dependencies {
                         SESSION_LIMIT + self.sessions.login_time(),
                         Box::pin(self.inspect(oid)),
                     );
-                    inspection.await.unwrap_or(Err(Error::SqlTimedOut {
+                    let inspection = inspection.await;
+                    if inspection.is_err() {
+                        // Logins may have become slow, which only one that completes can show.
+                        let _ = Box::pin(self.sessions.connect_to("postgres", SESSION_LIMIT)).await;
+                    }
+                    inspection.unwrap_or(Err(Error::SqlTimedOut {
                         limit: SESSION_LIMIT,
                     }))
                 };

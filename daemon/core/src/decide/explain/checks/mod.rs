@@ -219,7 +219,11 @@ fn synchronous(view: &ClusterView) -> Option<Outcome> {
         }
     }
     Some(if found.writes_wait || have < wanted.min(eligible(view)) {
-        let remedy = "an eligible standby becomes synchronous once it streams and has caught up";
+        let remedy = if view.state.settings.requires_other_zone() {
+            "commits need a standby in another zone; start one, or run `clusterctl settings set require_other_zone=false`"
+        } else {
+            "an eligible standby becomes synchronous once it streams and has caught up"
+        };
         Outcome::Failed(problem(message, remedy))
     } else if have < wanted {
         let remedy = "add a standby, or allow an existing one to be synchronous";
@@ -255,7 +259,11 @@ fn zones(view: &ClusterView) -> Option<Outcome> {
         format!(
             "commits can be acknowledged within zone {zone}, so its loss would block the failover"
         ),
-        "bring up a synchronous standby in another zone; to make commits wait for one in the future, run `clusterctl settings set mode=strict require_other_zone=true`",
+        if settings.requires_other_zone() {
+            "start a standby in another zone; require_other_zone takes effect once it is synchronous"
+        } else {
+            "bring up a synchronous standby in another zone; to make commits wait for one in the future, run `clusterctl settings set mode=strict require_other_zone=true`"
+        },
     );
     let is_possible = standbys(view).any(|name| !is_local(&name) && state.sync_priority(name) > 0);
     Some(if is_possible {
