@@ -146,7 +146,12 @@ impl EndpointTasks {
             let (mut probe, mut failing_since) = (channels.probe.subscribe(), None);
             while let Some(endpoint) = self.setting().filter(|it| it.port == port) {
                 let route = plans.borrow_and_update().route.clone();
+                let began = Instant::now();
                 let result = Box::pin(self.maintain(&endpoint, &route, &channels, services)).await;
+                if services.failure.is_none() {
+                    // A busy host takes long to start the units, which is no fault.
+                    failing_since = failing_since.map(|since| since + began.elapsed());
+                }
                 self.report(&endpoint, &channels, result, &mut failing_since);
                 tokio::select! {
                     _ = plans.wait_for(|plan| plan.route == Route::Off), if route != Route::Off => {}

@@ -147,7 +147,7 @@ impl Dependencies {
                     let inspection = inspection.await;
                     if inspection.is_err() {
                         // Logins may have become slow, which only one that completes can show.
-                        let _ = Box::pin(self.sessions.connect_to("postgres", SESSION_LIMIT)).await;
+                        let _ = Box::pin(self.sessions.connect()).await;
                     }
                     inspection.unwrap_or(Err(Error::SqlTimedOut {
                         limit: SESSION_LIMIT,

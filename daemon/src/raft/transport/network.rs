@@ -421,7 +421,8 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         let (vote, mut reply) = (message.vote, self.append(message));
         loop {
             match tokio::time::timeout(option.hard_ttl(), &mut reply).await {
-                Ok(reply) => return reply.unwrap_or_else(|error| Err(unreachable(&error))),
+                Ok(Ok(reply)) => return reply,
+                Ok(Err(error)) => return Err(unreachable(&error)),
                 Err(_) if self.links.quorum_monitor.is_suspended() => {}
                 Err(_) => drop(self.send_one_way_heartbeat(vote)),
             }
