@@ -115,6 +115,7 @@ fn two_sync_standbys_tolerate_losing_primary_then_standby() -> Result<()> {
 #[test]
 fn losing_primary_and_only_sync_standby_prevents_promotion() -> Result<()> {
     let mut cluster = ClusterBuilder::new("sync-two-at-once")
+        .setting("k = 1")
         .members(3, 2)
         .mode("sync")
         .start()?;

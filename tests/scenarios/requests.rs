@@ -264,7 +264,10 @@ fn settings_are_changed_through_any_member() -> Result<()> {
 /// before and after, and the suggested command.
 #[test]
 fn status_reports_sync_standbys_blockers_and_override_command() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("confirming").members(3, 2).start()?;
+    let mut cluster = ClusterBuilder::new("confirming")
+        .members(3, 2)
+        .setting("k = 1")
+        .start()?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let status = |cluster: &Cluster| -> Result<Value, String> {
         let text = cluster.ctl(&["status", "-o", "json"]);

@@ -81,6 +81,7 @@ fn a_failing_clone_reports_its_cause_and_moves_to_another_source() -> Result<()>
 #[test]
 fn a_standby_whose_daemon_hangs_stops_being_synchronous() -> Result<()> {
     let mut cluster = ClusterBuilder::new("hung-daemon")
+        .setting("k = 1")
         .members(3, 2)
         .mode("sync")
         .start()?;
