@@ -136,7 +136,8 @@ fn losing_primary_and_only_sync_standby_prevents_promotion() -> Result<()> {
             ref some => Err(format!("{some:?}")),
         }
     })?;
-    holds_for("no member is promoted", 4 * LEASE, || {
+    crate::hosts::wait_status(&cluster, "missing-members", true)?;
+    holds_for("no member is promoted", 2 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),

@@ -60,7 +60,8 @@ fn a14_rolled_back_standby_is_not_promoted() -> Result<()> {
             Err(tail(&cluster.members[standby].log(), 20))
         }
     })?;
-    holds_for("no member is promoted", 3 * LEASE, || {
+    crate::hosts::wait_status(&cluster, "missing-members", true)?;
+    holds_for("no member is promoted", 2 * LEASE, || {
         let others = cluster.primaries();
         if others.is_empty() {
             Ok(())

@@ -253,7 +253,8 @@ fn degraded_cluster_waits_for_lost_primary_and_loses_nothing() -> Result<()> {
     drill.wait_writing(clock())?;
     cluster.members[primary].kill_host()?;
     cluster.members[standby].continue_postgres();
-    holds_for("no member is promoted", 4 * LEASE, || {
+    crate::hosts::wait_status(&cluster, "missing-members", true)?;
+    holds_for("no member is promoted", 2 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == primary => Ok(()),
