@@ -24,6 +24,7 @@ use clusterd::raft::storage::open::StoreError;
 use clusterd::raft::storage::state_machine::StateMachine;
 use clusterd::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::{StoreBuilder, Suite};
@@ -416,6 +417,7 @@ fn torture_worker() {
 #[derive(Debug, Default)]
 struct Acknowledged {
     line_count: u64,
+    is_drained: bool,
     voted: u64,
     voting: u64,
     terms: BTreeMap<u64, u64>,
@@ -430,6 +432,7 @@ impl Acknowledged {
         let words: Vec<&str> = line.split_whitespace().collect();
         let number = |at: usize| words[at].parse::<u64>().unwrap();
         match words[0] {
+            "drained" => self.is_drained = true,
             "voting" => self.voting = number(1),
             "voted" => self.voted = number(1),
             "cutting" => drop(self.terms.split_off(&number(1))),
@@ -623,19 +626,13 @@ fn leftovers_of_interrupted_creation_are_removed() {
     assert!(is_intact_or_refused(&path, 3, "made again"));
 }
 
-/// Waits until all output of a stopped worker has been read from its pipe.
-fn wait_until_read(worker: &Worker) {
-    // The reader thread has caught up once the line count stops changing.
-    let mut before = u64::MAX;
-    for _ in 0..400 {
+/// Waits until a worker has stopped, and all its output has been read from its pipe.
+fn wait_until_read(worker: &Worker, pid: Pid) {
+    waitpid(pid, Some(WaitPidFlag::WUNTRACED)).unwrap();
+    fs::write(format!("/proc/{pid}/fd/1"), "T drained\n").unwrap();
+    while !std::mem::take(&mut worker.acknowledged.lock().unwrap().is_drained) {
         thread::sleep(Duration::from_millis(1));
-        let now = worker.acknowledged.lock().unwrap().line_count;
-        if now == before {
-            return;
-        }
-        before = now;
     }
-    panic!("a stopped process keeps writing");
 }
 
 #[test]
@@ -724,7 +721,7 @@ fn cut_power_during_writes(has_large_entries: bool) {
             ));
             let pid = Pid::from_raw(i32::try_from(worker.child.id()).unwrap());
             kill(pid, Signal::SIGSTOP).unwrap();
-            wait_until_read(&worker);
+            wait_until_read(&worker, pid);
             let mut acknowledged = {
                 let acknowledged = worker.acknowledged.lock().unwrap();
                 Acknowledged {

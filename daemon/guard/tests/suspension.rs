@@ -124,5 +124,12 @@ fn a_suspended_primary_never_runs_again_if_its_guard_dies() {
     assert!(!busy.runs());
     busy.guard = TestGuard::start(&busy.scratch, &busy.guard.data, "auto");
     busy.connection = busy.guard.connect();
+    // PostgreSQL takes a zombie for a running postmaster, and only init can reap this one.
+    let lock =
+        std::fs::read_to_string(busy.guard.data.join("postmaster.pid")).expect("the lock file");
+    let stat = format!("/proc/{}/stat", lock.lines().next().expect("a pid"));
+    wait_until("the postmaster is reaped", || {
+        std::fs::read_to_string(&stat).map_or(Ok(()), Err)
+    });
     busy.require_killed();
 }
