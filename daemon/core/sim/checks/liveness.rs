@@ -136,8 +136,14 @@ impl World {
         // After an undone restore, a member's pre-restore data may have been lost with its disk.
         let is_undone =
             state.restore.as_ref().map(|restore| &restore.stage) == Some(&RestoreStage::Undone);
+        // A quorum recovery can interrupt a rewind that a survivor began after the plan was made.
+        let lacks_survivor = state.open_recovery().is_some_and(|(_, survivors)| {
+            let mut nodes = survivors.set.keys().filter_map(|name| self.index_of(name));
+            nodes.any(|node| self.intact_data(node).is_none())
+        });
+        let lacks_data = is_undone || lacks_survivor;
         let waits = self.nodes[leader].leader_state.last_verdict;
-        if is_open || waits != "no-candidate" && !(is_undone && waits == "missing-members") {
+        if is_open || waits != "no-candidate" && !(lacks_data && waits == "missing-members") {
             return;
         }
         let reports = self.nodes[leader].leader_state.reports.values();
