@@ -111,7 +111,7 @@ fn conditions() -> Vec<(char, LocalStatus, Duration)> {
     state.latest_epoch.as_mut().expect("an epoch").is_activated = false;
     closed.state = Arc::new(state);
     let mut silent = board("a", primary());
-    silent.postgres_answered_at = Some(NOW.before(Duration::from_millis(1500)));
+    silent.postgres_answered_at = Some(NOW.before(Duration::from_millis(2500)));
     let mut unbalanced = board("b", standby(true, replayed));
     unbalanced.own.tags.noloadbalance = true;
     let mut stale = board("b", standby(true, replayed));

@@ -51,7 +51,8 @@ fn x2_sync_quorum_delayed_by_checkpointer_is_not_relied_on() -> Result<()> {
         "standby names were set before verification: {rule:?}"
     );
     cluster.members[primary].kill_host()?;
-    holds_for("no member is promoted", 3 * LEASE, || {
+    crate::hosts::wait_status(&cluster, "missing-members", true)?;
+    holds_for("no member is promoted", 2 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == primary => Ok(()),

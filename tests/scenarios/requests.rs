@@ -356,7 +356,8 @@ fn paused_cluster_does_not_fail_over_until_resumed(cluster: &mut Cluster) -> Res
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.ctl(&["pause", "--yes"])?;
     cluster.members[old].kill_host()?;
-    holds_for("no primary while paused", 3 * LEASE, || {
+    // The leader first waits 13 s for a primary that has no successor.
+    holds_for("no primary while paused", 5 * LEASE, || {
         match cluster
             .primaries()
             .into_iter()
