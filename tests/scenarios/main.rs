@@ -15,6 +15,7 @@ mod bad_input;
 mod blocked_calls;
 mod bootstrap;
 mod by_hand;
+mod canceled_commit;
 mod cascade;
 mod collations;
 mod copies;

@@ -12,7 +12,7 @@ pub struct Recover {
     /// Remove these permanently lost members, comma-separated; all others must be running
     #[arg(long, required = true, value_delimiter = ',', value_name = "MEMBER")]
     pub lost: Vec<String>,
-    /// Attest that the lost hosts are powered off or cut off from all clients, and will stay so
+    /// Attest that the lost hosts are powered off or blocked from all clients, and will stay so when the network returns
     #[arg(long, required_unless_present = "dry_run")]
     pub fenced: bool,
     /// Proceed although the WAL archive is unreadable or has commits that cannot be replayed

@@ -91,7 +91,8 @@ fn set_at_both(sites: &Sites, settings: &[&str]) -> Result<()> {
 #[test]
 fn a_switch_there_and_back_keeps_the_login_and_the_backups_and_reports_the_slot() -> Result<()> {
     let (hooks, table) = install_hook("on_handoff", HOOK)?;
-    let site = |name| one_member(name).repository().config(&table);
+    // From version 17 on, the slot can survive.
+    let site = |name| one_member(name).major(15).repository().config(&table);
     let sites = paired(site("keep-a"), site("keep-b"))?;
     let (first, second) = (&sites.first, &sites.second);
     let slot = "slots.cdc=logical postgres test_decoding";
@@ -108,7 +109,7 @@ fn a_switch_there_and_back_keeps_the_login_and_the_backups_and_reports_the_slot(
     for (from, to, row) in [(first, second, 1), (second, first, 2)] {
         Sites::wait_switchable(from, to)?;
         let plan = from.ctl(&["site", "switchover", "--dry-run"])?;
-        ensure!(plan.contains("do not move between sites: cdc"), "{plan}");
+        ensure!(plan.contains("may be lost: cdc"), "{plan}");
         from.ctl(&["site", "switchover", "--yes"])?;
         // Without its slot, the former active site would now lose the WAL that it needs.
         for _ in 0..3 {

@@ -3,6 +3,7 @@
 mod adopted;
 mod continuity;
 mod exchange;
+mod fencing;
 mod handoff;
 mod handoff_kills;
 mod history;
@@ -11,6 +12,7 @@ mod lost_site;
 mod pairing;
 mod quorum_recovery;
 mod rejoin;
+mod slots;
 mod survey;
 mod switchover;
 mod switchover_kills;

@@ -148,6 +148,16 @@ fn other_collation(own: &MemberReport, primary: &MemberReport) -> Option<String>
     ))
 }
 
+/// Whether another member is the standby leader and has the slot. PostgreSQL does not synchronize
+/// slots to a cascading standby, so any copy on `member` is out of date.
+fn is_only_on_standby_leader(view: &ClusterView, member: &MemberName, name: &str) -> bool {
+    let leader = view.state.standby_leader.as_ref();
+    let leader = leader.filter(|leader| *leader != member);
+    let report = leader.and_then(|leader| view.fresh(leader));
+    let mut slots = report.into_iter().flat_map(|report| &report.health.slots);
+    slots.any(|slot| slot.name == name && slot.has_failover && slot.confirmed.is_some())
+}
+
 /// The slots whose consumers could not resume on this member.
 fn lost_slots(view: &ClusterView, own: &MemberReport) -> Vec<String> {
     let declared = &view.state.settings.slots;
@@ -158,6 +168,10 @@ fn lost_slots(view: &ClusterView, own: &MemberReport) -> Vec<String> {
             Some(slot) => slot.trouble.as_deref(),
             None => (*kind != PermanentSlot::Physical).then_some("has not been reported yet"),
         };
+        let trouble = trouble.or_else(|| {
+            is_only_on_standby_leader(view, &own.member, name)
+                .then_some("is synchronized only to the standby leader")
+        });
         lost.extend(trouble.map(|trouble| format!("slot {name}: {trouble}")));
     }
     let is_usable = |slot: &SlotReport| slot.confirmed.is_some() && slot.trouble.is_none();

@@ -140,7 +140,7 @@ fn source_warning(view: &ClusterView) -> Option<String> {
         ),
         None => format!(
             "{name} is unreachable and cannot be stopped from here; stop it first, or both will \
-             accept writes (split-brain)"
+             accept writes (split-brain) as soon as clients reach it again"
         ),
     };
     Some(format!(
@@ -162,8 +162,9 @@ fn slot_warning(view: &ClusterView) -> Option<String> {
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "logical slots do not move between sites: {}; unless PostgreSQL has synchronized a \
-             slot to the new primary, its consumer must resynchronize",
+            "logical slots may be lost: {}; a site switchover keeps those that PostgreSQL 17 or \
+             later has synchronized to the standby leader (`synced AND NOT temporary` in its \
+             pg_replication_slots); the consumer of a lost slot must resynchronize",
             Vec::from_iter(names).join(", ")
         )
     })

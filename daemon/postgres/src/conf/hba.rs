@@ -222,8 +222,8 @@ impl ConfigFiles {
                 text,
                 "{kind} postgres,clusterd {rewind} {address} scram-sha-256"
             );
-            if self.binaries.major().has_failover_slots() && members.contains(address) {
-                // For slot synchronization by the other members' servers.
+            if self.binaries.major().has_failover_slots() {
+                // For slot synchronization by the other members and the paired standby leader.
                 let _ = writeln!(
                     text,
                     "{kind} postgres,clusterd {replication} {address} scram-sha-256"

@@ -205,6 +205,23 @@ impl Slots {
         Ok(())
     }
 
+    /// Drops the slots that PostgreSQL synchronized, which it allows only after the promotion.
+    ///
+    /// # Errors
+    /// The server could not list or drop a slot.
+    pub async fn drop_synchronized(&self) -> Result<(), Error> {
+        for slot in self.list().await? {
+            if slot.is_copy {
+                tracing::warn!(
+                    slot = slot.name.as_str(),
+                    "dropping a logical slot of the replaced site: its consumer could miss changes"
+                );
+                self.force_drop_slot(&slot.name).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Terminates the slot's user first. That can only be clusterd, which may be advancing the
     /// slot.
     async fn force_drop_slot(&self, name: &str) -> Result<(), Error> {

@@ -155,7 +155,7 @@ impl ActionExecutor {
         has_slots: bool,
         state: &ClusterState,
     ) -> (ActionOutcome, bool) {
-        let is_outdated = state.has_outdated_subscriptions(epoch);
+        let is_outdated = state.has_outdated_subscriptions(epoch) || state.has_unsafe_slot_copies();
         let prepared = if has_slots && !is_outdated && state.role_setup(epoch) == RoleSetup::Nothing
         {
             self.prepared(epoch, state)
@@ -279,6 +279,10 @@ impl ActionExecutor {
                     "disabled a subscription, because its publisher does not resend the changes that this data lacks"
                 );
             }
+        }
+        if is_new && state.has_unsafe_slot_copies() {
+            let dropped = self.postgres.slots().drop_synchronized().await;
+            dropped.map_err(failed_to("drop the logical slots of the replaced site"))?;
         }
         let roles = self.postgres.roles();
         let created = match state.role_setup(epoch) {

@@ -80,7 +80,8 @@ fn source_lost(status: &v1::Status, site: &v1::SiteStatus) -> v1::Problem {
         "The active site may be lost",
         format!("no primary of {name} answers, and this site cannot tell that from a broken link"),
         format!(
-            "check {name} first. Only if it is lost: power it off or cut it off from all clients, \
+            "check {name} first. Only if it is lost: power it off or block its clients with a \
+             firewall rule that outlasts the outage (unreachable is not fenced), \
              then run `{command}` here"
         ),
     )
