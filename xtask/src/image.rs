@@ -51,6 +51,15 @@ pub const DEBIAN_13: Image = Image {
     ],
 };
 
+/// Debian 13 with application frameworks. It is separate so that CI need not install them.
+pub const FRAMEWORKS: Image = Image {
+    folder: "image-frameworks",
+    release: Some("trixie"),
+    installed: "python3-django,python3-psycopg,python3-sqlalchemy,python3-alembic,python3-greenlet,\
+                python3-asyncpg,ruby-activerecord,ruby-pg,php-cli,php-pgsql,nodejs,node-pg",
+    cached: &["--install-recommends postgresql keepalived"],
+};
+
 impl Image {
     /// Builds the image unless it is current.
     pub fn build(&self) -> Result<()> {

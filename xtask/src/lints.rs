@@ -37,6 +37,8 @@ pub fn others(phases: &mut Phases) {
     phases.run("ruff", check_python);
     phases.run("eslint", check_javascript);
     phases.run("javac", check_java);
+    phases.run("rubocop", check_ruby);
+    phases.run("phpcs", check_php);
     phases.run("book", book::build);
 }
 
@@ -59,6 +61,11 @@ pub fn fetch_eslint() -> Result<()> {
 
 fn install_eslint(folder: &Path) -> Result<()> {
     micromamba::install(NODE, folder)?;
+    npm_install(&ESLINT, folder)
+}
+
+/// Installs `packages` below `folder`, with the npm of [`fetch_eslint`].
+pub fn npm_install(packages: &[&str], folder: &Path) -> Result<()> {
     let mut install = node_program("npm");
     install.args([
         "install",
@@ -67,7 +74,7 @@ fn install_eslint(folder: &Path) -> Result<()> {
         "--no-audit",
         "--no-fund",
     ]);
-    install.arg("--prefix").arg(folder).args(ESLINT);
+    install.arg("--prefix").arg(folder).args(packages);
     run(install)
 }
 
@@ -93,6 +100,20 @@ fn check_javascript() -> Result<()> {
     // The configuration imports its rules from there.
     eslint.env("NODE_PATH", eslint_folder().join("lib/node_modules"));
     run(eslint)
+}
+
+/// Runs RuboCop.
+fn check_ruby() -> Result<()> {
+    let mut rubocop = in_repository("rubocop");
+    rubocop.args(["--config=.config/rubocop.yml", "--cache=false", PROGRAMS]);
+    run(rubocop)
+}
+
+/// Runs PHP_CodeSniffer.
+fn check_php() -> Result<()> {
+    let mut phpcs = in_repository("phpcs");
+    phpcs.args(["--standard=PSR12", "--extensions=php", PROGRAMS]);
+    run(phpcs)
 }
 
 /// Compiles with every warning as an error.

@@ -42,9 +42,11 @@ pub enum Need {
     Image,
     /// The Debian 13 image of the endpoint's tests.
     Debian13Image,
+    /// The Debian 13 image with application frameworks, and knex.
+    Frameworks,
     /// The linter for shell scripts.
     Shellcheck,
-    /// Ruff, ESLint, and what compiles the Java application.
+    /// Ruff, ESLint, RuboCop, PHP_CodeSniffer, and what compiles the Java application.
     ApplicationLinters,
     /// The Nagios plugin for Patroni.
     CheckPatroni,
@@ -76,7 +78,9 @@ impl Need {
             | Need::CheckPatroni
             | Need::LibpqHeaders
             | Need::Python => &[],
-            Need::Image | Need::Debian13Image => &[("systemd-nspawn", "systemd-container")],
+            Need::Image | Need::Debian13Image | Need::Frameworks => {
+                &[("systemd-nspawn", "systemd-container")]
+            }
             Need::Hosts => &[
                 ("ip", "iproute2"),
                 ("nft", "nftables"),
@@ -89,7 +93,12 @@ impl Need {
                 ("zstd", "zstd"),
             ],
             Need::Haproxy => &[("haproxy", "haproxy")],
-            Need::Jdbc | Need::ApplicationLinters => &[("javac", "default-jdk-headless")],
+            Need::Jdbc => &[("javac", "default-jdk-headless")],
+            Need::ApplicationLinters => &[
+                ("javac", "default-jdk-headless"),
+                ("rubocop", "rubocop"),
+                ("phpcs", "php-codesniffer"),
+            ],
             Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
             Need::SeaweedFs => &[("curl", "curl")],
             Need::RecentPatroni => &[("etcd", "etcd-server")],
@@ -154,11 +163,20 @@ impl Need {
             Need::RecentPatroni => fetch_python("/usr/bin/python3", "patroni", &PATRONI),
             Need::Image => image::NATIVE.build(),
             Need::Debian13Image => image::DEBIAN_13.build(),
+            Need::Frameworks => {
+                image::FRAMEWORKS.build()?;
+                // That provides npm.
+                lints::fetch_eslint()?;
+                cache::entry("knex", KNEX, |folder| lints::npm_install(&[KNEX], folder)).map(drop)
+            }
             Need::Monitoring => fetch_python("python3", "grafana", &GRAFANA),
             _ => Ok(()),
         }
     }
 }
+
+/// The npm package, which uses the node-postgres of the image.
+const KNEX: &str = "knex@3.1.0";
 
 /// Python packages for an S3 and IAM server.
 const OBJECT_STORE: [&str; 3] = ["moto[iam,s3]==5.2.5", "flask==3.1.3", "flask-cors==6.0.5"];

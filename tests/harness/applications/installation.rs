@@ -12,6 +12,7 @@ use crate::debian::Machine;
 macro_rules! sources {
     ($($file:literal),*) => { [$(($file, include_str!(concat!("programs/", $file)))),*] };
 }
+pub(super) use sources;
 
 const SOURCES: [(&str, &str); 7] = sources!(
     "HikariClient.java",
@@ -40,20 +41,31 @@ impl Installation {
             name: format!("clients_{}", NUMBER.fetch_add(1, Ordering::SeqCst)),
             password: password.trim().to_owned(),
         };
-        fs::create_dir_all(installation.path("")).context("create the clients' directory")?;
-        for (file, text) in SOURCES {
-            fs::write(installation.path(file), text).with_context(|| format!("write {file}"))?;
-        }
+        installation.add(&SOURCES)?;
         Ok(installation)
+    }
+
+    /// Writes files, given by their relative path and their text.
+    pub fn add(&self, files: &[(&str, &str)]) -> Result<()> {
+        for (file, text) in files {
+            let path = self.path(file);
+            fs::create_dir_all(path.with_file_name("")).context("create the clients' directory")?;
+            fs::write(path, text).with_context(|| format!("write {file}"))?;
+        }
+        Ok(())
+    }
+
+    /// Runs a client to its end, and returns its output.
+    pub fn run(&self, command: &str) -> Result<String> {
+        let login = self.login();
+        self.host.sh(&format!("{login} timeout 60 {command}"))
     }
 
     /// Runs one statement, and returns a line for each row.
     pub fn query(&self, target: &str, sql: &str) -> Result<String> {
-        let (name, login) = (&self.name, self.login());
+        let name = &self.name;
         let (target, sql) = (quote(target.trim()), quote(sql));
-        self.host.sh(&format!(
-            "{login} timeout 60 python3 /srv/{name}/query.py {target} {sql}"
-        ))
+        self.run(&format!("python3 /srv/{name}/query.py {target} {sql}"))
     }
 
     /// Starts `command` under the name `program`.
@@ -96,11 +108,11 @@ impl Installation {
     }
 
     /// A file does not exist until its program has started.
-    fn read(&self, file: &str) -> String {
+    pub fn read(&self, file: &str) -> String {
         String::from_utf8_lossy(&fs::read(self.path(file)).unwrap_or_default()).into_owned()
     }
 
-    fn path(&self, file: &str) -> PathBuf {
+    pub fn path(&self, file: &str) -> PathBuf {
         self.host.root().join("srv").join(&self.name).join(file)
     }
 }

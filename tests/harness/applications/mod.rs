@@ -4,6 +4,7 @@
 //! transaction inserts a row with parameters, and every second one also reads it before it commits.
 
 mod attempts;
+mod frameworks;
 mod installation;
 mod prober;
 
@@ -18,6 +19,7 @@ use crate::debian::Machine;
 use crate::{WAIT_TIMEOUT, wait_until};
 
 pub use self::attempts::Mark;
+pub use self::frameworks::Frameworks;
 pub use self::installation::quote;
 pub use self::prober::Prober;
 

@@ -118,6 +118,11 @@ impl Machines {
         Self::empty("image-13")?.with_template(template_script)
     }
 
+    /// Like [`Self::from_template`], on Debian 13 with application frameworks.
+    pub fn with_frameworks(template_script: &str) -> Result<Self> {
+        Self::empty("image-frameworks")?.with_template(template_script)
+    }
+
     fn with_template(mut self, script: &str) -> Result<Self> {
         let template = self.add(TEMPLATE)?;
         template.sh(script)?;

@@ -35,6 +35,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::endpoint::", &[Debian13Image]),
     ("install::endpoint::access::an_old", &[Image]),
     ("install::endpoint::access::the_ansible", &[Ansible]),
+    ("install::endpoint::frameworks::", &[Frameworks]),
     ("install::health::", &[Image]),
     ("install::journals::", &[Debian13Image]),
     ("install::package::an_upgrade", &[Image]),
