@@ -24,16 +24,29 @@ pub enum System {
 }
 
 /// How applications reach the primary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Route {
+    /// The primary's address, without a pooler.
+    Primary,
+    /// The pooler's VIP.
     Vip,
+    /// A pooler on the application host.
     LocalPooler,
+    /// HAProxy in front of Patroni.
     Haproxy,
 }
 
 impl Route {
+    pub fn system(self) -> System {
+        match self {
+            Route::Primary | Route::Vip | Route::LocalPooler => System::Matriarch,
+            Route::Haproxy => System::Patroni,
+        }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
+            Route::Primary => "Matriarch, primary's address",
             Route::Vip => "Matriarch, VIP",
             Route::LocalPooler => "Matriarch, application host",
             Route::Haproxy => "Patroni, HAProxy",

@@ -1,5 +1,5 @@
-//! Matriarch from its package with default settings, with the endpoint at a VIP and a pooler on the
-//! application host.
+//! Matriarch from its package with default settings, with the primary's address, the pooler's VIP
+//! and a pooler on the application host.
 
 use std::fs;
 
@@ -11,8 +11,9 @@ use serde_json::Value;
 
 use super::deployment::{Deployment, Hosts, MEMBERS, Route, eventually, local_target};
 
-/// An unused address of the hosts' network.
+/// Unused addresses of the hosts' network.
 const VIP: &str = "10.77.0.100";
+const PRIMARY_VIP: &str = "10.77.0.101";
 const POOLER_PORT: u16 = 6432;
 
 /// The script that prepares every host.
@@ -35,7 +36,10 @@ impl<'a> Matriarch<'a> {
         }
         let password = first.sh("cat /etc/clusterd/app-password")?;
         let password = password.trim().to_owned();
-        ctl(first, &format!("endpoint enable --vip {VIP}"))?;
+        ctl(
+            first,
+            &format!("endpoint enable --vip {VIP} --primary-vip {PRIMARY_VIP}"),
+        )?;
         let invitation = ctl(first, &format!("endpoint invite {}", application.name()))?;
         let passfile = application.root().join("root/passfile");
         fs::write(passfile, format!("*:*:*:app:{password}\n")).context("write the passfile")?;
@@ -63,6 +67,20 @@ impl<'a> Matriarch<'a> {
         MEMBERS.iter().map(find).collect()
     }
 
+    /// The strings that `command` prints. `url_form` is for the drivers that are not based on libpq.
+    fn target(&self, command: &str, url_form: &str) -> Result<Target> {
+        let dsn = |form: &str| {
+            let command = format!("{command} --form {form} --dbname app --user app");
+            anyhow::Ok(self.ctl(&command)?.trim().to_owned())
+        };
+        Ok(Target {
+            libpq: dsn("libpq")?,
+            url: dsn(url_form)?,
+            jdbc: dsn("jdbc")?,
+            password: self.password.clone(),
+        })
+    }
+
     fn endpoint_members(&self) -> Result<Vec<Value>> {
         self.members("endpoint status", "member")
     }
@@ -78,18 +96,12 @@ impl Deployment for Matriarch<'_> {
     }
 
     fn routes(&self) -> Result<Vec<(Route, Target)>> {
-        let dsn = |form: &str| {
-            let command = format!("dsn --pooled --form {form} --dbname app --user app");
-            anyhow::Ok(self.ctl(&command)?.trim().to_owned())
-        };
-        let vip = Target {
-            libpq: dsn("libpq")?,
-            url: dsn("url")?,
-            jdbc: dsn("jdbc")?,
-            password: self.password.clone(),
-        };
         let local = local_target(POOLER_PORT, &self.password);
-        Ok(vec![(Route::Vip, vip), (Route::LocalPooler, local)])
+        Ok(vec![
+            (Route::Primary, self.target("dsn", "plain")?),
+            (Route::Vip, self.target("dsn --pooled", "url")?),
+            (Route::LocalPooler, local),
+        ])
     }
 
     fn units(&self) -> &'static str {
@@ -144,6 +156,9 @@ impl Deployment for Matriarch<'_> {
                 count("is_ready") == MEMBERS.len() && count("holds_vip") == 1,
                 "{members:?}"
             );
+            let primary = &members[self.primary()?];
+            let mut addresses = primary["addresses"].as_array().into_iter().flatten();
+            ensure!(addresses.any(|it| it == "primary"), "{members:?}");
             Ok(())
         })
     }

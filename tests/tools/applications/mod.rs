@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
 
-use self::deployment::{Deployment, Hosts, System};
+use self::deployment::{Deployment, Hosts, Route, System};
 use self::event::Event;
 use self::matriarch::Matriarch;
 use self::patroni::Patroni;
@@ -38,6 +38,9 @@ pub struct Arguments {
     /// Measure only these systems.
     #[arg(long, value_enum, value_delimiter = ',')]
     system: Vec<System>,
+    /// Measure the events only on these paths.
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["system", "planned"])]
+    path: Vec<Route>,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<Part>,
@@ -80,7 +83,10 @@ impl Arguments {
     }
 
     fn is_complete(&self) -> bool {
-        self.system.is_empty() && self.part.is_empty() && self.event.is_empty()
+        self.system.is_empty()
+            && self.path.is_empty()
+            && self.part.is_empty()
+            && self.event.is_empty()
     }
 }
 
@@ -95,7 +101,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let mut report = Report::default();
     let mut failures = Vec::new();
     for system in selected(&arguments.system) {
-        if system == System::Patroni && !arguments.has(Part::Events) {
+        let has_path = selected(&arguments.path)
+            .iter()
+            .any(|it| it.system() == system);
+        if !has_path || (system == System::Patroni && !arguments.has(Part::Events)) {
             continue;
         }
         // The other system's results are still of use.
@@ -157,7 +166,7 @@ fn measure(
             events.sort();
             events.dedup();
         }
-        let mut clients = Clients::start(&*cluster)?;
+        let mut clients = Clients::start(&*cluster, &selected(&arguments.path))?;
         for _ in 0..arguments.rounds {
             for event in &events {
                 clients.run_trial(*event, patience, report)?;

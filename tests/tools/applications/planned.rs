@@ -6,13 +6,14 @@ use anyhow::{Result, ensure};
 use cluster_tests::WAIT_TIMEOUT;
 use cluster_tests::applications::Mark;
 
-use super::deployment::Deployment;
+use super::deployment::{Deployment, Route};
 use super::event::Event;
 use super::report::{Cell, print_errors};
 use super::trial::{Group, wait_for_commits};
 
 pub fn run(cluster: &dyn Deployment, switchovers: u32, restarts: u32) -> Result<()> {
-    let groups = Group::start_all(cluster)?;
+    // Only a pooler hides planned work from its clients.
+    let groups = Group::start_all(cluster, &[Route::Vip, Route::LocalPooler])?;
     let (start, started) = (Mark::now(), Instant::now());
     for (event, count) in [(Event::Switchover, switchovers), (Event::Restart, restarts)] {
         let first = Mark::now();

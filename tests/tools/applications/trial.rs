@@ -24,8 +24,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// Starts a group on each route, and warms them up.
-    pub fn start_all(cluster: &dyn Deployment) -> Result<Vec<Group>> {
+    /// Starts a group on each of `routes` that the cluster has, and warms them up.
+    pub fn start_all(cluster: &dyn Deployment, routes: &[Route]) -> Result<Vec<Group>> {
         let start = |(route, target)| {
             Ok(Group {
                 route,
@@ -33,7 +33,8 @@ impl Group {
                 target,
             })
         };
-        let groups = cluster.routes()?.into_iter().map(start);
+        let available = cluster.routes()?.into_iter();
+        let groups = available.filter(|it| routes.contains(&it.0)).map(start);
         let groups = groups.collect::<Result<Vec<_>>>()?;
         require_commits(&groups, WARM_UP_COMMITS)?;
         Ok(groups)
@@ -83,11 +84,11 @@ pub struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    pub fn start(cluster: &'a dyn Deployment) -> Result<Self> {
+    pub fn start(cluster: &'a dyn Deployment, routes: &[Route]) -> Result<Self> {
         let hosts = cluster.hosts();
         Ok(Self {
             cluster,
-            groups: Group::start_all(cluster)?,
+            groups: Group::start_all(cluster, routes)?,
             prober: Prober::start(&hosts.application, &hosts.members, cluster.password())?,
             stale: Vec::new(),
         })
@@ -121,15 +122,16 @@ impl<'a> Clients<'a> {
             let observed = group.applications.since(&mark)?;
             let row = Row {
                 event: event.without_vip(),
-                has_vip,
+                // The pooler's VIP has no bearing on the primary's address.
+                has_vip: has_vip.filter(|_| group.route != Route::Primary),
                 route: group.route,
                 outage,
                 cells: observed.iter().map(|it| Cell::new(it, &hung)).collect(),
             };
             report.add_row(row, &observed);
-            let lost_vip =
-                event.needs_repair() && group.route == Route::Vip && has_vip == Some(true);
-            if lost_vip || !hung.is_empty() {
+            let was_on_primary = group.route == Route::Primary
+                || (group.route == Route::Vip && has_vip == Some(true));
+            if (event.needs_repair() && was_on_primary) || !hung.is_empty() {
                 self.stale.push(group.route);
             }
         }
