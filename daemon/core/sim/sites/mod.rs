@@ -26,6 +26,8 @@ use outcomes::{Outcome, WAITS};
 const SCHEDULES: u64 = 600;
 /// Not every range of seeds reaches the rare wait `site-lacks-wal`.
 const FIRST_SEED: u64 = 1201;
+/// Schedules that found a fault, and that every full run includes.
+const REGRESSIONS: [u64; 3] = [58, 416, 1058];
 /// A schedule's seed selects one of these.
 const PROFILES: [Profile; 6] = [
     Profile::Planned,
@@ -89,7 +91,8 @@ fn sites_and_recoveries_keep_every_property() {
     );
     let (mut outcomes, mut waits) = (BTreeMap::new(), BTreeSet::new());
     let mut failures = Vec::new();
-    for seed in first..first + count {
+    let regressions = REGRESSIONS.into_iter().filter(|_| count >= SCHEDULES);
+for seed in (first..first + count).chain(regressions) {
         let profile = PROFILES[seed as usize % PROFILES.len()];
         let checks = run(seed, profile, Mutant::None, false).checks;
         for outcome in checks.outcomes {

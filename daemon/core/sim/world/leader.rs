@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster_core::change::Command;
+use cluster_core::decide::leader::site::may_renew;
 use cluster_core::decide::pacing::{LEADER_INTERVAL, is_significant_change, leader_may_idle};
 use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
 use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
@@ -58,7 +59,7 @@ impl World {
         let Some(vote) = self.nodes[node].raft.leading else {
             return;
         };
-        if !self.nodes[node].leader_state.granter.is_ready(vote) {
+        if !self.nodes[node].leader_state.granter.is_ready(vote) || !may_renew(self.state_of(node), &self.site_view(node)) {
             return;
         }
         let skips_quorum = self.mutant == Mutant::LeaderAnswersAlone;

@@ -71,9 +71,7 @@ impl PeerBackend for Backend {
 
     async fn renew(&self, request: RenewRequest) -> RenewAnswer {
         self.store.record_call(&request.member);
-        let answer = self
-            .store
-            .renew(&request.member, request.epoch, request.incarnation)
+        let answer = self.confirm_renewal(&request.member, request.epoch, request.incarnation)
             .await;
         let refused = match answer {
             Ok(answer) => {

@@ -1,24 +1,51 @@
-//! Sends the lease thread's renewals to the leader.
+//! Sends the lease thread's renewals to the leader, and confirms them there.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::decide::leader::site::may_renew;
+use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::site::SiteView;
+use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName};
+use clusterd_guard::mutants::{self, Mutant};
 use tokio::sync::{mpsc, watch};
 
-use crate::fencing::lease::{LeaseKeeper, RenewOrder, RenewOutcome};
+use crate::fencing::lease::{LeaseKeeper, RenewOrder, RenewOutcome, now};
 use crate::peer::client::Target;
 use crate::peer::messages::{RenewAnswer, RenewRequest};
-use crate::raft::RenewRefused;
+use crate::raft::{LeaseRenewal, RenewRefused};
+use crate::status::other_site::OtherSite;
 
 use super::Backend;
 
 impl Backend {
+    /// What grants and renewals depend on in a paired site.
+    pub(in crate::reconcile) fn site_view<'a>(&self, other_site: &'a OtherSite, state: &ClusterState, at: BootTime) -> SiteView<'a> {
+        SiteView {
+            contact: other_site.contact(state, at),
+            without_primary_for: mutants::instead(
+                Mutant::ReturningSiteDoesNotAsk,
+                Some(Duration::ZERO),
+                self.primary_seen_at.borrow().map(|seen| at.since(seen)),
+            ),
+            ..SiteView::default()
+        }
+    }
+
+    pub(super) async fn confirm_renewal(&self, member: &MemberName, epoch: Epoch, incarnation: Incarnation) -> Result<LeaseRenewal, RenewRefused> {
+        // Only a confirmed leader is sure to have applied the pairing.
+        let renewal = self.store.renew(member, epoch, incarnation).await?;
+        let (applied, other_site) = (self.store.state(), Arc::clone(&self.other_site.borrow()));
+        if !may_renew(&applied.state, &self.site_view(&other_site, &applied.state, now())) {
+            return Err(RenewRefused::NotReady);
+        }
+        Ok(renewal)
+    }
+
     /// Sends one renewal to the leader. The lease thread has already recorded the send time.
     async fn renew_once(&self, order: RenewOrder, limit: Duration) -> RenewOutcome {
         if self.store.role().borrow().is_leader {
-            return match self
-                .store
-                .renew(&self.me, order.epoch, order.incarnation)
+            return match self.confirm_renewal(&self.me, order.epoch, order.incarnation)
                 .await
             {
                 Ok(answer) => RenewOutcome::Confirmed {

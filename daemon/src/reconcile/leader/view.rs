@@ -2,15 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster_core::decide::leader::summarize;
 use cluster_core::decide::{RuleVerdict, decide_cluster};
 use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
-use cluster_core::model::site::SiteView;
 use cluster_core::model::{ClusterState, MemberName, NodeId};
 use cluster_host::clock::now_unix_ms;
-use clusterd_guard::mutants::{self, Mutant};
 
 use crate::fencing::lease::now;
 
@@ -61,21 +58,12 @@ impl LeaderLoop {
             at,
         );
         let other_site = Arc::clone(&self.backend.other_site.borrow());
-        let primary_seen_at = *self.backend.primary_seen_at.borrow();
         let no_requests = BTreeMap::new();
         let observed = ClusterView {
             is_called_by_quorum,
             wall_unix_ms: Some(now_unix_ms()).filter(|ms| *ms > 0),
-            site: SiteView {
-                contact: other_site.contact(state, at),
-                without_primary_for: mutants::instead(
-                    Mutant::ReturningSiteDoesNotAsk,
-                    Some(Duration::ZERO),
-                    primary_seen_at.map(|seen| at.since(seen)),
-                ),
-                ..SiteView::default()
-            },
-            ..ClusterView::settled(self.me, state, reports, &voters, &no_requests)
+            site: self.backend.site_view(&other_site, state, at),
+..ClusterView::settled(self.me, state, reports, &voters, &no_requests)
         };
         memory.core.with_view(observed, &granter, at, query)
     }

@@ -7,7 +7,8 @@ use crate::change::Command;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
-use crate::model::site::Contact;
+use crate::model::ClusterState;
+use crate::model::site::{Contact, SiteView};
 
 /// A site that has had no primary for this long may have been replaced, and must ask the other site
 /// before it opens. A local failover is faster, so it does not depend on the other site.
@@ -35,18 +36,34 @@ pub(in crate::decide::leader) fn awaited(view: &ClusterView) -> Option<Reason> {
     if other.is_some_and(|other| other.term > site.term) {
         return Some(Reason::SiteSuperseded(name));
     }
-    let is_recent = view.site.without_primary_for;
-    let is_recent = is_recent.is_some_and(|time| time < RETURNING_AFTER);
     let is_unknown = view.site.contact == Contact::Unknown;
     match (other, &site.promotion) {
         (Some(other), Some(promotion)) if !promotion.is_other_fenced && !is_fenced(view, other) => {
             Some(Reason::SiteFencing(name))
         }
         (Some(_), _) => None,
-        (None, None) if is_recent => None,
+        (None, None) if had_recent_primary(&view.site) => None,
         (None, _) if is_unknown => Some(Reason::SiteUnconfirmed(name)),
         (None, Some(promotion)) if promotion.is_other_fenced => None,
         (None, _) if site.opens_without_asking || site.is_other_lost => None,
         (None, _) => Some(Reason::SiteUnconfirmed(name)),
     }
+}
+
+fn had_recent_primary(site: &SiteView) -> bool {
+    site.without_primary_for.is_some_and(|time| time < RETURNING_AFTER)
+}
+
+/// Whether the leader may renew a lease, which resumes a suspended primary. A leader that has just
+/// started first asks the other site. It need not get an answer, because a suspension is short.
+pub fn may_renew(state: &ClusterState, site: &SiteView) -> bool {
+    let Some(pairing) = &state.site.pairing else {
+        return true;
+    };
+    had_recent_primary(site)
+        || match site.contact {
+            Contact::Unknown => false,
+            Contact::Unreachable => true,
+            Contact::Report(other) => other.pairing != pairing.id || other.term <= state.site.term,
+        }
 }

@@ -23,7 +23,7 @@ pub use completion::complete_promotion;
 pub use continuity::{continuity_warnings, pairing_problem, site_differences};
 pub use database::{UpgradeGap, upgrade_gap, upgrade_warning};
 pub use demotion::{advance_demotion, probed_obstacle};
-pub use gate::RETURNING_AFTER;
+pub use gate::{RETURNING_AFTER, may_renew};
 pub use handoff::advance_handoff;
 pub use location::stale_pairing;
 pub(in crate::decide) use readiness::end_of;
