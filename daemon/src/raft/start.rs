@@ -366,6 +366,22 @@ impl ClusterStore {
         }
     }
 
+    /// Whether every other node answers that it supports this feature version.
+    pub async fn all_support(&self, version: u32) -> bool {
+        const ATTEMPTS: usize = 3;
+        let mut unconfirmed = self.nodes();
+        unconfirmed.remove(&self.identity().node_id);
+        for _ in 0..ATTEMPTS {
+            for (id, node) in unconfirmed.clone() {
+                let reply = self.shared.join_client.probe(&node.name, &node.address).await;
+                if reply.is_ok_and(|reply| reply.feature_version >= version) {
+                    unconfirmed.remove(&id);
+                }
+            }
+        }
+        unconfirmed.is_empty()
+    }
+
     /// Members with an empty store that recently asked this member to join.
     pub fn joiners(&self) -> Vec<Joiner> {
         self.shared.join_handler.joiners(Duration::from_secs(10))
