@@ -76,7 +76,7 @@ after_installation() {
 stop_services() {
     has_systemd || return 0
     for unit in clusterd.service clusterd-guard.service clusterd-pooler.service clusterd-vip.service \
-        clusterd-endpoint.socket clusterd-attach.service; do
+        clusterd-vip@primary.service clusterd-vip@read.service clusterd-endpoint.socket clusterd-attach.service; do
         [ "$(systemctl show --property=LoadState --value "$unit")" != not-found ] || continue
         # A unit that is masked or failed to load cannot be stopped, and need not be.
         invoke stop "$unit" || ! systemctl --quiet is-active "$unit" || return 1

@@ -97,7 +97,7 @@ impl Admin for Fake {
             "any" => Ok(Response::new(v1::Dsn {
                 dsn: "host=a,b".to_owned(),
                 epoch: 3,
-                servers: Vec::new(),
+                ..v1::Dsn::default()
             })),
             _ => Err(Status::failed_precondition("there is no primary now")),
         }

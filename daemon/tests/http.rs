@@ -686,7 +686,7 @@ async fn the_dsn_finds_the_primary_by_itself() {
     let running = serve(&world, None, None).await;
     let dsn = get(running.http, "/dsn").await.body;
     let timeouts =
-        "connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=8000";
+        "connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=45000";
     assert_eq!(
         dsn,
         format!(
@@ -696,7 +696,7 @@ async fn the_dsn_finds_the_primary_by_itself() {
     let dsn = get(running.http, "/dsn?role=primary").await.body;
     assert_eq!(
         dsn,
-        format!("host=10.0.0.2 port=5432 dbname=postgres {timeouts}\n")
+        "host=10.0.0.2 port=5432 dbname=postgres connect_timeout=10 keepalives_idle=2 keepalives_interval=1\n"
     );
     assert_eq!(get(running.http, "/dsn?role=endpoint").await.code, 503);
     assert_eq!(get(running.http, "/endpoint").await.code, 503);

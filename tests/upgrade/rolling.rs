@@ -68,6 +68,21 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover(
     cluster.finish()
 }
 
+from_each_release!(new_cluster_includes_founders_that_are_not_upgraded);
+fn new_cluster_includes_founders_that_are_not_upgraded(release: &Release) -> Result<()> {
+    let mut cluster = ClusterBuilder::new("upgrade-form")
+        .programs(release.folder())
+        .make()?;
+    // The first member writes the first log entry, once the others have started.
+    cluster.members[0].start()?;
+    cluster.members[0].upgrade()?;
+    cluster.members[1].start()?;
+    cluster.members[2].start()?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
+    release.require_running(&cluster.members[1], &["daemon", "guard"])?;
+    release.finish(cluster)
+}
+
 from_each_release!(mixed_cluster_fails_over_in_both_directions_without_loss);
 fn mixed_cluster_fails_over_in_both_directions_without_loss(release: &Release) -> Result<()> {
     let wanted = ClusterBuilder::new("upgrade-mixed")

@@ -20,11 +20,11 @@ pub struct Endpoint {
 /// Subcommands of `endpoint`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum EndpointCommand {
-    /// Run PgBouncer on every database host, or change its options
-    Enable(EnableEndpoint),
-    /// Show each host's pooler and the connection strings (exit code 8: a pooler or the VIP is broken)
+    /// Set up an address that follows the primary, one for reads, or PgBouncer; repeat it to change options
+    Enable(Box<EnableEndpoint>),
+    /// Show each host's addresses and pooler, and the connection strings (exit code 8: one is broken)
     Status,
-    /// Stop the poolers on the database hosts, and release the virtual IP address
+    /// Stop the poolers on the database hosts, and release the virtual IP addresses
     Disable(DisableEndpoint),
     /// Create the string with which an application host attaches
     Invite(InviteHost),
@@ -51,16 +51,40 @@ pub enum EndpointCommand {
 /// Arguments of `endpoint enable`.
 #[derive(Clone, Debug, Args)]
 pub struct EnableEndpoint {
-    /// Have keepalived assign this unused address to one of the database hosts
+    /// Assign this unused address to the primary's host; it leads straight to PostgreSQL
+    #[arg(long, value_name = "ADDRESS")]
+    pub primary_vip: Option<String>,
+    /// Record this DNS name or load balancer as the primary's address; repeatable
+    #[arg(long, value_name = "DNSNAME")]
+    pub primary_name: Vec<String>,
+    /// Remove the primary's current address and names
+    #[arg(long)]
+    pub no_primary_address: bool,
+    /// Assign this unused address to a standby's host, or else to the primary's
+    #[arg(long, value_name = "ADDRESS")]
+    pub read_vip: Option<String>,
+    /// Record this DNS name or load balancer as the address for reads; repeatable
+    #[arg(long, value_name = "DNSNAME")]
+    pub read_name: Vec<String>,
+    /// Remove the current address and names for reads
+    #[arg(long)]
+    pub no_read_address: bool,
+    /// Run PgBouncer on every database host (default, unless only the options above are given)
+    #[arg(long)]
+    pub pooler: bool,
+    /// Stop PgBouncer and remove its address, but keep the other addresses
+    #[arg(long, conflicts_with_all = ["pooler", "vip", "name", "port", "pool_size", "wait"])]
+    pub no_pooler: bool,
+    /// Assign this unused address to one of the hosts that run PgBouncer
     #[arg(long, value_name = "ADDRESS")]
     pub vip: Option<String>,
-    /// Release the virtual IP address
+    /// Release PgBouncer's virtual IP address
     #[arg(long, conflicts_with = "vip")]
     pub no_vip: bool,
-    /// Put this DNS name, or a load balancer's address, in the certificates; repeatable
+    /// Record this DNS name or load balancer as PgBouncer's address; repeatable
     #[arg(long, value_name = "DNSNAME")]
     pub name: Vec<String>,
-    /// Listen on this port (default: 6432)
+    /// Let PgBouncer listen on this port (default: 6432)
     #[arg(long, value_name = "PORT")]
     pub port: Option<String>,
     /// Let each pooler open this many connections to a database (default: a share of max_connections)
@@ -69,7 +93,7 @@ pub struct EnableEndpoint {
     /// Let a switchover or restart wait this long for pooled transactions (default: 45s)
     #[arg(long, value_name = "TIME")]
     pub wait: Option<String>,
-    /// Wait this long for the poolers
+    /// Wait this long for the addresses and the poolers
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
     /// Dry run and reason.

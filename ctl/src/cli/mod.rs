@@ -203,7 +203,7 @@ pub enum Command {
     Dsn(Dsn),
     /// Run psql against a member (default: the primary)
     Query(Query),
-    /// Give applications one address that hides switchovers
+    /// Give applications one address, with or without a pooler
     Endpoint(endpoint::Endpoint),
     /// Manage the built-in certificate authority and TLS
     Tls(tls::Tls),
@@ -833,8 +833,10 @@ pub struct Dsn {
 pub enum DsnForm {
     /// Keywords and values
     Libpq,
-    /// A postgresql:// URL
+    /// A postgresql:// URL with options for libpq
     Url,
+    /// A URL without options, for any driver that takes a URL; needs a single address
+    Plain,
     /// A URL for the JDBC driver
     Jdbc,
 }
@@ -842,11 +844,11 @@ pub enum DsnForm {
 /// The members that a connection string points to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum DsnRole {
-    /// All members; the client finds the primary, even after a failover
+    /// Whichever member is the primary, even after a failover
     Any,
     /// The current primary
     Primary,
-    /// All current standbys
+    /// A standby
     Replica,
 }
 

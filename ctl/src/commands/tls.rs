@@ -96,11 +96,13 @@ async fn status(context: &Context) -> Result<v1::TlsStatus, CliError> {
 }
 
 async fn bundle(context: &Context) -> Result<(), CliError> {
-    let bundle = status(context).await?.bundle;
-    if bundle.is_empty() {
+    let status = status(context).await?;
+    if status.bundle.is_empty() {
         let text = "built-in TLS is not enabled (see `clusterctl tls enable`)";
         return Err(CliError::new(ExitKind::Refused, text));
     }
+    // Clients must trust whichever site is active.
+    let bundle = status.bundle + &status.other_site_bundle;
     context.write(&Report::single("bundle", bundle.trim_end()))
 }
 

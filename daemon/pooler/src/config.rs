@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::dsn::KEEPALIVES;
+use cluster_core::model::cluster::dsn::{KEEPALIVES, USER_TIMEOUT};
 use cluster_host::Secret;
 use cluster_proto::v1::PoolerProfile;
 
@@ -12,6 +12,8 @@ use cluster_proto::v1::PoolerProfile;
 pub const MAIN_FILE: &str = "pgbouncer.ini";
 /// The name of the file that records the primary's address, to detect a move across restarts.
 pub const ROUTE_FILE: &str = "primary.ini";
+/// The name of the file that marks the pooler of a passive site.
+pub const PASSIVE_FILE: &str = "passive";
 /// An alias with its own pool, so that busy clients do not delay logins. No client may use it.
 pub const AUTH_DATABASE: &str = "clusterd_endpoint";
 /// The query with which a pooler on a database host finds a role's SCRAM secret.
@@ -32,6 +34,10 @@ listen_backlog = 1024
 ; The default of 15 s would outlast a failover.
 server_login_retry = 0.1
 server_connect_timeout = 5
+; A server connection keeps plans, privileges and whatever a client has SET.
+server_lifetime = 20
+; Idle connections use up max_connections, and DROP DATABASE waits only 5 s for them.
+server_idle_timeout = 3
 tcp_keepalive = 1
 tcp_keepidle = 10
 tcp_keepintvl = 2
@@ -92,13 +98,39 @@ impl PoolerConfig {
         profile: Option<&PoolerProfile>,
         hold_seconds: u32,
     ) -> Option<Vec<(&'static str, String)>> {
+        self.generate("*", directory, primary, profile, hold_seconds)
+    }
+
+    /// The files of a passive site. Its pooler refuses connections from other hosts, so that clients
+    /// try the active site.
+    pub fn passive_files(&self, directory: &Path, server: &Address) -> Vec<(&'static str, String)> {
+        let profile = PoolerProfile {
+            auth_database: "postgres".to_owned(),
+            ..PoolerProfile::default()
+        };
+        let mut files = vec![(PASSIVE_FILE, String::new())];
+        files.extend(
+            self.generate("127.0.0.1", directory, server, Some(&profile), 0)
+                .unwrap_or_default(),
+        );
+        files
+    }
+
+    fn generate(
+        &self,
+        listen: &str,
+        directory: &Path,
+        primary: &Address,
+        profile: Option<&PoolerProfile>,
+        hold_seconds: u32,
+    ) -> Option<Vec<(&'static str, String)>> {
         let (dir, port, hold) = (
             directory.display(),
             self.port,
             hold_seconds.max(HOLD_SECONDS),
         );
         // asyncpg sends the options of a URL that it does not know to the server.
-        let ignored = KEEPALIVES.map(|(name, _)| name).join(", ");
+        let ignored = KEEPALIVES.map(|(name, _)| name).join(", ") + ", " + USER_TIMEOUT.0;
         let mut main = format!(
             "{HEADER}\n[pgbouncer]\n{COMMON}listen_port = {port}\n\
              query_wait_timeout = {hold}\nclient_login_timeout = {hold}\n\
@@ -140,7 +172,7 @@ impl PoolerConfig {
                 main += &sizes(self.pool_size.map_or(share.max(2), u32::from));
                 let _ = writeln!(
                     main,
-                    "listen_addr = *\npeer_id = {peer_id}\nauth_type = hba\nauth_hba_file = {dir}/hba.conf\n\
+                    "listen_addr = {listen}\npeer_id = {peer_id}\nauth_type = hba\nauth_hba_file = {dir}/hba.conf\n\
                      auth_user = {role}\nauth_dbname = {AUTH_DATABASE}\nauth_query = {AUTH_QUERY}"
                 );
                 match certificate {
@@ -159,7 +191,7 @@ impl PoolerConfig {
                 let _ = writeln!(
                     main,
                     "\n[databases]\n* = {route} auth_user={role}\n\
-                     {AUTH_DATABASE} = {route} dbname='{}' pool_size={AUTH_POOL_SIZE}\n\n[peers]",
+                     {AUTH_DATABASE} = {route} dbname='{}' pool_size={AUTH_POOL_SIZE} server_lifetime=3600\n\n[peers]",
                     one_line(&profile.auth_database).replace('\'', "''"),
                 );
                 for (id, address) in peers {

@@ -1,9 +1,11 @@
 //! A client for the PgBouncer admin console, which supports only the simple query protocol.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::endpoint::PoolUsage;
 use cluster_host::Secret;
 use futures_util::future::{Either, select};
 use tokio::task::JoinHandle;
@@ -209,10 +211,8 @@ impl Session {
         let clients = self.rows("SHOW CLIENTS").await?;
         for client in &clients {
             let is_linked = |server: &Row| server.get("link") == client.get("ptr");
-            let id = client.get("id");
-            if let Some(id) = id.filter(|_| servers.iter().any(is_linked)) {
-                let command = format!("KILL_CLIENT {id}");
-                killed += usize::from(self.execute_once(&command, "not found").await?);
+            if servers.iter().any(is_linked) {
+                killed += usize::from(self.kill_client(client).await?);
             }
         }
         // A client whose password is being looked up is not listed, and cannot be killed singly.
@@ -223,9 +223,9 @@ impl Session {
         };
         if servers.iter().any(is_lookup) {
             // KILL also pauses the database.
-            for command in ["KILL", "RESUME"] {
-                self.rows(&format!("{command} {AUTH_DATABASE}")).await?;
-            }
+            self.rows(&format!("KILL {AUTH_DATABASE}")).await?;
+            self.execute_once(&format!("RESUME {AUTH_DATABASE}"), "not paused")
+                .await?;
         }
         Ok(killed)
     }
@@ -241,24 +241,75 @@ impl Session {
             .collect())
     }
 
-    /// The sum of these columns of `SHOW POOLS`, without the console's own pool.
-    pub(crate) async fn count(&self, columns: &[&str]) -> Result<u32, Error> {
-        let pools = self.rows("SHOW POOLS").await?;
-        let pools = pools
-            .iter()
-            .filter(|row| row.get("database") != Some(ADMIN));
-        let cells = pools.flat_map(|row| columns.iter().filter_map(|name| row.get(*name)));
-        Ok(cells
-            .filter_map(|cell| cell.parse().ok())
-            .fold(0, u32::saturating_add))
+    /// Disconnects the clients with these addresses, and returns their number.
+    ///
+    /// # Errors
+    /// A command fails.
+    pub async fn kill_clients(&self, addresses: &[SocketAddr]) -> Result<usize, Error> {
+        let address = |row: &Row| {
+            Some(SocketAddr::new(
+                row.get("addr")?.parse().ok()?,
+                row.get("port")?.parse().ok()?,
+            ))
+        };
+        let mut killed = 0;
+        for client in self.rows("SHOW CLIENTS").await? {
+            if address(&client).is_some_and(|it| addresses.contains(&it)) {
+                killed += usize::from(self.kill_client(&client).await?);
+            }
+        }
+        Ok(killed)
+    }
+
+    async fn kill_client(&self, client: &Row) -> Result<bool, Error> {
+        match client.get("id") {
+            Some(id) => {
+                self.execute_once(&format!("KILL_CLIENT {id}"), "not found")
+                    .await
+            }
+            None => Ok(false),
+        }
+    }
+
+    /// Undoes PAUSE, KILL and DISABLE for single databases, which a plain RESUME does not.
+    pub(crate) async fn reopen_databases(&self) -> Result<(), Error> {
+        for database in self.databases().await? {
+            for (column, command) in [("paused", "RESUME"), ("disabled", "ENABLE")] {
+                if let (Some(name), Some("1")) = (database.get("name"), database.get(column)) {
+                    // A name that the console cannot parse must not fail the pooler's check.
+                    let _ = self
+                        .rows(&format!("{command} \"{}\"", name.replace('"', "\"\"")))
+                        .await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of server logins in progress.
+    pub(crate) async fn logins(&self) -> Result<u32, Error> {
+        Ok(sum(&self.rows("SHOW POOLS").await?, "sv_login"))
+    }
+
+    /// The connections of applications.
+    pub(crate) async fn usage(&self) -> Result<PoolUsage, Error> {
+        let mut pools = self.rows("SHOW POOLS").await?;
+        pools.retain(|row| !matches!(row.get("database"), Some(ADMIN | AUTH_DATABASE)));
+        Ok(PoolUsage {
+            active_clients: sum(&pools, "cl_active"),
+            waiting_clients: sum(&pools, "cl_waiting"),
+            active_servers: sum(&pools, "sv_active"),
+            idle_servers: sum(&pools, "sv_idle").saturating_add(sum(&pools, "sv_used")),
+            longest_wait_seconds: numbers(&pools, "maxwait").max().unwrap_or(0),
+        })
     }
 
     /// Whether a pause is in effect. Needs PgBouncer 1.19.
     pub(crate) async fn is_paused(&self) -> Result<bool, Error> {
         let rows = self.rows("SHOW STATE").await?;
-        Ok(rows
-            .iter()
-            .any(|row| row.get(0) == Some("paused") && row.get(1) == Some("yes")))
+        Ok(rows.iter().any(|row| {
+            matches!(row.get(0), Some("paused" | "suspended")) && row.get(1) == Some("yes")
+        }))
     }
 
     /// Completes when PgBouncer has closed the connection.
@@ -299,4 +350,13 @@ impl Session {
             },
         }
     }
+}
+
+fn numbers(rows: &[Row], column: &str) -> impl Iterator<Item = u32> {
+    rows.iter()
+        .filter_map(move |row| row.get(column)?.parse().ok())
+}
+
+fn sum(rows: &[Row], column: &str) -> u32 {
+    numbers(rows, column).fold(0, u32::saturating_add)
 }

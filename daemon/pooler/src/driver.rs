@@ -1,10 +1,11 @@
 //! Makes a PgBouncer follow a plan: writes its files, and reloads, pauses and resumes it.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
+use cluster_core::model::cluster::endpoint::PoolUsage;
 use cluster_host::atomic_file::{self, Options};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -13,7 +14,6 @@ use crate::config::{PoolerConfig, ROUTE_FILE, route_file};
 use crate::console::{self, Console, Session};
 use crate::publish;
 use crate::route::{Answer, Plan, Route};
-use crate::unused::UnusedPools;
 
 /// An operator's PgBouncer is resumed after this time in any case, because it may serve other clusters
 /// too. Longer than a switchover, but shorter than its default `query_wait_timeout`.
@@ -50,8 +50,8 @@ pub enum Files {
 pub struct DriverState {
     /// Whether the files have been written, so that PgBouncer can be started.
     pub is_configured: bool,
-    /// The number of clients; `None` unless PgBouncer responds and follows the plan.
-    pub clients: Option<u32>,
+    /// `None` unless PgBouncer responds and follows the plan.
+    pub usage: Option<PoolUsage>,
     /// Why the step failed.
     pub failure: Option<String>,
 }
@@ -67,7 +67,8 @@ pub struct Driver {
     is_configured: bool,
     needs_reload: bool,
     has_moved: bool,
-    unused: UnusedPools,
+    /// That of the profile with which the pools were filled.
+    defaults_hash: Option<i32>,
 }
 
 impl Driver {
@@ -82,7 +83,7 @@ impl Driver {
             is_configured: false,
             needs_reload: false,
             has_moved: false,
-            unused: UnusedPools::default(),
+            defaults_hash: None,
         }
     }
 
@@ -104,8 +105,8 @@ impl Driver {
                 tracing::warn!(error, "could not update the local PgBouncer; retrying");
             }
             // A pooler that cannot be reached must not block a switchover.
-            let (clients, backends) =
-                result.map_or((None, Vec::new()), |(count, pids)| (Some(count), pids));
+            let (usage, backends) =
+                result.map_or((None, Vec::new()), |(usage, pids)| (Some(usage), pids));
             let delay = match failures {
                 0 if plan.route == Route::Hold && !backends.is_empty() => DRAIN_INTERVAL,
                 1..=50 => RETRY_DELAY,
@@ -117,7 +118,7 @@ impl Driver {
                 &states,
                 DriverState {
                     is_configured,
-                    clients,
+                    usage,
                     failure,
                 },
             );
@@ -150,8 +151,8 @@ impl Driver {
         }
     }
 
-    /// Returns the number of clients, and the backends in use if the plan has a round.
-    async fn step(&mut self, plan: &Plan) -> Result<(u32, Vec<u32>), Error> {
+    /// Returns the usage, and the backends in use if the plan has a round.
+    async fn step(&mut self, plan: &Plan) -> Result<(PoolUsage, Vec<u32>), Error> {
         if let Route::Serve(primary) = &plan.route {
             self.write_files(primary, plan).await?;
         }
@@ -181,7 +182,8 @@ impl Driver {
                 self.resume(&session).await?;
                 self.finish_move(&session, primary).await?;
                 if is_generated && plan.round == 0 {
-                    self.unused.release(&session).await?;
+                    session.reopen_databases().await?;
+                    self.follow_defaults(&session, plan).await?;
                 }
             }
             Route::Hold | Route::Off if is_generated => self.pause(&session, plan).await?,
@@ -198,9 +200,9 @@ impl Driver {
             0 => Vec::new(),
             _ => session.backends().await?,
         };
-        let clients = session.count(&["cl_active", "cl_waiting"]).await?;
+        let usage = session.usage().await?;
         self.session = Some(session);
-        Ok((clients, backends))
+        Ok((usage, backends))
     }
 
     async fn write_files(&mut self, primary: &Address, plan: &Plan) -> Result<(), Error> {
@@ -254,6 +256,21 @@ impl Driver {
         Ok(())
     }
 
+    /// A pool gives every client the time zone and the date style of its first server connection.
+    async fn follow_defaults(&mut self, session: &Session, plan: &Plan) -> Result<(), Error> {
+        let Some(profile) = &plan.profile else {
+            return Ok(());
+        };
+        if self
+            .defaults_hash
+            .is_some_and(|hash| hash != profile.defaults_hash)
+        {
+            session.rows("RECONNECT").await?;
+        }
+        self.defaults_hash = Some(profile.defaults_hash);
+        Ok(())
+    }
+
     async fn pause(&mut self, session: &Session, plan: &Plan) -> Result<(), Error> {
         if self.is_paused == Some(true) {
             return Ok(());
@@ -287,10 +304,29 @@ impl Driver {
 /// Waits until no server login is in progress, for at most [`LOGIN_LIMIT`].
 async fn finish_logins(session: &Session) -> Result<(), Error> {
     let deadline = Instant::now() + LOGIN_LIMIT;
-    while Instant::now() < deadline && session.count(&["sv_login"]).await? > 0 {
+    while Instant::now() < deadline && session.logins().await? > 0 {
         sleep(DRAIN_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Writes the files of a passive site's pooler, which has no primary to follow.
+///
+/// # Errors
+/// A file could not be written.
+pub async fn write_passive_files(
+    config: &PoolerConfig,
+    directory: &Path,
+    server: &Address,
+) -> Result<(), String> {
+    let files = config.passive_files(directory, server).into_iter();
+    let files = files
+        .map(|(name, text)| (directory.join(name), text))
+        .collect();
+    update(files, 0o600)
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 /// Writes the files whose content differs, and returns whether there were any.

@@ -9,7 +9,6 @@ use tokio::net::TcpListener;
 
 use crate::console::{Console, Error};
 use crate::mutation;
-use crate::unused::UnusedPools;
 
 const COLUMNS: [&str; 12] = [
     "database",
@@ -71,11 +70,13 @@ fn console_rows_may_contain_any_bytes() {
                 let address: Address = listener.local_addr().unwrap().to_string().parse().unwrap();
                 tokio::spawn(serve(listener, cells));
                 let session = Console::over_tcp(&address, "admin", None).connect().await?;
-                session.count(&["cl_active", "cl_waiting"]).await?;
+                session.logins().await?;
                 session.backends().await?;
                 session.kill_stranded_clients().await?;
                 session.refuse_session_pooling().await?;
-                UnusedPools::default().release(&session).await?;
+                session.usage().await?;
+                session.reopen_databases().await?;
+                session.kill_clients(&[]).await?;
                 Ok::<_, Error>(session.is_paused().await? || session.points_to(&address).await?)
             });
             assert!(!read.unwrap());

@@ -14,7 +14,6 @@ pub mod console;
 pub mod driver;
 pub mod route;
 pub mod services;
-mod unused;
 
 use tokio::sync::watch;
 

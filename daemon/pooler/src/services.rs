@@ -5,8 +5,10 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_core::model::settings::endpoint::AddressKind;
 use ipnet::IpNet;
 use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
@@ -15,8 +17,10 @@ use tokio::net::UnixStream;
 
 /// The directory of the pooler's files and socket. It belongs to PostgreSQL's user.
 pub const DIRECTORY: &str = "/run/clusterd-pooler";
-/// This file exists while keepalived runs.
-pub const VIP_PID_FILE: &str = "/run/clusterd-vip/vrrp.pid";
+/// The content of a claim file while the host must not have the address. Any other is a priority.
+pub const NO_CLAIM: i16 = -255;
+/// The most clients that one request resets.
+pub const MAX_CLIENTS: usize = 1000;
 /// The unit that listens for requests.
 pub const SOCKET_UNIT: &str = "clusterd-endpoint.socket";
 const SOCKET: &str = "/run/clusterd-endpoint.sock";
@@ -26,6 +30,25 @@ const TIMEOUT: Duration = Duration::from_secs(9);
 /// than the unit's `RuntimeMaxSec`.
 const START_TIMEOUT: Duration = Duration::from_secs(28);
 
+/// The name of the keepalived unit for an address, without the suffix. Its files in `/run` share it.
+pub fn vip_service(kind: AddressKind) -> &'static str {
+    match kind {
+        AddressKind::Pooler => "clusterd-vip",
+        AddressKind::Primary => "clusterd-vip@primary",
+        AddressKind::Read => "clusterd-vip@read",
+    }
+}
+
+/// Whether keepalived runs for an address. The file is in memory, so the test does not block.
+pub fn runs_keepalived(kind: AddressKind) -> bool {
+    PathBuf::from(format!("/run/{}/vrrp.pid", vip_service(kind))).exists()
+}
+
+/// The file in which the daemon tells keepalived whether to hold a direct address.
+pub fn claim_file(kind: AddressKind) -> PathBuf {
+    format!("/run/clusterd-{}.claim", kind.as_str()).into()
+}
+
 /// The configuration of keepalived.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vip {
@@ -33,7 +56,7 @@ pub struct Vip {
     pub address: IpAddr,
     /// The other database hosts.
     pub peers: Vec<IpAddr>,
-    /// Where this host's daemon serves `/endpoint`.
+    /// Where this host's daemon serves HTTP.
     pub probe: SocketAddr,
 }
 
@@ -57,6 +80,17 @@ pub enum Request {
     },
     /// Stop both, and remove their files.
     Stop,
+    /// Check that keepalived could hold this address.
+    CheckAddress(IpAddr),
+    /// Run keepalived for these direct addresses, and for no other.
+    Addresses(Vec<(AddressKind, Vip)>),
+    /// Reset the connections that clients had to the previous holder of an address.
+    ResetClients {
+        /// The virtual IP address and the port.
+        server: SocketAddr,
+        /// The other ends of the connections.
+        clients: Vec<SocketAddr>,
+    },
 }
 
 /// The answer to a request: why it failed, with a remedy.
@@ -74,8 +108,10 @@ impl Request {
             io::Result::Ok(serde_json::from_slice(&reply)?)
         };
         let limit = match self {
-            Request::Run { .. } => START_TIMEOUT,
-            Request::Check { .. } | Request::Stop => TIMEOUT,
+            Request::Run { .. } | Request::Addresses(_) | Request::ResetClients { .. } => {
+                START_TIMEOUT
+            }
+            Request::Check { .. } | Request::CheckAddress(_) | Request::Stop => TIMEOUT,
         };
         match tokio::time::timeout(limit, exchange).await {
             Ok(Ok(reply)) => reply,

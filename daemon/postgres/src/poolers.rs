@@ -1,7 +1,8 @@
 //! What the endpoint needs in the database: roles and a function with which poolers look up SCRAM
-//! secrets, and the transactions that a planned stop waits for.
+//! secrets, the transactions that a planned stop waits for, and the sessions of lost clients.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::conf::conninfo::quote_identifier;
@@ -48,6 +49,17 @@ SELECT pid, usename::text, datname::text, extract(epoch FROM clock_timestamp() -
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND usename IS NOT NULL \
   AND xact_start <= clock_timestamp() - make_interval(secs => $1) ORDER BY xact_start";
 
+const DEFAULTS_HASH: &str = "\
+SELECT hashtext(concat(current_setting('TimeZone'), current_setting('DateStyle'), \
+  string_agg(s::text, '' ORDER BY setdatabase, setrole))) FROM pg_db_role_setting s";
+
+/// Ending a wait for a standby would make its commit visible. An operator's own timeout has precedence.
+const TERMINATE_LOST: &str = "\
+SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
+WHERE backend_type = 'client backend' AND host(client_addr) || ' ' || client_port = ANY($1) \
+  AND wait_event IS DISTINCT FROM 'SyncRep' \
+  AND (SELECT reset_val = '0' FROM pg_settings WHERE name = 'tcp_user_timeout')";
+
 /// A client's open transaction.
 #[derive(Clone, Debug)]
 pub struct OpenTransaction {
@@ -69,6 +81,33 @@ impl fmt::Display for OpenTransaction {
 }
 
 impl Sessions {
+    /// A hash of the settings that new sessions start with.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn defaults_hash(&self) -> Result<i32, Error> {
+        Ok(self
+            .query_one(limits::STATEMENT, DEFAULTS_HASH, &[])
+            .await?
+            .get(0))
+    }
+
+    /// Terminates the sessions of these clients, and returns their process IDs.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn terminate_lost(&self, clients: &[SocketAddr]) -> Result<Vec<i32>, Error> {
+        let clients = Vec::from_iter(
+            clients
+                .iter()
+                .map(|it| format!("{} {}", it.ip(), it.port())),
+        );
+        let rows = self
+            .query(limits::STATEMENT, TERMINATE_LOST, &[&clients])
+            .await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
     /// The clients' transactions of at least this age, the oldest first.
     ///
     /// # Errors

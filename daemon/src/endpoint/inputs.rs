@@ -38,21 +38,51 @@ impl EndpointTasks {
         keys.map(role).collect()
     }
 
+    /// The certificate chain and the key of this member's PostgreSQL.
+    async fn certificate(&self) -> Result<Option<(String, Secret)>, String> {
+        let postgres = self.postgres.clone();
+        let read = tokio::task::spawn_blocking(move || postgres.options().server_identity());
+        match timeout(limits::LOCAL, read).await {
+            Ok(Ok(result)) => result.map_err(|error| cluster_host::error_chain(&error)),
+            Ok(Err(_)) | Err(_) => {
+                Err("could not read the server's certificate in time".to_owned())
+            }
+        }
+    }
+
+    /// Checks that the certificate covers the endpoint. Returns a note if it does not and is the operator's.
+    pub(super) async fn check_names(
+        &self,
+        status: &LocalStatus,
+        endpoint: &Endpoint,
+    ) -> Result<Option<String>, String> {
+        let chain = self
+            .certificate()
+            .await?
+            .map(|(chain, _)| chain)
+            .unwrap_or_default();
+        let (names, tls) = (
+            uncovered_names(&chain, endpoint).join(", "),
+            &status.state.security.tls,
+        );
+        if names.is_empty() {
+            Ok(None)
+        } else if tls.signing.is_some() && !tls.has_own_ssl() {
+            Err("the certificate does not have the endpoint's names yet".to_owned())
+        } else {
+            Ok(Some(format!(
+                "sslmode=verify-full fails, because no certificate names {names}"
+            )))
+        }
+    }
+
     /// The pooler presents the same certificate as this member's PostgreSQL.
     pub(super) async fn pooler_config(
         &self,
         status: &LocalStatus,
         endpoint: &Endpoint,
     ) -> Result<PoolerConfig, String> {
-        let postgres = self.postgres.clone();
-        let read = tokio::task::spawn_blocking(move || postgres.options().server_identity());
-        let certificate = match timeout(limits::LOCAL, read).await {
-            Ok(Ok(Ok(certificate))) => certificate,
-            Ok(Ok(Err(error))) => return Err(cluster_host::error_chain(&error)),
-            Ok(Err(_)) | Err(_) => {
-                return Err("could not read the server's certificate in time".to_owned());
-            }
-        };
+        let certificate = self.certificate().await?;
         let (state, login) = (&status.state, self.logins().swap_remove(0));
         let peers = state.databases().filter_map(|(_, member)| {
             Some((peer_id(member.node), host(member)?.with_port(endpoint.port)))
@@ -121,15 +151,9 @@ fn peer_id(node: NodeId) -> u16 {
     u16::try_from(node.0 % MAX_PEER_ID + 1).unwrap_or(1)
 }
 
-/// The endpoint's names that the pooler's certificate lacks; all of them without a certificate.
-pub(super) fn uncovered_names(config: &PoolerConfig, endpoint: &Endpoint) -> Vec<String> {
-    let der = match &config.clients {
-        Clients::Remote {
-            certificate: Some((chain, _)),
-            ..
-        } => CertificateDer::from_pem_slice(chain.as_bytes()).ok(),
-        Clients::Remote { .. } | Clients::Local(_) => None,
-    };
+/// The endpoint's names that the certificate lacks.
+fn uncovered_names(chain: &str, endpoint: &Endpoint) -> Vec<String> {
+    let der = CertificateDer::from_pem_slice(chain.as_bytes()).ok();
     let parsed = der
         .as_ref()
         .and_then(|der| ParsedCertificate::try_from(der).ok());

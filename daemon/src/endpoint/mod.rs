@@ -1,7 +1,13 @@
-//! Runs the poolers on this host: the endpoint's, and the one in `pgbouncer.local`.
+//! Runs the endpoint's addresses and pooler on this host, and the pooler in `pgbouncer.local`.
 
+mod addresses;
+mod claims;
+mod connections;
 mod inputs;
+mod lost_clients;
+mod previous_clients;
 mod profile;
+mod services;
 mod supervisor;
 
 use std::net::SocketAddr;
@@ -9,8 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::endpoint::ENDPOINT;
+use cluster_core::model::cluster::endpoint::{ENDPOINT, ENDPOINT_ADDRESSES};
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::settings::endpoint::Endpoint;
 use cluster_pooler::console::Console;
 use cluster_pooler::driver::{Driver, DriverState, Files};
 use cluster_pooler::publish;
@@ -70,6 +77,16 @@ impl EndpointTasks {
             Self::maintain_profile,
         ));
         runtime.spawn(auxiliary(ENDPOINT, Arc::clone(&tasks), Self::supervise));
+        runtime.spawn(auxiliary(
+            ENDPOINT_ADDRESSES,
+            Arc::clone(&tasks),
+            Self::maintain_addresses,
+        ));
+        io_runtime.spawn(auxiliary(
+            "lost clients",
+            Arc::clone(&tasks),
+            Self::end_lost_sessions,
+        ));
         let local = configured.and_then(|config| {
             let local = config.local.as_ref()?;
             let address: Address = local.address.parse().ok()?;
@@ -156,6 +173,18 @@ impl EndpointTasks {
             CALL_LIMIT,
         );
         call.await.map_err(|error| error.to_string())
+    }
+
+    /// A member that was removed has no endpoint.
+    fn setting(&self) -> Option<Endpoint> {
+        let status = self.latest();
+        let is_member = status.state.members.contains_key(&status.me);
+        status.state.settings.endpoint.clone().filter(|_| is_member)
+    }
+
+    /// A state that is still being replayed may lack the setting.
+    fn knows_setting(&self, status: &LocalStatus) -> bool {
+        *self.is_current.borrow() || is_isolated(status, self.lease.now())
     }
 
     fn latest(&self) -> Arc<LocalStatus> {

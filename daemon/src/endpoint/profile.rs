@@ -48,13 +48,13 @@ impl EndpointTasks {
             }
             let result = Box::pin(self.publish_profile(&status)).await;
             let delay = match &result {
-                Ok(true) => state.settings.endpoint.is_some().then_some(CHECK_INTERVAL),
+                Ok(true) => state.settings.pooler().is_some().then_some(CHECK_INTERVAL),
                 Ok(false) => Some(RETRY_DELAY),
                 Err(_) if has_failed => Some(CHECK_INTERVAL),
                 Err(_) => Some(RETRY_DELAY),
             };
             if let (Err(error), true, true) =
-                (&result, has_failed, state.settings.endpoint.is_some())
+                (&result, has_failed, state.settings.pooler().is_some())
             {
                 let remedy = "see the server log; clusterd retries by itself";
                 let text = format!(
@@ -75,7 +75,7 @@ impl EndpointTasks {
     /// Returns false if the server is not ready for the poolers yet.
     async fn publish_profile(&self, status: &LocalStatus) -> Result<bool, cluster_postgres::Error> {
         let settings = &status.state.settings;
-        if settings.endpoint.is_none() {
+        if settings.pooler().is_none() {
             self.coordinator.set_profile(None);
             self.findings.set_check(ENDPOINT_ACCESS, None);
             return Ok(self
@@ -101,6 +101,7 @@ impl EndpointTasks {
             hba: rules.lines,
             connections: connections - connections / DIRECT_SHARE,
             auth_database,
+            defaults_hash: self.postgres.sessions().defaults_hash().await?,
         }));
         self.findings.set_check(
             ENDPOINT_ACCESS,

@@ -1,4 +1,4 @@
-//! Starts and stops the endpoint's units on this host, and checks that they work.
+//! Starts and stops the pooler's units on this host, and checks that they work.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,54 +6,35 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::endpoint::{ENDPOINT, EndpointReport};
-use cluster_core::model::settings::endpoint::Endpoint;
-use cluster_pooler::config::{AUTH_DATABASE, AUTH_QUERY, MAIN_FILE, PoolerConfig};
+use cluster_core::model::settings::endpoint::{AddressKind, Endpoint};
+use cluster_pooler::config::{AUTH_DATABASE, AUTH_QUERY, MAIN_FILE, PASSIVE_FILE, PoolerConfig};
 use cluster_pooler::console::Console;
-use cluster_pooler::driver::{Driver, DriverState, Files};
+use cluster_pooler::driver::{Driver, DriverState, Files, write_passive_files};
 use cluster_pooler::publish;
 use cluster_pooler::route::{Plan, Route};
-use cluster_pooler::services::{self, DIRECTORY, Request, VIP_PID_FILE};
+use cluster_pooler::services::{DIRECTORY, Request, runs_keepalived};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::inputs::uncovered_names;
-use super::{EndpointTasks, is_isolated};
+use super::EndpointTasks;
+use super::addresses::held;
+use super::services::Services;
+use crate::status::endpoint::is_other_pooler_ready;
+use crate::status::model::LocalStatus;
 
 const TICK: Duration = Duration::from_secs(1);
-/// The interval between test queries, and between requests while a service is down.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a passive site checks that it could run the services.
-const STANDBY_INTERVAL: Duration = Duration::from_secs(20);
+/// The interval between test queries. They keep the pool for password lookups from closing.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const PROBE_LIMIT: Duration = Duration::from_secs(5);
+/// A pooler is not ready once logins have failed for this long, which exceeds a blip.
+const LOGIN_GRACE: Duration = Duration::from_secs(10);
+/// A pooler that is not ready is restarted after this time.
+const RESTART_AFTER: Duration = Duration::from_secs(25);
 /// A fault is reported once it has lasted this long, which a restart of a service does not.
 const GRACE: Duration = Duration::from_secs(3);
-const REMEDY: &str = "see `journalctl -u clusterd-pooler -u clusterd-vip` on this host; clusterd starts them by itself, but a PgBouncer that hangs needs `systemctl restart clusterd-pooler`";
-
-/// The last request for the units.
-#[derive(Default)]
-struct Services {
-    sent: Option<(Request, Instant)>,
-    failure: Option<String>,
-}
+const REMEDY: &str = "see `journalctl -u clusterd-pooler -u clusterd-vip` on this host; clusterd restarts them by itself";
 
 impl Services {
-    /// Sends a request that is new, or that is older than `repeat_after` or has failed.
-    async fn request(&mut self, request: Request, repeat_after: Option<Duration>) {
-        let repeat_after = self
-            .failure
-            .as_ref()
-            .map(|_| CHECK_INTERVAL)
-            .or(repeat_after);
-        let is_due = |at: &Instant| repeat_after.is_some_and(|delay| at.elapsed() > delay);
-        if self
-            .sent
-            .as_ref()
-            .is_none_or(|(sent, at)| *sent != request || is_due(at))
-        {
-            self.failure = request.send().await.err();
-            self.sent = Some((request, Instant::now()));
-        }
-    }
-
     /// Stops the units unless their files show that they are stopped.
     async fn stop(&mut self) {
         if is_started() {
@@ -64,7 +45,11 @@ impl Services {
 
 /// These files are in memory, so the test does not block.
 fn is_started() -> bool {
-    has_pooler() || Path::new(VIP_PID_FILE).exists()
+    has_pooler() || is_passive() || runs_keepalived(AddressKind::Pooler)
+}
+
+fn is_passive() -> bool {
+    Path::new(DIRECTORY).join(PASSIVE_FILE).exists()
 }
 
 fn has_pooler() -> bool {
@@ -90,6 +75,8 @@ struct Channels {
     states: watch::Sender<DriverState>,
     /// The result of the last test query.
     probe: watch::Sender<Option<Result<(), String>>>,
+    /// Whether those have failed for [`LOGIN_GRACE`].
+    logins_fail: watch::Sender<bool>,
 }
 
 impl EndpointTasks {
@@ -99,11 +86,14 @@ impl EndpointTasks {
         let mut is_clean = false;
         while updates.changed().await.is_ok() {
             let status = Arc::clone(&updates.borrow_and_update());
-            // A state that is still being replayed may lack the setting.
-            if !*self.is_current.borrow() && !is_isolated(&status, self.lease.now()) {
+            if !self.knows_setting(&status) {
                 continue;
             }
-            if let Some(port) = self.setting().map(|endpoint| endpoint.port) {
+            if let Some(port) = self
+                .setting()
+                .filter(|it| it.has_pooler)
+                .map(|endpoint| endpoint.port)
+            {
                 self.findings.require_check(ENDPOINT, TICK);
                 if !Box::pin(self.run_pooler(port, &mut services)).await {
                     return;
@@ -119,13 +109,6 @@ impl EndpointTasks {
                 self.findings.set_endpoint(None);
             }
         }
-    }
-
-    /// A member that was removed has no endpoint.
-    fn setting(&self) -> Option<Endpoint> {
-        let status = self.latest();
-        let is_member = status.state.members.contains_key(&status.me);
-        status.state.settings.endpoint.clone().filter(|_| is_member)
     }
 
     /// Runs until the endpoint is disabled or gets another port. Returns false if the daemon exits
@@ -144,11 +127,21 @@ impl EndpointTasks {
         let maintain = async {
             let (mut plans, mut states) = (channels.plans.subscribe(), channels.states.subscribe());
             let (mut probe, mut failing_since) = (channels.probe.subscribe(), None);
-            while let Some(endpoint) = self.setting().filter(|it| it.port == port) {
+            let mut worked_at = Instant::now();
+            while let Some(endpoint) = self.setting().filter(|it| it.has_pooler && it.port == port)
+            {
                 let route = plans.borrow_and_update().route.clone();
+                let state = channels.states.borrow().clone();
+                let is_broken = state.usage.is_none() || *channels.logins_fail.borrow();
+                if !(is_broken && state.is_configured && matches!(route, Route::Serve(_))) {
+                    worked_at = Instant::now();
+                } else if worked_at.elapsed() > RESTART_AFTER {
+                    self.stop_broken_pooler(port, services).await;
+                    worked_at = Instant::now();
+                }
                 let began = Instant::now();
                 let result = Box::pin(self.maintain(&endpoint, &route, &channels, services)).await;
-                if services.failure.is_none() {
+                if services.outcome().is_ok() {
                     // A busy host takes long to start the units, which is no fault.
                     failing_since = failing_since.map(|since| since + began.elapsed());
                 }
@@ -168,7 +161,17 @@ impl EndpointTasks {
         }
     }
 
-    /// Updates the configuration and the units. Returns whether the endpoint is known to work.
+    /// A restart repairs any state of PgBouncer, but ends its sessions, so the fault must be its own.
+    async fn stop_broken_pooler(&self, port: u16, services: &mut Services) {
+        let console = Console::over_socket(Path::new(DIRECTORY), port);
+        let responds = console.run(PROBE_LIMIT, async |_| Ok(())).await.is_ok();
+        if !responds || is_other_pooler_ready(&self.latest(), self.lease.now()) {
+            tracing::warn!("restarting PgBouncer, because it accepts no logins");
+            services.stop().await;
+        }
+    }
+
+    /// Updates the configuration and the units. Returns whether the pooler is known to work.
     async fn maintain(
         &self,
         endpoint: &Endpoint,
@@ -176,62 +179,78 @@ impl EndpointTasks {
         channels: &Channels,
         services: &mut Services,
     ) -> Result<bool, String> {
-        let (status, port) = (self.latest(), endpoint.port);
-        let check = Request::Check {
-            port,
-            vip: endpoint.vip,
-        };
-        let outcome = |services: &Services| services.failure.clone().map_or(Ok(()), Err);
-        if *route == Route::Off {
+        let (status, port, is_leaving) = (self.latest(), endpoint.port, *self.leaving.borrow());
+        let stands_by =
+            *route == Route::Off && status.state.settings.standby_cluster.is_some() && !is_leaving;
+        let is_off = *route == Route::Off && !stands_by;
+        // PgBouncer cannot change its listen address while it runs.
+        if is_off || *route != Route::Unchanged && stands_by != is_passive() {
             services.stop().await;
-            if has_pooler() {
+            if has_pooler() && *route == Route::Off {
                 shut_down_pooler(port).await;
             }
-            if *self.leaving.borrow() {
-                return Ok(false);
-            }
-            if status.state.settings.standby_cluster.is_none() {
-                return Err("PgBouncer is stopped, because this member cannot reach the Raft leader or the primary".to_owned());
-            }
-            services.request(check, Some(STANDBY_INTERVAL)).await;
-            return outcome(services).map(|()| true);
+        }
+        match (is_off, is_leaving) {
+            (true, true) => return Ok(false),
+            (true, false) => return Err("PgBouncer is stopped, because this member cannot reach the Raft leader or the primary".to_owned()),
+            (false, _) => {}
         }
         if !Path::new(DIRECTORY).is_dir() {
-            services.request(check, Some(TICK)).await;
-            outcome(services)?;
+            let vip = endpoint.pooler_vip();
+            services
+                .request(Request::Check { port, vip }, Some(TICK))
+                .await;
+            services.outcome()?;
         }
+        let names = self.check_names(&status, endpoint).await;
         let config = self.pooler_config(&status, endpoint).await?;
-        let awaits_names = status.state.security.tls.signing.is_some()
-            && !status.state.security.tls.has_own_ssl()
-            && !uncovered_names(&config, endpoint).is_empty();
+        if stands_by {
+            let server = status
+                .own
+                .addresses
+                .postgres
+                .parse()
+                .map_err(|_| "this member has no PostgreSQL address")?;
+            write_passive_files(&config, Path::new(DIRECTORY), &server).await?;
+        }
         publish(&channels.config, Some(config));
         let state = channels.states.borrow().clone();
-        if state.is_configured && has_pooler() {
-            let vip = match endpoint.vip {
-                Some(address) => Some(self.vip(&status, address).await?),
-                None => None,
-            };
-            let lacks_vip = || endpoint.vip.is_some() && !Path::new(VIP_PID_FILE).exists();
-            let is_down = state.clients.is_none() || lacks_vip();
-            services
-                .request(Request::Run { port, vip }, is_down.then_some(GRACE))
-                .await;
-            outcome(services)?;
-            if lacks_vip() {
-                return Err("keepalived is not running".to_owned());
-            }
+        if (state.is_configured || stands_by) && has_pooler() {
+            self.start_units(&status, endpoint, &state, services)
+                .await?;
         }
         let probe = channels.probe.borrow().clone();
         match (state.failure, probe) {
             // Without a primary, a pooler is not started.
             (Some(_), _) if !state.is_configured && *route == Route::Hold => Ok(false),
             (Some(failure), _) => Err(failure),
+            (None, _) if stands_by => Ok(state.usage.is_some()),
             (None, Some(Err(error))) => Err(format!("a query through PgBouncer failed: {error}")),
-            (None, _) if awaits_names => {
-                Err("the certificate does not have the endpoint's names yet".to_owned())
-            }
-            (None, probe) => Ok(probe.is_some()),
+            (None, probe) => names.map(|_| probe.is_some()),
         }
+    }
+
+    async fn start_units(
+        &self,
+        status: &LocalStatus,
+        endpoint: &Endpoint,
+        state: &DriverState,
+        services: &mut Services,
+    ) -> Result<(), String> {
+        let vip = match endpoint.pooler_vip() {
+            Some(address) => Some(self.vip(status, address).await?),
+            None => None,
+        };
+        let lacks_vip = || endpoint.pooler_vip().is_some() && !runs_keepalived(AddressKind::Pooler);
+        let (port, is_down) = (endpoint.port, state.usage.is_none() || lacks_vip());
+        services
+            .request(Request::Run { port, vip }, is_down.then_some(GRACE))
+            .await;
+        services.outcome()?;
+        if lacks_vip() {
+            return Err("keepalived is not running".to_owned());
+        }
+        Ok(())
     }
 
     fn report(
@@ -252,33 +271,19 @@ impl EndpointTasks {
             }
             Ok(false) | Err(_) => {}
         }
-        let interfaces = endpoint
-            .vip
-            .and_then(|_| services::interfaces().ok())
-            .unwrap_or_default();
-        let uncovered = channels
-            .config
-            .borrow()
-            .as_ref()
-            .map(|it| uncovered_names(it, endpoint));
-        let note = uncovered.filter(|names| !names.is_empty()).map(|names| {
-            format!(
-                "sslmode=verify-full fails, because no certificate names {}",
-                names.join(", ")
-            )
-        });
-        let is_off = channels.plans.borrow().route == Route::Off;
-        let clients = channels.states.borrow().clients.filter(|_| !is_off);
+        let is_off = channels.plans.borrow().route == Route::Off || is_passive();
+        let usage = channels.states.borrow().usage.filter(|_| !is_off);
+        let logins_fail = usage.is_some() && *channels.logins_fail.borrow();
         self.findings.set_endpoint(Some(EndpointReport {
             verified: (result == Ok(true)).then(|| endpoint.to_string()),
             // When the host shuts down, keepalived stops after the daemon.
             is_started: has_pooler() || is_started() && !*self.leaving.borrow(),
-            is_ready: clients.is_some(),
-            holds_vip: interfaces
-                .iter()
-                .any(|(_, network)| Some(network.addr()) == endpoint.vip),
-            clients: clients.unwrap_or(0),
-            notes: note.into_iter().collect(),
+            is_ready: usage.is_some() && !logins_fail,
+            holds_vip: held(endpoint).is_ok_and(|it| it.contains(&AddressKind::Pooler)),
+            clients: usage.map_or(0, |it| it.active_clients.saturating_add(it.waiting_clients)),
+            notes: Vec::new(),
+            logins_fail,
+            usage,
         }));
     }
 
@@ -286,25 +291,36 @@ impl EndpointTasks {
     async fn probe(&self, console: Console, channels: &Channels) {
         let login = console.with_login(&self.logins()[0].name, AUTH_DATABASE);
         let query = AUTH_QUERY.replace("$1", "''");
-        let is_serving = || matches!(channels.plans.borrow().route, Route::Serve(_));
+        let is_serving = || {
+            matches!(channels.plans.borrow().route, Route::Serve(_))
+                && channels.states.borrow().usage.is_some()
+        };
+        let mut failing_since = None;
         loop {
-            if is_serving() && channels.states.borrow().clients.is_some() {
-                let result = login
-                    .run(CHECK_INTERVAL, async |session| session.rows(&query).await)
-                    .await;
-                // A pause may have begun meanwhile.
-                if is_serving() {
-                    let result = result.map(drop).map_err(|error| error.to_string());
-                    let delay = if result.is_ok() {
-                        CHECK_INTERVAL
-                    } else {
-                        TICK / 2
-                    };
-                    publish(&channels.probe, Some(result));
-                    sleep(delay).await;
-                }
+            let result = match is_serving() {
+                true => Some(
+                    login
+                        .run(PROBE_LIMIT, async |session| session.rows(&query).await)
+                        .await,
+                ),
+                false => None,
+            };
+            // A pause may have begun meanwhile.
+            let Some(result) = result.filter(|_| is_serving()) else {
+                failing_since = None;
+                sleep(TICK / 5).await;
+                continue;
+            };
+            let has_failed = result.is_err();
+            failing_since = has_failed.then(|| failing_since.unwrap_or_else(Instant::now));
+            if failing_since.is_none_or(|since| since.elapsed() > LOGIN_GRACE) {
+                publish(&channels.logins_fail, has_failed);
             }
-            sleep(TICK / 5).await;
+            publish(
+                &channels.probe,
+                Some(result.map(drop).map_err(|error| error.to_string())),
+            );
+            sleep(if has_failed { TICK / 2 } else { PROBE_INTERVAL }).await;
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cluster_core::change::Command;
 use cluster_core::model::operations::request::Step;
+use cluster_core::model::settings::endpoint::AddressKind;
 use cluster_core::model::settings::secrets::is_secret_at;
 use cluster_core::model::{ClusterState, MemberName, PostgresStatus};
 use cluster_core::model::{RequestId, RequestKind, RequestOutcome};
@@ -229,6 +230,9 @@ impl LocalControl for LocalOperations {
                 .endpoint
                 .as_ref()
                 .is_none_or(|it| !it.is_started)
+                && !AddressKind::DIRECT
+                    .iter()
+                    .any(|kind| it.own.health.holds(*kind))
         });
         let _ = tokio::time::timeout(ENDPOINT_TIMEOUT, is_closed).await;
         match stopped.map_err(|error| OpError::Refused(error.to_string()))? {

@@ -373,7 +373,11 @@ impl ClusterStore {
         unconfirmed.remove(&self.identity().node_id);
         for _ in 0..ATTEMPTS {
             for (id, node) in unconfirmed.clone() {
-                let reply = self.shared.join_client.probe(&node.name, &node.address).await;
+                let reply = self
+                    .shared
+                    .join_client
+                    .probe(&node.name, &node.address)
+                    .await;
                 if reply.is_ok_and(|reply| reply.feature_version >= version) {
                     unconfirmed.remove(&id);
                 }

@@ -23,7 +23,7 @@ pub fn member_addresses(me: &MemberName, state: &ClusterState) -> Vec<MemberAddr
 pub fn pooler_hosts(state: &ClusterState) -> Vec<MemberAddress> {
     let members = state
         .databases()
-        .filter(|_| state.settings.endpoint.is_some());
+        .filter(|_| state.settings.pooler().is_some());
     members
         .filter_map(|(name, member)| hba_address(name, &member.addresses.postgres))
         .collect()

@@ -1,39 +1,38 @@
 //! The state of the endpoint on every database host.
 
 use cluster_core::decide::explain::vip_problem;
-use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::callers::call_timeout;
-use cluster_core::model::cluster::endpoint::{ENDPOINT, ENDPOINT_ACCESS};
+use cluster_core::model::cluster::endpoint::{ENDPOINT, ENDPOINT_ACCESS, ENDPOINT_ADDRESSES};
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::settings::endpoint::AddressKind;
 use cluster_core::model::{ClusterState, MemberReport};
 use cluster_proto::v1;
 
+use super::dsn::{DsnRole, database_servers};
 use super::model::LocalStatus;
 
-/// The addresses for a connection string: the endpoint's own, or else every pooler. Empty if it is off.
-pub fn servers(state: &ClusterState) -> Vec<Address> {
-    let Some(endpoint) = &state.settings.endpoint else {
-        return Vec::new();
-    };
-    let own = endpoint
-        .hosts()
-        .first()
-        .and_then(|host| Address::new(host, endpoint.port).ok());
-    let members = state
-        .databases()
-        .filter_map(|(_, member)| member.addresses.postgres.parse::<Address>().ok());
-    own.map_or_else(
-        || members.map(|it| it.with_port(endpoint.port)).collect(),
-        |own| vec![own],
-    )
+/// The certificates of the paired site's built-in CAs, as PEM.
+pub fn other_site_bundle(state: &ClusterState) -> String {
+    let all = state.site.pairing.iter().flat_map(|it| &it.other_cas);
+    all.flat_map(|pem| [pem.trim_end(), "\n"]).collect()
 }
 
 /// Builds the reply of `GetEndpoint`.
 pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
     let state = &status.state;
+    let poolers = DsnRole::Endpoint.servers(state.settings.pooler(), database_servers(state));
     let mut reply = v1::EndpointStatus {
         setting: state.settings.endpoint.as_ref().map(ToString::to_string),
-        servers: servers(state).iter().map(ToString::to_string).collect(),
+        servers: poolers.iter().map(ToString::to_string).collect(),
+        primary_address: DsnRole::Any.own_address(state).map(|it| it.to_string()),
+        read_address: DsnRole::Replica.own_address(state).map(|it| it.to_string()),
+        other_site_peers: state
+            .site
+            .pairing
+            .iter()
+            .flat_map(|it| it.other_peers.clone())
+            .collect(),
+        other_site_bundle: other_site_bundle(state),
         bundle: state.security.tls.bundle(),
         verifies_servers: state.security.tls.verifies_replication(),
         ..v1::EndpointStatus::default()
@@ -55,10 +54,15 @@ pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
             let poolers = poolers.cloned().unwrap_or_default();
             reply.attached.extend(poolers.attached);
             reply.notes.extend(poolers.notes);
+            let addresses = health.and_then(|it| it.addresses.as_deref());
+            let notes = addresses.map_or(&own.notes, |it| &it.notes);
+            let held = AddressKind::ALL
+                .into_iter()
+                .filter(|kind| health.is_some_and(|it| it.holds(*kind)));
             reply
                 .notes
-                .extend(own.notes.iter().map(|note| format!("{name}: {note}")));
-            let mut problems = [ENDPOINT, ENDPOINT_ACCESS].into_iter();
+                .extend(notes.iter().map(|note| format!("{name}: {note}")));
+            let mut problems = [ENDPOINT, ENDPOINT_ACCESS, ENDPOINT_ADDRESSES].into_iter();
             let problem = problems.find_map(|check| health?.checks.get(check)?.problem());
             reply.members.push(v1::EndpointMember {
                 member: name.to_string(),
@@ -67,6 +71,7 @@ pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
                     .to_owned(),
                 is_ready: own.is_ready,
                 holds_vip: own.holds_vip,
+                addresses: held.map(|kind| kind.as_str().to_owned()).collect(),
                 clients: own.clients,
                 problem: problem.map(|it| format!("{}; {}", it.message, it.remedy)),
             });
@@ -79,34 +84,68 @@ fn describe(state: &ClusterState, report: Option<&MemberReport>, has_failed: boo
     let Some(report) = report else {
         return "unreachable";
     };
-    let own = report.health.endpoint.as_deref();
+    let pooler = report.health.endpoint.as_ref().map(|it| &it.verified);
+    let addresses = report.health.addresses.as_ref().map(|it| &it.verified);
     let Some(endpoint) = &state.settings.endpoint else {
-        return if own.is_some() { "stopping" } else { "off" };
+        return if pooler.or(addresses).is_some() {
+            "stopping"
+        } else {
+            "off"
+        };
     };
-    match own.and_then(|own| own.verified.as_ref()) {
-        _ if has_failed => "failed",
-        Some(verified) if *verified != endpoint.to_string() => "starting",
-        Some(_) if state.settings.standby_cluster.is_some() => "standing by",
-        Some(_) => "serving",
-        None => "starting",
+    let setting = Some(endpoint.to_string());
+    let parts = [
+        (pooler, endpoint.has_pooler),
+        (addresses, endpoint.has_direct_address()),
+    ];
+    if has_failed {
+        "failed"
+    } else if !parts
+        .iter()
+        .all(|(verified, is_needed)| verified.map_or(!is_needed, |it| *it == setting))
+    {
+        "starting"
+    } else if state.settings.standby_cluster.is_some() {
+        "standing by"
+    } else {
+        "serving"
     }
 }
 
-/// Whether the cluster knows of no other working holder of the virtual IP address. Missing VRRP
+/// The reports of the other members that work and are not leaving. `None` if this member is out of
+/// touch, and so learns nothing from their silence.
+pub fn working_others(
+    status: &LocalStatus,
+    now: BootTime,
+) -> Option<impl Iterator<Item = &MemberReport>> {
+    let timeout = call_timeout(&status.times);
+    let recent = status
+        .reports
+        .values()
+        .filter(move |seen| seen.age <= timeout + status.times.renew);
+    let others = recent
+        .map(|seen| &*seen.report)
+        .filter(|it| it.member != status.me && !it.health.is_leaving);
+    let is_in_touch = status.raft.quorum_age <= Some(timeout)
+        && now.since(status.merged_at) <= status.times.lease;
+    is_in_touch.then_some(others)
+}
+
+/// Whether the cluster knows of no other working holder of the poolers' address. Missing VRRP
 /// advertisements do not show that, because a blip or a stall interrupts them too.
 pub fn is_vip_vacant(status: &LocalStatus, now: BootTime) -> bool {
-    let timeout = call_timeout(&status.times);
-    let is_held = status.reports.iter().any(|(name, seen)| {
-        let health = &seen.report.health;
-        *name != status.me
-            && seen.age <= timeout + status.times.renew
-            && !health.is_leaving
-            && health
-                .endpoint
-                .as_ref()
-                .is_some_and(|it| it.holds_vip && it.is_ready)
-    });
-    !is_held
-        && status.raft.quorum_age <= Some(timeout)
-        && now.since(status.merged_at) <= status.times.lease
+    working_others(status, now).is_some_and(|others| {
+        !others
+            .flat_map(|it| &it.health.endpoint)
+            .any(|it| it.holds_vip && it.is_ready)
+    })
+}
+
+/// Whether another member's pooler accepts logins, so that a failure here is not the primary's.
+pub fn is_other_pooler_ready(status: &LocalStatus, now: BootTime) -> bool {
+    working_others(status, now).is_some_and(|others| {
+        others
+            .flat_map(|it| &it.health.endpoint)
+            .any(|it| it.is_ready)
+    })
 }

@@ -30,6 +30,8 @@ pub struct Health {
     pub is_running: bool,
     /// The endpoint's pooler on this host accepts clients.
     pub serves_endpoint: bool,
+    /// Logins fail at every pooler, so moving their address would only end working sessions.
+    pub do_all_logins_fail: bool,
     /// This host may take the virtual IP address.
     pub is_vip_vacant: bool,
     /// The operator has excluded this member from read traffic, or its data volume is full.
@@ -90,6 +92,13 @@ impl Health {
             is_running: is_responsive && topology::postgres_state(own) == "running",
             serves_endpoint: own.health.endpoint.as_ref().is_some_and(|it| it.is_ready)
                 && is_alive(local_status, now),
+            do_all_logins_fail: own
+                .health
+                .endpoint
+                .as_ref()
+                .is_some_and(|it| it.logins_fail)
+                && is_alive(local_status, now)
+                && !super::endpoint::is_other_pooler_ready(local_status, now),
             is_vip_vacant: super::endpoint::is_vip_vacant(local_status, now),
             noloadbalance: tags.noloadbalance || own.health.is_too_full_for_logins(),
             is_sync: is_standby && sync == Role::SyncStandby,
@@ -106,8 +115,12 @@ impl Health {
     pub fn is_ok(&self, path: &str, query: &Query) -> bool {
         let path = if path == "/" { "/primary" } else { path };
         if path.trim_matches('/') == "endpoint" {
-            let is_eligible = self.is_vip_vacant || query.first("vip") != Some("vacant");
-            return self.serves_endpoint && is_eligible && self.has_tags(query);
+            let is_eligible = match query.first("vip") {
+                Some("vacant") => self.serves_endpoint && self.is_vip_vacant,
+                Some("held") => self.serves_endpoint || self.do_all_logins_fail,
+                _ => self.serves_endpoint,
+            };
+            return is_eligible && self.has_tags(query);
         }
         let has = |fragment: &str| path.contains(fragment);
         if has("standby_leader") || has("standby-leader") {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use cluster_core::decide::explain::is_reachable;
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::dsn::{Dsn, Target};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::Member;
 use cluster_core::model::cluster::parameters::PendingRestart;
@@ -411,38 +410,4 @@ impl Voters {
 pub fn host_and_port(address: &str) -> Option<(String, u16)> {
     let address: Address = address.parse().ok()?;
     Some((address.host().to_owned(), address.port()))
-}
-
-/// The kind of server that a connection string selects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DsnRole {
-    /// Lists all members and lets libpq find the primary.
-    Any,
-    /// Lists only the primary.
-    Primary,
-    /// Lists all members and lets libpq find a standby.
-    Replica,
-    /// Lists the endpoint's address, or its poolers.
-    Endpoint,
-}
-
-/// Builds a connection string without credentials, or `None` if no server matches.
-pub fn dsn(local_status: &LocalStatus, now: BootTime, role: DsnRole) -> Option<Dsn> {
-    let mut all = members(local_status, now);
-    let primary = writable_primary(local_status, &all).map(|facts| facts.name);
-    all.retain(|facts| role != DsnRole::Primary || Some(facts.name) == primary);
-    all.sort_by_key(|facts| (Some(facts.name) != primary, facts.name));
-    let members = all
-        .iter()
-        .filter_map(|facts| facts.member.addresses.postgres.parse().ok());
-    let dsn = match role {
-        DsnRole::Any => Dsn::new(members.collect(), Target::Primary),
-        DsnRole::Primary => Dsn::new(members.collect(), Target::First),
-        DsnRole::Replica => Dsn::new(members.collect(), Target::Standby),
-        DsnRole::Endpoint => Dsn::new(
-            super::endpoint::servers(&local_status.state),
-            Target::Pooler,
-        ),
-    };
-    (!dsn.servers.is_empty()).then_some(dsn)
 }

@@ -19,7 +19,7 @@ fn three_empty_hosts_go_through_a_failover_a_restore_and_a_major_upgrade() -> Re
     let machines = Machines::debian_13(&format!(
         "cd /root; ln -s {PACKAGE} matriarch_test.deb; echo y | {}; echo y | {}",
         page.next(readme::INSTALL)?.command,
-        page.next("apt install pgbouncer")?.command
+        page.next("apt install keepalived")?.command
     ))?;
     let hosts = [
         machines.add("db1")?,
@@ -106,6 +106,7 @@ fn lose_the_primary(page: &mut Tutorial, db1: &Machine, db3: &Machine) -> Result
         Err(_) => Ok(()),
     })?;
     db1.power_off_silently()?;
+    page.run(db3, "until psql")?;
     page.run(db3, "psql")?;
     page.run(db3, "clusterctl status")?;
     db1.reconnect_and_power_on()?;

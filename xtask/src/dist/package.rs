@@ -14,13 +14,14 @@ use crate::run::{capture_stdout, run};
 /// The directory of the documentation.
 pub const DOCS: &str = "usr/share/doc/matriarch";
 
-const UNITS: [&str; 6] = [
+const UNITS: [&str; 7] = [
     "clusterd.service",
     "clusterd-guard.service",
     "clusterd-endpoint.socket",
     "clusterd-endpoint@.service",
     "clusterd-pooler.service",
     "clusterd-vip.service",
+    "clusterd-vip@.service",
 ];
 
 /// How a package's archives are compressed.

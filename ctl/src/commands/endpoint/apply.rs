@@ -1,25 +1,26 @@
 //! `endpoint apply`: starts and stops the endpoint's units as root, at the daemon's request.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use cluster_pooler::services::{self, DIRECTORY, Reply, Request, Vip};
+use cluster_core::model::settings::endpoint::AddressKind;
+use cluster_pooler::services::{
+    self, DIRECTORY, NO_CLAIM, Reply, Request, Vip, claim_file, vip_service,
+};
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
-use super::keepalived;
+use super::{keepalived, reset};
 use crate::commands::install::host::layout::Layout;
 use crate::commands::install::host::systemd::{self, POOLER, VIP, systemctl};
 use crate::commands::install::host::{files, pgbouncer, process, refused};
 use crate::exit::{CliError, ExitKind};
 
 const LOCK: &str = "/run/clusterd-endpoint.lock";
-const VIP_CONFIG: &str = "/run/clusterd-vip.conf";
-const VIP_ENVIRONMENT: &str = "/run/clusterd-vip.env";
 /// The user that the pooler's unit names.
 const DEFAULT_USER: &str = "postgres";
 const MAX_REQUEST_BYTES: u64 = 64 * 1024;
@@ -41,16 +42,16 @@ fn handle() -> Result<(), CliError> {
     }
     let request = serde_json::from_reader(io::stdin().take(MAX_REQUEST_BYTES));
     let request = request.map_err(CliError::unexpected)?;
-    // A request outlives the daemon that sent it, and must not undo that of the next daemon.
-    let lock = OpenOptions::new()
-        .append(true)
-        .create(true)
-        .mode(0o600)
-        .open(LOCK);
-    let _lock = lock
-        .and_then(|file| file.lock().map(|()| file))
-        .map_err(|cause| files::error("lock", Path::new(LOCK), cause))?;
+    let _lock = match request {
+        Request::CheckAddress(_) | Request::ResetClients { .. } => None,
+        _ => Some(lock()?),
+    };
     match request {
+        Request::CheckAddress(vip) => check_vip(vip),
+        Request::Addresses(wanted) => run_addresses(&wanted, &owner),
+        Request::ResetClients { server, clients } => {
+            reset::provoke(server, &clients).map_err(CliError::unexpected)
+        }
         Request::Check { port, vip } => {
             check(vip)?;
             // A running pooler is replaced by the next one.
@@ -66,7 +67,7 @@ fn handle() -> Result<(), CliError> {
         Request::Run { port, vip } => {
             start_pooler(port, &user)?;
             match vip {
-                Some(vip) => start_vip(&vip),
+                Some(vip) => start_vip(AddressKind::Pooler, &vip),
                 None => stop(VIP),
             }
         }
@@ -79,6 +80,34 @@ fn handle() -> Result<(), CliError> {
             process::run(remove.args([DIRECTORY, "-mindepth", "1", "-delete"])).map(drop)
         }
     }
+}
+
+/// A request outlives the daemon that sent it, and must not undo that of the next daemon.
+fn lock() -> Result<File, CliError> {
+    let file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(LOCK);
+    file.and_then(|file| file.lock().map(|()| file))
+        .map_err(|cause| files::error("lock", Path::new(LOCK), cause))
+}
+
+fn run_addresses(wanted: &[(AddressKind, Vip)], owner: &Account) -> Result<(), CliError> {
+    let results = AddressKind::DIRECT.map(|kind| {
+        let claim = claim_file(kind);
+        let Some((_, vip)) = wanted.iter().find(|(of, _)| *of == kind) else {
+            stop(vip_service(kind))?;
+            return files::remove(&claim);
+        };
+        if !claim.exists() {
+            files::write(&claim, &NO_CLAIM.to_string(), 0o644)?;
+        }
+        std::os::unix::fs::chown(&claim, Some(owner.uid.as_raw()), None)
+            .map_err(|cause| files::error("change the owner of", &claim, cause))?;
+        start_vip(kind, vip)
+    });
+    results.into_iter().collect()
 }
 
 fn check(vip: Option<IpAddr>) -> Result<(), CliError> {
@@ -116,23 +145,23 @@ fn start_pooler(port: u16, user: &str) -> Result<(), CliError> {
     start("start", POOLER)
 }
 
-fn start_vip(vip: &Vip) -> Result<(), CliError> {
+fn start_vip(kind: AddressKind, vip: &Vip) -> Result<(), CliError> {
     check_vip(vip.address)?;
     let interfaces = services::interfaces().map_err(CliError::unexpected)?;
     let clusterctl = systemd::binary_dir()?.join("clusterctl");
-    let [config, environment] = keepalived::files(&interfaces, vip, &clusterctl)?;
-    let is_current = |path: &str, text: &str| {
-        files::read(Path::new(path)).map(|old| old.as_deref() == Some(text))
-    };
-    if !is_current(VIP_ENVIRONMENT, &environment)? {
-        stop(VIP)?;
-        files::write(Path::new(VIP_ENVIRONMENT), &environment, 0o644)?;
+    let [config, environment] = keepalived::files(&interfaces, kind, vip, &clusterctl)?;
+    let unit = vip_service(kind);
+    let [config_file, environment_file] =
+        ["conf", "env"].map(|suffix| Path::new("/run").join(unit).with_extension(suffix));
+    if files::read(&environment_file)?.as_ref() != Some(&environment) {
+        stop(unit)?;
+        files::write(&environment_file, &environment, 0o644)?;
     }
-    if is_current(VIP_CONFIG, &config)? {
-        return start("start", VIP);
+    if files::read(&config_file)?.as_ref() == Some(&config) {
+        return start("start", unit);
     }
-    files::write(Path::new(VIP_CONFIG), &config, 0o644)?;
-    start("reload-or-restart", VIP)
+    files::write(&config_file, &config, 0o644)?;
+    start("reload-or-restart", unit)
 }
 
 fn start(verb: &str, unit: &str) -> Result<(), CliError> {

@@ -208,7 +208,7 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
     let dsn = Dsn::new(vec![address.clone()], Target::Pooler);
     let human = format!(
         "PgBouncer follows the primary at {address}.\n\n{}",
-        connection_strings(&dsn)
+        connection_strings("Connection strings", &dsn)
     );
     let data = json!({ "dsn": dsn.libpq(), "url": dsn.url(), "jdbc": dsn.jdbc() });
     Report::record(human, data, ["dsn"], [&dsn.libpq()]).write(global.output)

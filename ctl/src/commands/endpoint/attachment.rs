@@ -56,6 +56,9 @@ pub(super) struct KnownCluster {
     pub bundle: String,
     /// Whether PostgreSQL's certificates are from these CAs.
     pub verifies_servers: bool,
+    /// The gRPC addresses of the paired site's members.
+    #[serde(default)]
+    pub other_site: Vec<String>,
 }
 
 impl KnownCluster {
@@ -64,10 +67,11 @@ impl KnownCluster {
         let members = status.members.into_iter().map(|it| (it.member, it.peer));
         let known = KnownCluster {
             members: members.collect(),
-            bundle: status.bundle,
+            bundle: status.bundle.clone() + &status.other_site_bundle,
+            other_site: status.other_site_peers,
             verifies_servers: status.verifies_servers,
         };
-        (!known.members.is_empty() && !known.bundle.is_empty()).then_some(known)
+        (!known.members.is_empty() && !status.bundle.is_empty()).then_some(known)
     }
 
     pub fn client(&self, token: &str) -> Client {

@@ -4,7 +4,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use cluster_core::model::cluster::dsn::{Dsn, Target};
-use cluster_core::model::settings::endpoint::{Endpoint, InvalidEndpoint};
+use cluster_core::model::settings::endpoint::{
+    AddressKind, Endpoint, InvalidEndpoint, SharedAddress,
+};
 use cluster_proto::v1::{self, poolers_client::PoolersClient};
 use tokio::time::Instant;
 
@@ -41,11 +43,12 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
 pub(super) async fn enable(context: &Context, args: &EnableEndpoint) -> Result<(), CliError> {
     let usage = |error: InvalidEndpoint| CliError::new(ExitKind::Usage, error.to_string());
     // An invalid option is reported whatever the state of the cluster.
-    with_options(Endpoint::default(), args).map_err(usage)?;
-    let current = fetch(&context.client).await?.setting.unwrap_or_default();
+    with_options(None, args).map_err(usage)?;
+    let current = fetch(&context.client).await?.setting;
     let endpoint = current
-        .parse()
-        .and_then(|current| with_options(current, args));
+        .map(|text| text.parse())
+        .transpose()
+        .and_then(|current| with_options(current, args)?.checked());
     let value = endpoint.map_err(usage)?.to_string();
     change(
         context,
@@ -70,27 +73,59 @@ pub(super) async fn disable(context: &Context, args: &DisableEndpoint) -> Result
 
 /// An option that is not given keeps its value.
 fn with_options(
-    mut endpoint: Endpoint,
+    current: Option<Endpoint>,
     args: &EnableEndpoint,
 ) -> Result<Endpoint, InvalidEndpoint> {
+    let mut has_pooler = args.pooler || current.as_ref().is_some_and(|it| it.has_pooler);
+    let mut endpoint = current.unwrap_or_default();
+    let mut changes_direct_address = false;
+    for (kind, is_removed, vip, names) in [
+        (AddressKind::Pooler, args.no_pooler, &args.vip, &args.name),
+        (
+            AddressKind::Primary,
+            args.no_primary_address,
+            &args.primary_vip,
+            &args.primary_name,
+        ),
+        (
+            AddressKind::Read,
+            args.no_read_address,
+            &args.read_vip,
+            &args.read_name,
+        ),
+    ] {
+        if is_removed {
+            *endpoint.address_mut(kind) = SharedAddress::default();
+        } else if !names.is_empty() {
+            endpoint.address_mut(kind).names.clear();
+        }
+        let options = vip
+            .iter()
+            .map(|it| ("vip", it))
+            .chain(names.iter().map(|it| ("name", it)));
+        for (option, value) in options {
+            endpoint.set(&format!("{}{option}", kind.option_prefix()), value.trim())?;
+        }
+        let is_given = is_removed || vip.is_some() || !names.is_empty();
+        match kind {
+            AddressKind::Pooler => has_pooler |= is_given,
+            AddressKind::Primary | AddressKind::Read => changes_direct_address |= is_given,
+        }
+    }
     if args.no_vip {
-        endpoint.vip = None;
+        endpoint.address_mut(AddressKind::Pooler).vip = None;
     }
-    if !args.name.is_empty() {
-        endpoint.names.clear();
-    }
-    let single = [
-        ("vip", &args.vip),
+    for (option, value) in [
         ("port", &args.port),
         ("pool_size", &args.pool_size),
         ("wait", &args.wait),
-    ];
-    let single = single
-        .into_iter()
-        .filter_map(|(option, value)| Some((option, value.as_ref()?)));
-    for (option, value) in single.chain(args.name.iter().map(|name| ("name", name))) {
-        endpoint.set(option, value.trim())?;
+    ] {
+        if let Some(value) = value {
+            endpoint.set(option, value.trim())?;
+            has_pooler = true;
+        }
     }
+    endpoint.has_pooler = !args.no_pooler && (has_pooler || !changes_direct_address);
     Ok(endpoint)
 }
 
@@ -183,11 +218,12 @@ fn unmet(status: &v1::EndpointStatus) -> Option<String> {
     (!all.is_empty()).then(|| all.join("\n"))
 }
 
-/// The three forms of a connection string, for people.
-pub(super) fn connection_strings(dsn: &Dsn) -> String {
+/// The forms of a connection string, for people.
+pub(super) fn connection_strings(title: &str, dsn: &Dsn) -> String {
+    let plain = dsn.plain().map(|url| format!("  Plain  {url}\n"));
     format!(
-        "Connection strings (`clusterctl dsn --help` shows how to name a database and a role):\n\
-         \x20 libpq  {}\n  URL    {}\n  JDBC   {}\n",
+        "{title}:\n{}  libpq  {}\n  URL    {}\n  JDBC   {}\n",
+        plain.unwrap_or_default(),
         dsn.libpq(),
         dsn.url(),
         dsn.jdbc()
@@ -202,11 +238,23 @@ fn render(status: &v1::EndpointStatus, paint: Paint) -> Report {
             member.state.clone(),
             vip.to_owned(),
             member.clients.to_string(),
+            member.addresses.join(", "),
         ]
     };
     let rows = status.members.iter().map(row).collect();
-    let names = ["Member", "State", "VIP", "Clients"];
+    let names = ["Member", "State", "VIP", "Clients", "Addresses"];
     let mut report = Report::listing("", &names, rows, serde_json::json!(status), paint);
+    // People get no columns about a pooler that does not run.
+    if status.servers.is_empty() {
+        let row = |it: &v1::EndpointMember| {
+            vec![it.member.clone(), it.state.clone(), it.addresses.join(", ")]
+        };
+        let (names, rows) = (
+            ["Member", "State", "Addresses"],
+            status.members.iter().map(row).collect(),
+        );
+        report.human = Report::listing("", &names, rows, serde_json::Value::Null, paint).human;
+    }
     let text = &mut report.human;
     match &status.setting {
         Some(setting) => text.insert_str(0, &format!("Endpoint: {setting}\n")),
@@ -218,16 +266,35 @@ fn render(status: &v1::EndpointStatus, paint: Paint) -> Report {
     for note in &status.notes {
         let _ = writeln!(text, "Note: {}", crate::terminal::escape(note));
     }
-    let servers: Vec<_> = status
-        .servers
-        .iter()
-        .filter_map(|it| it.parse().ok())
-        .collect();
-    if !servers.is_empty() {
-        let _ = write!(
-            text,
-            "\n{}",
-            connection_strings(&Dsn::new(servers, Target::Pooler))
+    for (title, servers, target) in [
+        (
+            "The primary (`clusterctl dsn`)",
+            status.primary_address.as_slice(),
+            Target::First,
+        ),
+        (
+            "Reads (`clusterctl dsn --role replica`)",
+            status.read_address.as_slice(),
+            Target::First,
+        ),
+        (
+            "The pooler (`clusterctl dsn --pooled`)",
+            &status.servers[..],
+            Target::Pooler,
+        ),
+    ] {
+        let servers: Vec<_> = servers.iter().filter_map(|it| it.parse().ok()).collect();
+        if !servers.is_empty() {
+            let _ = write!(
+                text,
+                "\n{}",
+                connection_strings(title, &Dsn::new(servers, target))
+            );
+        }
+    }
+    if status.setting.is_some() && !status.other_site_peers.is_empty() {
+        text.push_str(
+            "\nThese strings name only this site. `clusterctl dsn` includes the paired site.\n",
         );
     }
     report

@@ -18,9 +18,18 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// How often the members and the CAs are fetched.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A member that is watched.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Member {
+    /// By its name.
+    OwnSite(String),
+    /// By its address.
+    OtherSite(String),
+}
+
 /// The latest topology from each connected member, and the connection to it.
 #[derive(Clone, Default)]
-pub(super) struct Views(watch::Sender<BTreeMap<String, (v1::Topology, Channel)>>);
+pub(super) struct Views(watch::Sender<BTreeMap<Member, (v1::Topology, Channel)>>);
 
 impl Views {
     /// Calls the member that holds the epoch.
@@ -32,7 +41,7 @@ impl Views {
         let channel = self
             .0
             .borrow()
-            .get(&holder.member)
+            .get(&Member::OwnSite(holder.member.clone()))
             .map(|(_, channel)| channel.clone());
         let mut service = PoolersClient::new(
             channel.ok_or_else(|| format!("not connected to {}", holder.member))?,
@@ -47,13 +56,14 @@ impl Views {
     pub async fn derive(&self, source: &watch::Sender<Source>) {
         let mut views = self.0.subscribe();
         while views.changed().await.is_ok() {
-            let next = newest(
-                views
-                    .borrow_and_update()
-                    .values()
-                    .map(|(topology, _)| topology),
-            );
-            publish(source, next);
+            let [own, other] = [true, false].map(|is_own| {
+                let views = views.borrow();
+                let of_site = views
+                    .iter()
+                    .filter(|(name, _)| matches!(name, Member::OwnSite(_)) == is_own);
+                newest(of_site.map(|(_, (topology, _))| topology))
+            });
+            publish(source, active_site(own, other));
         }
     }
 
@@ -61,13 +71,22 @@ impl Views {
     pub async fn follow(&self, known: &watch::Sender<KnownCluster>, token: &str) {
         loop {
             let cluster = known.borrow().clone();
+            let own = cluster
+                .members
+                .iter()
+                .map(|(name, address)| (Member::OwnSite(name.clone()), address.clone()));
+            let other = cluster
+                .other_site
+                .iter()
+                .map(|address| (Member::OtherSite(address.clone()), address.clone()));
+            let members: BTreeMap<_, _> = own.chain(other).collect();
             let mut watchers = JoinSet::new();
             self.0.send_if_modified(|views| {
                 let count = views.len();
-                views.retain(|name, _| cluster.members.contains_key(name));
+                views.retain(|name, _| members.contains_key(name));
                 views.len() != count
             });
-            for (name, address) in cluster.members.clone() {
+            for (name, address) in members {
                 watchers.spawn(self.clone().watch(cluster.client(token), name, address));
             }
             let next = loop {
@@ -90,19 +109,20 @@ impl Views {
 
     /// Asks the primary, whose state is current, or else the member with the highest epoch.
     async fn describe(&self) -> Option<KnownCluster> {
-        let rank = |(name, (topology, _)): &(&String, &(v1::Topology, Channel))| {
+        let rank = |(name, (topology, _)): &(&Member, &(v1::Topology, Channel))| {
             (
                 topology.epoch,
                 topology
                     .primary
                     .as_ref()
-                    .is_some_and(|it| it.member == **name),
+                    .is_some_and(|it| Member::OwnSite(it.member.clone()) == **name),
             )
         };
         let channel = self
             .0
             .borrow()
             .iter()
+            .filter(|(name, _)| matches!(name, Member::OwnSite(_)))
             .max_by_key(rank)
             .map(|(_, (_, channel))| channel.clone())?;
         let reply = PoolersClient::new(channel)
@@ -111,7 +131,7 @@ impl Views {
         KnownCluster::of(reply.ok()?.into_inner())
     }
 
-    async fn watch(self, client: Client, name: String, address: String) {
+    async fn watch(self, client: Client, name: Member, address: String) {
         let mut logged = String::new();
         loop {
             let stream = async {
@@ -137,13 +157,32 @@ impl Views {
             if let Err(error) = Box::pin(stream).await
                 && error != logged
             {
-                tracing::warn!(member = name, error, "could not watch a member");
+                tracing::warn!(member = ?name, error, "could not watch a member");
                 logged = error;
             }
             self.0
                 .send_if_modified(|views| views.remove(&name).is_some());
             sleep(RECONNECT_DELAY).await;
         }
+    }
+}
+
+/// The primary of the one site that has one. If both do, the writes to one of them will be lost.
+fn active_site(own: Source, other: Source) -> Source {
+    match (own, other) {
+        (Source::Granted { .. }, Source::Granted { .. }) => Source::NoPrimary,
+        (
+            _,
+            Source::Granted {
+                mut holder,
+                is_open,
+            },
+        ) => {
+            // The token is not valid there, and a member of this site may have the same name.
+            holder.member += " of the paired site";
+            Source::Granted { holder, is_open }
+        }
+        (own, _) => own,
     }
 }
 

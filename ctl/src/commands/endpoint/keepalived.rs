@@ -1,10 +1,11 @@
-//! keepalived's configuration for the endpoint's virtual IP address, and the check that it runs.
+//! keepalived's configuration for the endpoint's virtual IP addresses, and the pooler's check.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_pooler::services::{self, Vip};
+use cluster_core::model::settings::endpoint::{AddressKind, router_id};
+use cluster_pooler::services::{self, Vip, claim_file};
 use ipnet::IpNet;
 
 use crate::cli::Probe;
@@ -31,7 +32,7 @@ pub(super) async fn check(vip: IpAddr, daemon: SocketAddr) -> Result<(), CliErro
     let mut failures = 0;
     loop {
         let path = if is_held()? {
-            "/endpoint"
+            "/endpoint?vip=held"
         } else {
             "/endpoint?vip=vacant"
         };
@@ -93,6 +94,7 @@ pub(super) fn interface(interfaces: &Interfaces, vip: IpAddr) -> Result<&str, Cl
 /// The configuration file, and the environment file with which the unit cleans up after a crash.
 pub(super) fn files(
     interfaces: &Interfaces,
+    kind: AddressKind,
     vip: &Vip,
     clusterctl: &Path,
 ) -> Result<[String; 2], CliError> {
@@ -102,10 +104,6 @@ pub(super) fn files(
         .first()
         .and_then(|peer| towards(interfaces, *peer));
     let interface = shared.map_or(device, |(name, _)| name);
-    let router_id = match vip.address {
-        IpAddr::V4(address) => address.octets()[3],
-        IpAddr::V6(address) => address.octets()[15],
-    };
     // With equal priorities, two hosts would take the address at the same moment.
     let own = shared.map(|(_, network)| network.addr());
     let rank = vip.peers.iter().filter(|peer| Some(**peer) < own).count();
@@ -115,39 +113,69 @@ pub(super) fn files(
         .iter()
         .map(|peer| format!("        {peer}\n"))
         .collect();
+    let source = own.or_else(|| Some(towards(interfaces, vip.address)?.1.addr()));
+    let source = source.map(|ip| ip.to_string()).unwrap_or_default();
+    // With IPv6, keepalived would listen only on the link-local address.
     let peers = match peers.is_empty() {
         true => peers,
-        false => format!("    unicast_peer {{\n{peers}    }}\n"),
+        false => format!("    unicast_src_ip {source}\n    unicast_peer {{\n{peers}    }}\n"),
+    };
+    let election = match kind {
+        // Only the cluster decides, so a late advertisement does no harm. A newer claim preempts.
+        AddressKind::Primary => "priority 1\n    advert_int 0.05".to_owned(),
+        // Moving the address breaks its connections, so it stays for as long as that works.
+        AddressKind::Pooler | AddressKind::Read => {
+            format!("nopreempt\n    priority {priority}\n    advert_int 0.4")
+        }
     };
     let (address, probe, clusterctl) = (IpNet::from(vip.address), vip.probe, clusterctl.display());
+    let (check, interval, fall, claim, track_claim) = match kind {
+        AddressKind::Pooler => (
+            format!("endpoint check {} {probe}", vip.address),
+            1,
+            1,
+            String::new(),
+            "",
+        ),
+        // The claim of a daemon that has died lasts until its suspended server has been killed.
+        AddressKind::Primary | AddressKind::Read => (
+            format!("local probe /liveness --address {probe}"),
+            2,
+            8,
+            format!(
+                "track_file claim {{\n    file {}\n}}\n",
+                claim_file(kind).display()
+            ),
+            "    track_file {\n        claim weight 1\n    }\n",
+        ),
+    };
     let config = format!(
         "# Written by clusterd. Edits are lost.
 global_defs {{
     vrrp_version 3
     enable_script_security
     script_user root
-    vrrp_garp_master_refresh 10
+    # A former holder that is cut off must rarely announce the address, and has released it by then.
+    vrrp_garp_master_delay 16
+    vrrp_garp_master_refresh 300
 }}
 
 # keepalived would ignore a check whose program is missing, hence `env`.
 vrrp_script endpoint {{
-    script \"/usr/bin/env {clusterctl} endpoint check {} {probe}\"
-    interval 1
+    script \"/usr/bin/env {clusterctl} {check}\"
+    interval {interval}
     timeout 10
-    fall 1
+    fall {fall}
     rise 1
     init_fail
 }}
-
-# Moving the address breaks its connections, so it stays where it is for as long as that works.
+{claim}
 vrrp_instance endpoint {{
     interface {interface}
     virtual_router_id {}
     state BACKUP
-    nopreempt
-    priority {priority}
-    advert_int 0.4
-{peers}    track_script {{
+    {election}
+{peers}{track_claim}    track_script {{
         endpoint
     }}
     virtual_ipaddress {{
@@ -155,12 +183,9 @@ vrrp_instance endpoint {{
     }}
 }}
 ",
-        vip.address,
-        router_id.max(1)
+        router_id(vip.address)
     );
     // keepalived stays bound to this host's old address across a reload. A change of this file restarts it.
-    let source = own.or_else(|| Some(towards(interfaces, vip.address)?.1.addr()));
-    let source = source.map(|ip| ip.to_string()).unwrap_or_default();
     Ok([
         config,
         format!("ADDRESS={address}\nDEVICE={device}\nSOURCE={source}\n"),
@@ -184,7 +209,13 @@ mod tests {
             peers: vec!["10.0.0.2".parse().unwrap()],
             probe: "127.0.0.1:8008".parse().unwrap(),
         };
-        let [config, _] = files(&all, &vip, Path::new("/usr/bin/clusterctl")).unwrap();
+        let [config, _] = files(
+            &all,
+            AddressKind::Pooler,
+            &vip,
+            Path::new("/usr/bin/clusterctl"),
+        )
+        .unwrap();
         assert!(
             config.contains("interface eth0\n") && config.contains("10.1.0.9/32 dev eth1\n"),
             "{config}"

@@ -1,4 +1,4 @@
-//! `endpoint`: PgBouncer on the database hosts and on application hosts.
+//! `endpoint`: the addresses for applications, and PgBouncer on the database hosts and on application hosts.
 
 mod apply;
 mod attach;
@@ -7,6 +7,7 @@ mod cluster;
 mod discovery;
 mod keepalived;
 mod logins;
+mod reset;
 mod serve;
 
 use super::Context;

@@ -1,6 +1,8 @@
 //! The `dsn` and `version` commands.
 
-use cluster_core::model::cluster::dsn::{self, Target};
+use std::io::IsTerminal as _;
+
+use cluster_core::model::cluster::dsn::{self, LIST_WARNING, Target};
 use cluster_proto::v1;
 
 use crate::cli::{Dsn, DsnForm, DsnRole};
@@ -29,25 +31,67 @@ pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
             let text = "the member's version prints only the default form; upgrade it first";
             return Err(CliError::new(ExitKind::Refused, text));
         }
-        let mut dsn = dsn::Dsn::new(servers, target);
+        let is_direct_address = !args.pooled && response.servers == response.address.as_slice();
+        let mut dsn = dsn::Dsn::new(
+            servers,
+            if is_direct_address {
+                Target::First
+            } else {
+                target
+            },
+        );
         (dsn.database, dsn.user) = (args.dbname.unwrap_or(dsn.database), args.user);
         response.dsn = match args.form {
             DsnForm::Libpq => dsn.libpq(),
             DsnForm::Url => dsn.url(),
+            DsnForm::Plain => plain(dsn, response.address.as_deref())?,
             DsnForm::Jdbc => dsn.jdbc(),
         };
+    }
+    if response.servers.len() > 1 && args.form != DsnForm::Plain && std::io::stdout().is_terminal()
+    {
+        eprintln!("clusterctl: note: {LIST_WARNING}");
     }
     let mut report = Report::single("dsn", &response.dsn);
     report.data = serde_json::json!(response);
     context.write(&report)
 }
 
-/// Returns the connection string for the members that have `role`.
+/// A plain URL has one host, so it cannot include the paired site.
+fn plain(mut dsn: dsn::Dsn, address: Option<&str>) -> Result<String, CliError> {
+    if let Some(address) = address
+        .and_then(|it| it.parse().ok())
+        .filter(|_| dsn.is_list())
+    {
+        eprintln!(
+            "clusterctl: warning: this URL does not follow a change of site; give the endpoint the same name at both sites"
+        );
+        dsn.servers = vec![address];
+    }
+    dsn.plain().ok_or_else(|| {
+        let text = "a plain URL needs a single address; set one up with `clusterctl endpoint enable` and --primary-vip, --read-vip or --vip";
+        CliError::new(ExitKind::Refused, text)
+    })
+}
+
+/// Returns the connection string for this site's members that have `role`. It does not depend on the
+/// endpoint, which may be what the operator is repairing.
 ///
 /// # Errors
 /// No member responds, or no member currently has the role.
-pub async fn dsn_for_role(context: &Context, role: DsnRole) -> Result<v1::Dsn, CliError> {
-    fetch_dsn(context, selection(role).0).await
+pub async fn dsn_for_role(context: &Context, role: DsnRole) -> Result<String, CliError> {
+    let (name, target) = selection(role);
+    let response = fetch_dsn(context, name).await?;
+    let members: Vec<_> = response
+        .members
+        .iter()
+        .filter_map(|it| it.parse().ok())
+        .collect();
+    Ok(if members.is_empty() {
+        response.dsn
+    } else {
+        dsn::Dsn::new(members, target).libpq()
+    })
 }
 
 /// The role's name in the API, and what its string looks for.

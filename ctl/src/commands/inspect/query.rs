@@ -41,7 +41,7 @@ enum Login {
 pub async fn run(context: &Context, args: &Query) -> Result<(), CliError> {
     let mut conninfo = match &args.member {
         Some(name) => member_conninfo(context, name).await?,
-        None => info::dsn_for_role(context, args.role).await?.dsn,
+        None => info::dsn_for_role(context, args.role).await?,
     };
     let mut psql = Command::new("psql");
     let mut file = args.file.clone();

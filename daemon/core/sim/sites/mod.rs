@@ -92,7 +92,7 @@ fn sites_and_recoveries_keep_every_property() {
     let (mut outcomes, mut waits) = (BTreeMap::new(), BTreeSet::new());
     let mut failures = Vec::new();
     let regressions = REGRESSIONS.into_iter().filter(|_| count >= SCHEDULES);
-for seed in (first..first + count).chain(regressions) {
+    for seed in (first..first + count).chain(regressions) {
         let profile = PROFILES[seed as usize % PROFILES.len()];
         let checks = run(seed, profile, Mutant::None, false).checks;
         for outcome in checks.outcomes {

@@ -59,7 +59,9 @@ impl World {
         let Some(vote) = self.nodes[node].raft.leading else {
             return;
         };
-        if !self.nodes[node].leader_state.granter.is_ready(vote) || !may_renew(self.state_of(node), &self.site_view(node)) {
+        if !self.nodes[node].leader_state.granter.is_ready(vote)
+            || !may_renew(self.state_of(node), &self.site_view(node))
+        {
             return;
         }
         let skips_quorum = self.mutant == Mutant::LeaderAnswersAlone;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::cluster::view::ReceivedReport;
+use crate::model::settings::endpoint::Endpoint;
 use crate::model::{ClusterState, MemberName, RecoverySetting, Settings, SettingsChange};
 
 use super::command::{Command, Rejected};
@@ -14,7 +15,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 14;
+pub const FEATURE_VERSION: u32 = 15;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -59,6 +60,13 @@ pub const REDO_AND_REBUILD: u32 = 13;
 
 /// From this version on, members know the settings `auto_sync_standbys` and `require_other_zone`.
 pub const SYNC_POLICIES: u32 = 14;
+
+/// From this version on, the endpoint can have addresses that lead straight to PostgreSQL.
+pub const DIRECT_ADDRESSES: u32 = 15;
+
+fn has_direct_address(settings: &Settings) -> bool {
+    settings.endpoint.iter().any(Endpoint::has_direct_address)
+}
 
 fn has_sync_policy(settings: &Settings) -> bool {
     settings.auto_sync_standbys || settings.require_other_zone
@@ -115,6 +123,21 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. }
+                if change
+                    .endpoint
+                    .iter()
+                    .flatten()
+                    .any(Endpoint::has_direct_address)
+                    || change.whole.as_deref().is_some_and(has_direct_address) =>
+            {
+                DIRECT_ADDRESSES
+            }
+            Command::Form { settings, .. } | Command::Restored { settings, .. }
+                if has_direct_address(settings) =>
+            {
+                DIRECT_ADDRESSES
+            }
             Command::ChangeSettings { change, .. }
                 if change
                     .auto_sync_standbys
@@ -288,6 +311,7 @@ fn proven_version(state: &ClusterState) -> u32 {
     let has_networks = site.pairing.iter().any(|it| !it.other_networks.is_empty());
     let evidence = [
         (SITES, !site.is_empty()),
+        (DIRECT_ADDRESSES, has_direct_address(&state.settings)),
         (SYNC_POLICIES, has_sync_policy(&state.settings)),
         (DRILLS, !state.drills.is_empty()),
         (DRILLS, has_networks || configures_drills(&recovery)),

@@ -38,6 +38,10 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("max_slot_wal_keep_size", "4GB"),
     ("max_wal_senders", "16"),
     ("password_encryption", "scram-sha-256"),
+    // The session of a lost client ends after 35 s instead of two hours, and releases its locks.
+    ("tcp_keepalives_count", "5"),
+    ("tcp_keepalives_idle", "10"),
+    ("tcp_keepalives_interval", "5"),
     ("wal_keep_size", "256MB"),
     ("wal_level", "replica"),
 ];

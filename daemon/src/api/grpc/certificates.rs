@@ -160,6 +160,7 @@ fn tls_status(state: &ClusterState) -> v1::TlsStatus {
     v1::TlsStatus {
         mode: tls.mode.as_str().to_owned(),
         bundle: tls.bundle(),
+        other_site_bundle: crate::status::endpoint::other_site_bundle(state),
         authorities: authorities.collect(),
         members: members.collect(),
         verifies_replication: tls.verifies_replication(),

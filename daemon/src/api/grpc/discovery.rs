@@ -13,9 +13,10 @@ use tonic::{Request, Response, Status};
 
 use crate::ops::handle::ClusterHandle;
 use crate::status::cluster::wire_role;
+use crate::status::dsn::DsnRole;
 use crate::status::model::{LeaseView, LocalStatus};
 use crate::status::topology;
-use crate::status::topology::{DsnRole, MemberFacts, Role};
+use crate::status::topology::{MemberFacts, Role};
 
 /// Watchers also poll at this interval, because a lease can expire and reports can become stale
 /// without a status update.
@@ -80,7 +81,8 @@ fn current_topology(local_status: &LocalStatus, lease: &dyn LeaseView) -> v1::To
         epoch: local_status.state.epoch().0,
         primary: primary.and_then(endpoint),
         standbys,
-        dsn: topology::dsn(local_status, now, DsnRole::Any)
+        dsn: DsnRole::Any
+            .dsn(local_status, now)
             .map(|dsn| dsn.libpq())
             .unwrap_or_default(),
     }

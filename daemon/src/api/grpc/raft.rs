@@ -239,7 +239,7 @@ impl Raft for RaftService {
             list_hash: reply.list_hash,
             boot_id: reply.boot_id,
             nonce: reply.nonce,
-feature_version: cluster_core::change::feature::FEATURE_VERSION,
+            feature_version: cluster_core::change::feature::FEATURE_VERSION,
         }))
     }
 

@@ -35,11 +35,10 @@ use super::ui;
 use crate::api::access::attribute;
 use crate::api::headers::common_headers;
 use crate::api::listener::Connection;
+use crate::status::dsn::DsnRole;
 use crate::status::events::{Start, Subscribers};
 use crate::status::health::Query;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus, ValidateSettings};
-use crate::status::topology;
-use crate::status::topology::DsnRole;
 
 pub(super) use reply::{HttpReply, unsupported};
 pub(super) use routes::{collapse_leading_slashes, router};
@@ -177,7 +176,7 @@ fn dsn(local_status: &LocalStatus, lease: &dyn LeaseView, query: &Query) -> Http
             return HttpReply::text(StatusCode::BAD_REQUEST, text);
         }
     };
-    let found = topology::dsn(local_status, lease.now(), role);
+    let found = role.dsn(local_status, lease.now());
     let plain = |code, text: String| HttpReply {
         content_type: "text/plain",
         ..HttpReply::text(code, text)

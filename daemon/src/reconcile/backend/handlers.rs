@@ -4,12 +4,11 @@ use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
 use cluster_core::model::replication::slots::PermanentSlot;
 use cluster_core::model::settings::Role;
-use cluster_core::model::settings::pooler_hba::REMEDY;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{MemberName, MemberReport, Settings};
-use cluster_pooler::services;
 use cluster_postgres::{ConfigInputs, Postgres};
 
+use super::endpoint_validation::endpoint_problems;
 use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
 use crate::raft::RenewRefused;
 use crate::reconcile::background::parameters;
@@ -24,7 +23,7 @@ impl PeerBackend for Backend {
             return Vec::new();
         };
         let me = self.me.clone();
-        let current = self.store.state().state.settings.clone();
+        let current = self.store.state().state.clone();
         let task = io_runtime.spawn(async move {
             let (server, endpoint) = tokio::join!(
                 Box::pin(validate_locally(&postgres, &me, &settings)),
@@ -71,7 +70,8 @@ impl PeerBackend for Backend {
 
     async fn renew(&self, request: RenewRequest) -> RenewAnswer {
         self.store.record_call(&request.member);
-        let answer = self.confirm_renewal(&request.member, request.epoch, request.incarnation)
+        let answer = self
+            .confirm_renewal(&request.member, request.epoch, request.incarnation)
             .await;
         let refused = match answer {
             Ok(answer) => {
@@ -141,54 +141,6 @@ async fn validate_locally(
         }
     }
     problems
-}
-
-/// Why this host could not run the endpoint with `settings`. A fault that exists already does not
-/// block other changes.
-async fn endpoint_problems(
-    postgres: &Postgres,
-    loaded: &Settings,
-    settings: &Settings,
-) -> Vec<String> {
-    let current = &loaded.endpoint;
-    let Some(endpoint) = &settings.endpoint else {
-        return Vec::new();
-    };
-    let mut problems = Vec::new();
-    let (port, vip) = (endpoint.port, endpoint.vip);
-    if current
-        .as_ref()
-        .is_none_or(|it| (it.port, it.vip) != (port, vip))
-    {
-        problems.extend(services::Request::Check { port, vip }.send().await.err());
-    }
-    if port == postgres.options().port {
-        problems.push(format!("PostgreSQL uses port {port}"));
-    }
-    let new_vip = vip.filter(|_| current.as_ref().is_none_or(|it| it.vip != vip));
-    if let Some(vip) = new_vip.filter(|_| problems.is_empty())
-        && services::is_in_use(vip, port).await
-    {
-        problems.push(format!(
-            "a host already has the address {vip}; choose an unused one"
-        ));
-    }
-    let rules = tokio::try_join!(
-        postgres.config().pooler_rules(settings),
-        postgres.config().pooler_rules(loaded)
-    );
-    match rules {
-        Ok((next, before)) => {
-            let is_new = |problem: &String| current.is_none() || !before.problems.contains(problem);
-            let found = next.problems.into_iter().filter(is_new);
-            problems.extend(found.map(|problem| format!("{problem}; {REMEDY}")));
-        }
-        Err(error) => problems.push(error.to_string()),
-    }
-    problems
-        .into_iter()
-        .map(|problem| format!("endpoint: {problem}"))
-        .collect()
 }
 
 /// Rejects role-specific parameters that need a restart to change.

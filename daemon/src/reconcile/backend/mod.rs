@@ -1,6 +1,7 @@
 //! Connects the control loops to the other members: forwards proposals, reports and lease renewals
 //! to the leader, and answers them when this member is the leader.
 
+mod endpoint_validation;
 mod handlers;
 mod member_authentication;
 mod other_site;

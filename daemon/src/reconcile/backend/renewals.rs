@@ -20,7 +20,12 @@ use super::Backend;
 
 impl Backend {
     /// What grants and renewals depend on in a paired site.
-    pub(in crate::reconcile) fn site_view<'a>(&self, other_site: &'a OtherSite, state: &ClusterState, at: BootTime) -> SiteView<'a> {
+    pub(in crate::reconcile) fn site_view<'a>(
+        &self,
+        other_site: &'a OtherSite,
+        state: &ClusterState,
+        at: BootTime,
+    ) -> SiteView<'a> {
         SiteView {
             contact: other_site.contact(state, at),
             without_primary_for: mutants::instead(
@@ -32,11 +37,19 @@ impl Backend {
         }
     }
 
-    pub(super) async fn confirm_renewal(&self, member: &MemberName, epoch: Epoch, incarnation: Incarnation) -> Result<LeaseRenewal, RenewRefused> {
+    pub(super) async fn confirm_renewal(
+        &self,
+        member: &MemberName,
+        epoch: Epoch,
+        incarnation: Incarnation,
+    ) -> Result<LeaseRenewal, RenewRefused> {
         // Only a confirmed leader is sure to have applied the pairing.
         let renewal = self.store.renew(member, epoch, incarnation).await?;
         let (applied, other_site) = (self.store.state(), Arc::clone(&self.other_site.borrow()));
-        if !may_renew(&applied.state, &self.site_view(&other_site, &applied.state, now())) {
+        if !may_renew(
+            &applied.state,
+            &self.site_view(&other_site, &applied.state, now()),
+        ) {
             return Err(RenewRefused::NotReady);
         }
         Ok(renewal)
@@ -45,7 +58,8 @@ impl Backend {
     /// Sends one renewal to the leader. The lease thread has already recorded the send time.
     async fn renew_once(&self, order: RenewOrder, limit: Duration) -> RenewOutcome {
         if self.store.role().borrow().is_leader {
-            return match self.confirm_renewal(&self.me, order.epoch, order.incarnation)
+            return match self
+                .confirm_renewal(&self.me, order.epoch, order.incarnation)
                 .await
             {
                 Ok(answer) => RenewOutcome::Confirmed {

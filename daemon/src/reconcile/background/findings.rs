@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_core::model::backup::run::FailedBackup;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
-use cluster_core::model::cluster::endpoint::EndpointReport;
+use cluster_core::model::cluster::endpoint::{AddressesReport, EndpointReport};
 use cluster_core::model::cluster::host::HostFacts;
 use cluster_core::model::cluster::member::{ArchiveReport, Health, RepositoryIdentity};
 use cluster_core::model::cluster::parameters::{ParameterRefusal, PendingRestartReport};
@@ -71,6 +71,7 @@ pub(super) struct Inner {
     pub(super) missing_volume: Option<Box<MissingVolume>>,
     pub(super) remote: Option<Box<RemoteProbe>>,
     pub(super) last_commit: Option<Box<SurvivingWal>>,
+    pub(super) addresses: Option<Box<AddressesReport>>,
     pub(super) endpoint: Option<Box<EndpointReport>>,
 }
 
@@ -140,6 +141,7 @@ impl Findings {
             remote: inner.remote.clone(),
             last_commit: inner.last_commit.clone(),
             endpoint: inner.endpoint.clone(),
+            addresses: inner.addresses.clone(),
             backing_up: inner
                 .backup_progress
                 .as_ref()
@@ -201,7 +203,12 @@ impl Findings {
         self.lock().checks.withdraw(name);
     }
 
-    /// Records the state of the endpoint on this host.
+    /// Records the state of the virtual IP addresses on this host.
+    pub fn set_addresses(&self, report: Option<AddressesReport>) {
+        self.lock().addresses = report.map(Box::new);
+    }
+
+    /// Records the state of the pooler on this host.
     pub fn set_endpoint(&self, report: Option<EndpointReport>) {
         self.lock().endpoint = report.map(Box::new);
     }

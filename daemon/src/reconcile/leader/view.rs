@@ -63,7 +63,7 @@ impl LeaderLoop {
             is_called_by_quorum,
             wall_unix_ms: Some(now_unix_ms()).filter(|ms| *ms > 0),
             site: self.backend.site_view(&other_site, state, at),
-..ClusterView::settled(self.me, state, reports, &voters, &no_requests)
+            ..ClusterView::settled(self.me, state, reports, &voters, &no_requests)
         };
         memory.core.with_view(observed, &granter, at, query)
     }

@@ -5,10 +5,10 @@ use cluster_tests::debian::Machines;
 use cluster_tests::debian::admin::{self, ctl, install_package};
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
-use super::{DNS_NAME, Site, VIP};
+use super::{DNS_NAME, NAMES, PRIMARY_VIP, Site, VIP};
 use crate::install::ansible;
 
-fn fails_with(result: Result<String>, text: &str) -> Result<()> {
+pub(super) fn fails_with(result: Result<String>, text: &str) -> Result<()> {
     let error = result
         .err()
         .with_context(|| format!("succeeded instead of: {text}"))?;
@@ -203,6 +203,7 @@ fn play(site: &Site) -> Result<String> {
     let variables = serde_json::json!({
         "matriarch_package": cluster_tests::debian::package()?,
         "matriarch_apt_update": false,
+        "matriarch_primary_vip": PRIMARY_VIP,
         "matriarch_endpoint": true,
         "matriarch_endpoint_vip": VIP,
         "matriarch_endpoint_names": [DNS_NAME],
@@ -219,13 +220,14 @@ fn play(site: &Site) -> Result<String> {
 
 #[test]
 fn the_ansible_role_enables_the_endpoint_once() -> Result<()> {
-    let mut site = Site::boot()?;
+    let mut site = Site::boot(&NAMES)?;
     play(&site)?;
     site.password = site.members[0]
         .sh("cat /etc/clusterd/app-password")?
         .trim()
         .to_owned();
     assert_eq!(verified(&site, DNS_NAME)?, "app");
+    assert_eq!(site.holder(PRIMARY_VIP)?.name(), site.primary()?.name());
     let second = play(&site)?;
     let recap = second.split_once("PLAY RECAP").context("no recap")?.1;
     assert_eq!(recap.matches("changed=0 ").count(), 3, "{second}");

@@ -29,7 +29,7 @@ pub(super) fn silence_primary(site: &Site, paths: &[Applications; 2]) -> Result<
 }
 
 /// Interrupts the links between the members, and so VRRP, while the clients still reach all of them.
-fn blip(site: &Site, applications: &Applications) -> Result<()> {
+pub(super) fn blip(site: &Site, applications: &Applications) -> Result<()> {
     let mark = applications.mark();
     for member in &site.members {
         let others = site.members.iter().filter(|it| it.name() != member.name());

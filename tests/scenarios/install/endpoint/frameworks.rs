@@ -4,9 +4,8 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::applications::Frameworks;
 use cluster_tests::debian::Machines;
 use cluster_tests::debian::admin::{self, ctl, install_package};
-use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
-use super::{NAMES, PRIMARY_VIP, Site};
+use super::{NAMES, PRIMARY_VIP, Site, eventually};
 
 const SLOT: &str = "changes";
 
@@ -67,12 +66,6 @@ fn declare_slot(site: &Site) -> Result<()> {
         )?;
         ensure!(slots == SLOT, "the logical slots are {slots:?}");
         Ok(())
-    })
-}
-
-fn eventually(what: &str, check: impl Fn() -> Result<()>) -> Result<()> {
-    wait_until(what, WAIT_TIMEOUT, || {
-        check().map_err(|error| format!("{error:#}"))
     })
 }
 

@@ -1,8 +1,14 @@
 //! The endpoint on Debian 13 hosts from the package, `init` and `join`, with four real drivers.
 
 mod access;
+mod direct;
 mod faults;
+mod frameworks;
+mod lost_clients;
+mod partitions;
 mod planned;
+mod pools;
+mod sites;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::applications::{Applications, Mark, Target};
@@ -14,9 +20,11 @@ use serde_json::Value;
 
 const NAMES: [&str; 3] = ["db1", "db2", "db3"];
 const VIP: &str = "10.77.0.100";
+const PRIMARY_VIP: &str = "10.77.0.101";
+const READ_VIP: &str = "10.77.0.102";
 const DNS_NAME: &str = "db.example";
 
-/// Three members and an application host.
+/// The members and an application host.
 struct Site {
     machines: Machines,
     members: Vec<Machine>,
@@ -26,13 +34,13 @@ struct Site {
 
 impl Site {
     /// The hosts, without a cluster.
-    fn boot() -> Result<Site> {
+    fn boot(names: &[&str]) -> Result<Site> {
         let machines = Machines::debian_13(&format!("{} pgbouncer keepalived", install_package()))?;
         // The pooler's driver learns from these refusals that PAUSE or RESUME is in effect. On an
         // application host, PgBouncer logs them to the journal.
         machines.expect_error("ERROR already suspended/paused");
         machines.expect_error("ERROR pooler is not paused");
-        let members = NAMES
+        let members = names
             .iter()
             .map(|name| machines.add(name))
             .collect::<Result<Vec<_>>>()?;
@@ -50,7 +58,7 @@ impl Site {
 
     /// The last member joins after the endpoint is enabled. The rules admit only the application host.
     fn with_endpoint() -> Result<Site> {
-        let mut site = Site::boot()?;
+        let mut site = Site::boot(&NAMES)?;
         let (first, client) = (&site.members[0], site.application.address());
         ctl(
             first,
@@ -83,6 +91,62 @@ impl Site {
         Ok(site)
     }
 
+    /// A cluster with every address of the endpoint.
+    fn with_addresses(names: &[&str]) -> Result<Site> {
+        let mut site = Site::boot(names)?;
+        let first = &site.members[0];
+        ctl(first, &format!("init --address {}", first.address()))?;
+        for member in &site.members[1..] {
+            admin::join(member, member.name(), first)?;
+        }
+        site.ctl(&format!(
+            "endpoint enable --vip {VIP} --primary-vip {PRIMARY_VIP} --read-vip {READ_VIP}"
+        ))?;
+        site.password = first
+            .sh("cat /etc/clusterd/app-password")?
+            .trim()
+            .to_owned();
+        site.ctl("wait --healthy --timeout 2min")?;
+        Ok(site)
+    }
+
+    /// The string that `clusterctl dsn` prints for the application.
+    fn dsn(&self, options: &str) -> Result<String> {
+        Ok(self
+            .ctl(&format!("dsn --dbname app --user app {options}"))?
+            .trim()
+            .to_owned())
+    }
+
+    /// Runs a script from the application host.
+    fn psql(&self, dsn: &str, script: &str) -> Result<String> {
+        admin::psql(
+            &self.application,
+            &format!("{dsn} password={}", self.password),
+            script,
+        )
+    }
+
+    /// The one host that has the address, according to the kernels.
+    fn holder(&self, vip: &str) -> Result<&Machine> {
+        let holds = |host: &&Machine| {
+            host.sh(&format!("ip -o address show to {vip}"))
+                .is_ok_and(|it| !it.is_empty())
+        };
+        let holders: Vec<_> = self.members.iter().filter(holds).collect();
+        ensure!(holders.len() == 1, "{} hosts have {vip}", holders.len());
+        Ok(holders[0])
+    }
+
+    /// Starts the four drivers at the primary's address.
+    fn at_primary_address(&self) -> Result<Applications> {
+        self.start([
+            self.dsn("")?,
+            self.dsn("--form plain")?,
+            self.dsn("--form jdbc")?,
+        ])
+    }
+
     /// Runs `clusterctl` on a member that is up.
     fn ctl(&self, arguments: &str) -> Result<String> {
         let is_up = |member: &&Machine| member.sh("systemctl is-active clusterd").is_ok();
@@ -106,7 +170,8 @@ impl Site {
     }
 
     fn primary(&self) -> Result<&Machine> {
-        Ok(&self.members[Status::read(&self.members[0])?.primary(&NAMES)?])
+        let names = Vec::from_iter(self.members.iter().map(|it| it.name()));
+        Ok(&self.members[Status::read(&self.members[0])?.primary(&names)?])
     }
 
     fn vip_holder(&self) -> Result<&Machine> {
@@ -131,15 +196,7 @@ impl Site {
 
     /// Starts the four drivers with the printed strings.
     fn through_vip(&self) -> Result<Applications> {
-        let dsn = |form| {
-            Ok::<_, anyhow::Error>(
-                self.ctl(&format!(
-                    "dsn --pooled --dbname app --user app --form {form}"
-                ))?
-                .trim()
-                .to_owned(),
-            )
-        };
+        let dsn = |form| self.dsn(&format!("--pooled --form {form}"));
         self.start([dsn("libpq")?, dsn("url")?, dsn("jdbc")?])
     }
 
@@ -191,6 +248,12 @@ fn expect_errors(
     Ok(())
 }
 
+fn eventually(what: &str, check: impl Fn() -> Result<()>) -> Result<()> {
+    wait_until(what, WAIT_TIMEOUT, || {
+        check().map_err(|error| format!("{error:#}"))
+    })
+}
+
 type Step = fn(&Site, &[Applications; 2]) -> Result<()>;
 
 /// The endpoint's journey, which needs installed hosts.
@@ -199,6 +262,7 @@ fn applications_see_no_error_in_planned_work_and_recover_from_a_silent_host() ->
     let site = Site::with_endpoint()?;
     access::check_logins(&site)?;
     access::check_unused_databases(&site)?;
+    pools::check_console_states(&site)?;
     site.wait_until_healthy()?;
     let paths = [site.through_vip()?, site.through_own_pooler()?];
     let steps: [(&str, Step); 3] = [

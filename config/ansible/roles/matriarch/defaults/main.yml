@@ -34,6 +34,13 @@ matriarch_settings: {}
 # Files in /etc/clusterd that only postgres may read, as {NAME: CONTENT}: credentials and keys.
 matriarch_secret_files: {}
 
+# Virtual IP addresses that lead straight to the primary and to a standby, and their DNS names or load
+# balancers. An empty value does not remove one.
+matriarch_primary_vip: ""
+matriarch_primary_names: []
+matriarch_read_vip: ""
+matriarch_read_names: []
+
 # Whether every database host runs PgBouncer with transaction pooling. false does not disable it.
 matriarch_endpoint: false
 # Its virtual IP address, and the names for its certificates. Empty: none.

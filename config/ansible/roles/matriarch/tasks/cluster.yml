@@ -27,11 +27,17 @@
   when: settings | length > 0
 
 - name: Enable the endpoint
-  when: matriarch_endpoint | bool
+  when: matriarch_endpoint | bool or direct | length > 0
   vars:
+    direct: >-
+      {{ [matriarch_primary_vip] | select | map('regex_replace', '^', '--primary-vip=') | list
+      + matriarch_primary_names | map('regex_replace', '^', '--primary-name=') | list
+      + [matriarch_read_vip] | select | map('regex_replace', '^', '--read-vip=') | list
+      + matriarch_read_names | map('regex_replace', '^', '--read-name=') | list }}
     vip: "{{ ['--vip=' ~ matriarch_endpoint_vip] if matriarch_endpoint_vip else ['--no-vip'] }}"
     names: "{{ matriarch_endpoint_names | map('regex_replace', '^', '--name=') | list }}"
-    enable: "{{ ['clusterctl', 'endpoint', 'enable', '--yes', '--reason=Ansible', '--output=json'] + vip + names }}"
+    pooler: "{{ (['--pooler'] if direct else []) + vip + names if matriarch_endpoint | bool else [] }}"
+    enable: "{{ ['clusterctl', 'endpoint', 'enable', '--yes', '--reason=Ansible', '--output=json'] + direct + pooler }}"
   block:
     - name: Compare the options of the endpoint
       ansible.builtin.command:
@@ -39,8 +45,8 @@
       register: matriarch_endpoint_plan
       changed_when: false
 
-    # Without a change, this still verifies every pooler.
-    - name: Start the poolers
+    # Without a change, this still verifies every host.
+    - name: Start the endpoint
       ansible.builtin.command:
         argv: "{{ enable }}"
       changed_when: (matriarch_endpoint_plan.stdout | from_json).changes | length > 0

@@ -6,10 +6,12 @@
   when: not (matriarch_host.witness and matriarch_host.installed)
 
 - name: Install the programs of the endpoint
+  vars:
+    vips: "{{ [matriarch_primary_vip, matriarch_read_vip, matriarch_endpoint | bool and matriarch_endpoint_vip] | select | list }}"
   ansible.builtin.apt:
-    name: "{{ ['pgbouncer'] + (['keepalived'] if matriarch_endpoint_vip else []) }}"
+    name: "{{ (['pgbouncer'] if matriarch_endpoint | bool else []) + (['keepalived'] if vips else []) }}"
   when:
-    - matriarch_endpoint | bool
+    - matriarch_endpoint | bool or vips | length > 0
     - not matriarch_host.witness
 
 # An installed package is left to upgrade.yml, which replaces it on one host at a time.

@@ -27,13 +27,14 @@ macro_rules! shipped {
 }
 
 /// The units of a member's host. The first two run PostgreSQL and its tools.
-const UNITS: [(&str, &str); 6] = [
+const UNITS: [(&str, &str); 7] = [
     shipped!("clusterd.service"),
     shipped!("clusterd-guard.service"),
     shipped!("clusterd-endpoint.socket"),
     shipped!("clusterd-endpoint@.service"),
     shipped!("clusterd-pooler.service"),
     shipped!("clusterd-vip.service"),
+    shipped!("clusterd-vip@.service"),
 ];
 const BINARIES: [&str; 4] = [
     "clusterd",

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::cluster::view::DurableState;
-use cluster_pooler::services::SOCKET_UNIT;
+use cluster_core::model::settings::endpoint::AddressKind;
+use cluster_pooler::services::{SOCKET_UNIT, vip_service};
 use cluster_proto::v1;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -139,6 +140,8 @@ pub async fn stop(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
             SOCKET_UNIT,
             systemd::POOLER,
             systemd::VIP,
+            vip_service(AddressKind::Primary),
+            vip_service(AddressKind::Read),
         ] {
             if systemd::property(unit, "LoadState")? == "loaded" {
                 systemd::systemctl(&["disable", "--now", "--quiet", unit])?;

@@ -1,17 +1,22 @@
 //! Builds every connection string that is printed for applications.
 //!
-//! Without timeouts, a client waits for a silent host until the kernel gives up, after 2 to 15 minutes.
+//! The only timeouts that notice a silent host in every case also end some healthy connections. A
+//! single address needs none of them, because its next holder resets the connection.
 
 use std::fmt::Write as _;
 
 use super::address::Address;
 
-/// libpq's options for noticing a silent host within 8 s. They do not limit how long a statement runs.
-pub const KEEPALIVES: [(&str, &str); 3] = [
-    ("keepalives_idle", "2"),
-    ("keepalives_interval", "1"),
-    ("tcp_user_timeout", "8000"),
-];
+/// libpq's options for noticing a silent host while all sent data is acknowledged.
+pub const KEEPALIVES: [(&str, &str); 2] = [("keepalives_idle", "2"), ("keepalives_interval", "1")];
+/// With several servers, this notices a silent host in the other cases.
+pub const USER_TIMEOUT: (&str, &str) = ("tcp_user_timeout", "45000");
+/// The JDBC driver has no option for either.
+const SOCKET_TIMEOUT: (&str, &str) = ("socketTimeout", "300");
+/// What the timeouts of a string with several servers cost.
+pub const LIST_WARNING: &str = "to notice a silent host, a string with several hosts has a timeout. It \
+    also ends a COPY that is blocked for 45 s, and with JDBC a statement that is silent for 5 minutes. \
+    A single address needs none (see `clusterctl endpoint enable --help`)";
 
 /// What a connection string looks for among its servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,12 +55,17 @@ impl Dsn {
         }
     }
 
+    /// Whether the client chooses among several servers.
+    pub fn is_list(&self) -> bool {
+        self.servers.len() > 1
+    }
+
     /// In seconds, for each server.
     fn connect_timeout(&self) -> &'static str {
-        match self.target {
-            Target::Primary | Target::Standby | Target::First => "3",
-            Target::Pooler if self.servers.len() > 1 => "10",
-            Target::Pooler => "30",
+        match (self.target == Target::Pooler, self.is_list()) {
+            (false, true) => "3",
+            (false, false) | (true, true) => "10",
+            (true, false) => "30",
         }
     }
 
@@ -67,6 +77,7 @@ impl Dsn {
         };
         options.push(("connect_timeout", self.connect_timeout()));
         options.extend(KEEPALIVES);
+        options.extend(self.is_list().then_some(USER_TIMEOUT));
         options
     }
 
@@ -94,37 +105,52 @@ impl Dsn {
 
     /// libpq's URI form.
     pub fn url(&self) -> String {
-        let user = self.user.as_ref().map(|user| encoded(user) + "@");
-        let location = self.location(&self.libpq_options());
-        format!("postgresql://{}{location}", user.unwrap_or_default())
+        format!(
+            "{}?{}",
+            self.url_without_options(),
+            query(&self.libpq_options())
+        )
     }
 
-    /// The URL for the PostgreSQL JDBC driver. It cannot tune keepalives, so `socketTimeout` also
-    /// limits how long a statement may send nothing.
+    /// The URL for drivers that do not know libpq's options. `None` for a list, which needs options.
+    pub fn plain(&self) -> Option<String> {
+        (!self.is_list()).then(|| self.url_without_options())
+    }
+
+    /// The URL for the PostgreSQL JDBC driver.
     pub fn jdbc(&self) -> String {
         let mut options = Vec::from_iter(self.user.as_deref().map(|user| ("user", user)));
-        let (server_type, socket_timeout) = match self.target {
-            Target::Primary => (Some("primary"), "30"),
-            Target::Standby => (Some("secondary"), "30"),
-            Target::First => (None, "30"),
-            Target::Pooler => (None, "60"),
-        };
-        options.extend(server_type.map(|value| ("targetServerType", value)));
-        options.extend([
-            ("connectTimeout", "3"),
-            ("socketTimeout", socket_timeout),
-            ("tcpKeepAlive", "true"),
-        ]);
-        format!("jdbc:postgresql://{}", self.location(&options))
+        match self.target {
+            Target::Primary => options.push(("targetServerType", "primary")),
+            Target::Standby => options.push(("targetServerType", "secondary")),
+            Target::First | Target::Pooler => {}
+        }
+        if self.is_list() {
+            options.extend([("connectTimeout", "3"), SOCKET_TIMEOUT]);
+        }
+        options.push(("tcpKeepAlive", "true"));
+        format!("jdbc:postgresql://{}?{}", self.location(), query(&options))
     }
 
-    fn location(&self, options: &[(&str, &str)]) -> String {
-        let server = |address: &Address| address.to_string().replace('%', "%25");
-        let option = |(name, value): &(&str, &str)| format!("{name}={}", encoded(value));
-        let servers = Vec::from_iter(self.servers.iter().map(server)).join(",");
-        let options = Vec::from_iter(options.iter().map(option)).join("&");
-        format!("{servers}/{}?{options}", encoded(&self.database))
+    fn url_without_options(&self) -> String {
+        let user = self.user.as_ref().map(|user| encoded(user) + "@");
+        format!(
+            "postgresql://{}{}",
+            user.unwrap_or_default(),
+            self.location()
+        )
     }
+
+    fn location(&self) -> String {
+        let server = |address: &Address| address.to_string().replace('%', "%25");
+        let servers = Vec::from_iter(self.servers.iter().map(server)).join(",");
+        format!("{servers}/{}", encoded(&self.database))
+    }
+}
+
+fn query(options: &[(&str, &str)]) -> String {
+    let option = |(name, value): &(&str, &str)| format!("{name}={}", encoded(value));
+    Vec::from_iter(options.iter().map(option)).join("&")
 }
 
 fn is_unreserved(byte: u8) -> bool {
@@ -151,6 +177,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_single_address_has_no_timeout_that_could_end_healthy_work() {
+        let dsn = Dsn::new(vec!["db:5432".parse().expect("valid")], Target::First);
+        assert_eq!(
+            dsn.plain().as_deref(),
+            Some("postgresql://db:5432/postgres")
+        );
+        assert!(!dsn.libpq().contains(USER_TIMEOUT.0) && !dsn.jdbc().contains(SOCKET_TIMEOUT.0));
+    }
+
+    #[test]
     fn every_form_has_timeouts_and_keeps_names_as_text() {
         let servers = ["a:5432", "[fd00::2]:5433"].map(|text| text.parse().expect("valid"));
         let dsn = Dsn {
@@ -161,17 +197,17 @@ mod tests {
         assert_eq!(
             dsn.libpq(),
             "host=a,fd00::2 port=5432,5433 dbname='it\\'s a/b' user='u@x' target_session_attrs=read-write \
-             connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=8000"
+             connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=45000"
         );
         assert_eq!(
             dsn.url(),
             "postgresql://u%40x@a:5432,[fd00::2]:5433/it%27s%20a%2Fb?target_session_attrs=read-write\
-             &connect_timeout=3&keepalives_idle=2&keepalives_interval=1&tcp_user_timeout=8000"
+             &connect_timeout=3&keepalives_idle=2&keepalives_interval=1&tcp_user_timeout=45000"
         );
         assert_eq!(
             dsn.jdbc(),
             "jdbc:postgresql://a:5432,[fd00::2]:5433/it%27s%20a%2Fb?user=u%40x&targetServerType=primary\
-             &connectTimeout=3&socketTimeout=30&tcpKeepAlive=true"
+             &connectTimeout=3&socketTimeout=300&tcpKeepAlive=true"
         );
     }
 }

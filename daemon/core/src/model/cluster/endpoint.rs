@@ -1,6 +1,11 @@
 //! What members report about the endpoint and the poolers.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+
+use super::member::Health;
+use crate::model::settings::endpoint::AddressKind;
 
 /// Name of the check that logs in through a member's pooler, and verifies its services.
 pub const ENDPOINT: &str = "endpoint";
@@ -11,7 +16,10 @@ pub const ENDPOINT_ACCESS: &str = "endpoint-access";
 /// Name of the check that exactly one member holds the virtual IP address.
 pub const ENDPOINT_VIP: &str = "endpoint-vip";
 
-/// The state of the endpoint on one database host.
+/// Name of the check that a member holds the primary's and the read address when it should.
+pub const ENDPOINT_ADDRESSES: &str = "endpoint-addresses";
+
+/// The state of the pooler on one database host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EndpointReport {
@@ -27,6 +35,69 @@ pub struct EndpointReport {
     pub clients: u32,
     /// The reasons why some clients cannot use the endpoint.
     pub notes: Vec<String>,
+    /// Whether the pooler runs, but is not ready because logins keep failing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub logins_fail: bool,
+    /// `None` unless the pooler responds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<PoolUsage>,
+}
+
+/// The connections of one pooler, summed over its pools.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PoolUsage {
+    /// Clients that are idle or have a server connection.
+    pub active_clients: u32,
+    /// Clients that wait for a server connection.
+    pub waiting_clients: u32,
+    /// Server connections that a client uses.
+    pub active_servers: u32,
+    /// Server connections that no client uses.
+    pub idle_servers: u32,
+    /// For how long the first waiting client has waited.
+    pub longest_wait_seconds: u32,
+}
+
+/// The virtual IP addresses on one database host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AddressesReport {
+    /// The value of the setting, while the direct addresses are known to work with it.
+    pub verified: Option<String>,
+    /// The addresses that the host has.
+    pub held: BTreeSet<AddressKind>,
+    /// Whether it is a standby that could take the read address.
+    pub serves_reads: bool,
+    /// The connections to the addresses, which the next holder resets.
+    pub clients: Vec<ClientPorts>,
+    /// The reasons why some clients cannot use the addresses.
+    pub notes: Vec<String>,
+}
+
+/// The connections from one host to one virtual IP address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientPorts {
+    /// The virtual IP address.
+    pub address: AddressKind,
+    /// The client's IP address.
+    pub host: String,
+    /// The client's ports.
+    pub ports: Vec<u16>,
+}
+
+impl Health {
+    /// Whether the member's host has this virtual IP address.
+    pub fn holds(&self, kind: AddressKind) -> bool {
+        match kind {
+            // Members of earlier releases report only this field.
+            AddressKind::Pooler => self.endpoint.as_ref().is_some_and(|it| it.holds_vip),
+            AddressKind::Primary | AddressKind::Read => self
+                .addresses
+                .as_ref()
+                .is_some_and(|it| it.held.contains(&kind)),
+        }
+    }
 }
 
 /// What a primary knows about the poolers that follow it.

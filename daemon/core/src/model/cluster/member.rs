@@ -287,9 +287,12 @@ pub struct Health {
     /// Set if this daemon's latest backup failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_backup: Option<FailedBackup>,
-    /// Set while the endpoint is enabled, or its services have not stopped.
+    /// Set while the pooler is enabled, or its services have not stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Box<super::endpoint::EndpointReport>>,
+    /// Set while the endpoint is enabled, or the host may have one of its direct addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<Box<super::endpoint::AddressesReport>>,
     /// The poolers that follow this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poolers: Option<Box<super::endpoint::PoolersReport>>,

@@ -75,7 +75,7 @@ impl Settings {
     pub fn durability_warnings(&self, next: &Settings) -> Vec<String> {
         let backups = self.recovery.backup_setup();
         let mut warnings = backups.warnings(&next.recovery.backup_setup());
-        warnings.extend(super::endpoint::Endpoint::warning(
+        warnings.extend(super::endpoint::Endpoint::warnings(
             self.endpoint.as_ref(),
             next.endpoint.as_ref(),
         ));

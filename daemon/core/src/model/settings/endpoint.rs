@@ -1,4 +1,4 @@
-//! The setting `endpoint`: PgBouncer on every database host, optionally behind a virtual IP address.
+//! The setting `endpoint`: the addresses for applications, and PgBouncer on every database host.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -18,10 +18,77 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 const MAX_NAMES: usize = 8;
 
 /// What an operator must know before applications use a pooler.
-pub const SESSION_WARNING: &str = "the endpoint uses transaction pooling, so a client has no session \
-    of its own: SET can affect other clients, and session advisory locks, LISTEN, SQL PREPARE and \
-    temporary tables do not work across transactions, often without an error. Keep migrations and job \
-    queues on PostgreSQL's own port, whose sessions do not change";
+pub const SESSION_WARNING: &str = "the pooler uses transaction pooling, so a client has no session \
+    of its own. PHP's PDO can report a commit that did not happen, unless PDO::PGSQL_ATTR_DISABLE_PREPARES \
+    is set. Rails migrations fail, and pg_dump and pg_restore break other clients. SET, session advisory \
+    locks, LISTEN, SQL PREPARE and temporary tables do not work across transactions, often without an \
+    error. Connect such software to the primary's address (`clusterctl endpoint enable --primary-vip`)";
+
+/// Where an address of the endpoint leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AddressKind {
+    /// To PgBouncer on any database host.
+    Pooler,
+    /// To PostgreSQL on the primary.
+    Primary,
+    /// To PostgreSQL on a standby, or else on the primary.
+    Read,
+}
+
+impl AddressKind {
+    /// Every kind.
+    pub const ALL: [AddressKind; 3] = [Self::Pooler, Self::Primary, Self::Read];
+    /// The kinds that lead straight to PostgreSQL.
+    pub const DIRECT: [AddressKind; 2] = [Self::Primary, Self::Read];
+
+    /// The name in output, metrics and units.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pooler => "pooler",
+            Self::Primary => "primary",
+            Self::Read => "read",
+        }
+    }
+
+    /// What precedes `vip` and `name` in the setting.
+    pub fn option_prefix(self) -> &'static str {
+        match self {
+            Self::Pooler => "",
+            Self::Primary => "primary_",
+            Self::Read => "read_",
+        }
+    }
+}
+
+/// An address that does not belong to one member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SharedAddress {
+    /// The virtual IP address that one of the database hosts holds.
+    pub vip: Option<IpAddr>,
+    /// Its DNS names, or those of a load balancer.
+    pub names: Vec<String>,
+}
+
+impl SharedAddress {
+    /// The names and the IP address, the one to print first.
+    pub fn hosts(&self) -> Vec<String> {
+        let vip = self.vip.iter().map(ToString::to_string);
+        self.names.iter().cloned().chain(vip).collect()
+    }
+
+    fn is_set(&self) -> bool {
+        self.vip.is_some() || !self.names.is_empty()
+    }
+}
+
+/// The VRRP router ID of a virtual IP address.
+pub fn router_id(vip: IpAddr) -> u8 {
+    match vip {
+        IpAddr::V4(address) => address.octets()[3].max(1),
+        IpAddr::V6(address) => address.octets()[15].max(1),
+    }
+}
 
 /// The configuration of the endpoint. It is stored as its text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,10 +96,9 @@ pub const SESSION_WARNING: &str = "the endpoint uses transaction pooling, so a c
 pub struct Endpoint {
     /// The port on which every pooler listens.
     pub port: u16,
-    /// The address that one of the database hosts holds.
-    pub vip: Option<IpAddr>,
-    /// The names under which clients reach the poolers, for their certificates.
-    pub names: Vec<String>,
+    /// Whether the database hosts run PgBouncer.
+    pub has_pooler: bool,
+    addresses: [SharedAddress; 3],
     /// One pooler's server connections for each database. Default: a share of `max_connections`.
     pub pool_size: Option<u16>,
     /// How long a switchover or restart waits for pooled transactions.
@@ -51,8 +117,8 @@ impl Default for Endpoint {
     fn default() -> Self {
         Endpoint {
             port: DEFAULT_PORT,
-            vip: None,
-            names: Vec::new(),
+            has_pooler: true,
+            addresses: Default::default(),
             pool_size: None,
             wait: DEFAULT_WAIT,
         }
@@ -60,10 +126,75 @@ impl Default for Endpoint {
 }
 
 impl Endpoint {
-    /// The names and the address that certificates must cover, the one to print first.
+    /// The address of this kind, which may be unset.
+    pub fn address(&self, kind: AddressKind) -> &SharedAddress {
+        &self.addresses[kind as usize]
+    }
+
+    /// The address of this kind, for a change.
+    pub fn address_mut(&mut self, kind: AddressKind) -> &mut SharedAddress {
+        &mut self.addresses[kind as usize]
+    }
+
+    /// The virtual IP address of the poolers.
+    pub fn pooler_vip(&self) -> Option<IpAddr> {
+        self.address(AddressKind::Pooler).vip
+    }
+
+    /// Every virtual IP address.
+    pub fn vips(&self) -> impl Iterator<Item = (AddressKind, IpAddr)> {
+        AddressKind::ALL
+            .into_iter()
+            .filter_map(|kind| Some((kind, self.address(kind).vip?)))
+    }
+
+    /// Whether clients can connect in this way. The poolers need no shared address.
+    pub fn has(&self, kind: AddressKind) -> bool {
+        self.address(kind).is_set() || kind == AddressKind::Pooler && self.has_pooler
+    }
+
+    /// Whether an address leads straight to PostgreSQL.
+    pub fn has_direct_address(&self) -> bool {
+        AddressKind::DIRECT.iter().any(|kind| self.has(*kind))
+    }
+
+    /// The names and addresses that certificates must cover.
     pub fn hosts(&self) -> Vec<String> {
-        let vip = self.vip.iter().map(ToString::to_string);
-        self.names.iter().cloned().chain(vip).collect()
+        self.addresses
+            .iter()
+            .flat_map(SharedAddress::hosts)
+            .collect()
+    }
+
+    /// Checks the options against each other.
+    ///
+    /// # Errors
+    /// They conflict, or leave nothing to run.
+    pub fn checked(self) -> Result<Endpoint, InvalidEndpoint> {
+        let invalid = |word: String, expected| Err(InvalidEndpoint { word, expected });
+        if !self.has_pooler && self.address(AddressKind::Pooler).is_set() {
+            return invalid(
+                "pooler=off".to_owned(),
+                "no vip or name, which belong to the pooler",
+            );
+        }
+        if !self.has_pooler && !self.has_direct_address() {
+            let expected = "an address for the primary or for reads; `clusterctl endpoint disable` removes everything";
+            return invalid("pooler=off".to_owned(), expected);
+        }
+        for (kind, vip) in self.vips() {
+            if self
+                .vips()
+                .any(|(other, it)| other < kind && router_id(it) == router_id(vip))
+            {
+                let word = format!("{}vip={vip}", kind.option_prefix());
+                return invalid(
+                    word,
+                    "an address whose last byte differs from that of the other VIPs",
+                );
+            }
+        }
+        Ok(self)
     }
 
     /// Sets one option. A name is added to the others.
@@ -75,24 +206,31 @@ impl Endpoint {
             word: format!("{option}={value}"),
             expected,
         };
+        let kind = AddressKind::DIRECT
+            .into_iter()
+            .find(|kind| option.starts_with(kind.option_prefix()));
+        let address = self.address_mut(kind.unwrap_or(AddressKind::Pooler));
         match option {
+            "pooler" => {
+                self.has_pooler = units::boolean(value).ok_or_else(|| invalid("on or off"))?
+            }
             "port" => {
                 let port = value.parse().ok().filter(|port| *port >= 1024);
                 self.port = port.ok_or_else(|| invalid("a port from 1024 to 65535"))?;
             }
-            "vip" => {
+            "vip" | "primary_vip" | "read_vip" => {
                 let expected = "an unused IP address in the network of the database hosts";
-                self.vip = Some(parse_vip(value).ok_or_else(|| invalid(expected))?);
+                address.vip = Some(parse_vip(value).ok_or_else(|| invalid(expected))?);
             }
-            "name" => {
+            "name" | "primary_name" | "read_name" => {
                 let name = value.trim_end_matches('.').to_ascii_lowercase();
                 if !is_host(&name) {
                     return Err(invalid("a DNS name, or the address of a load balancer"));
                 }
-                if !self.names.contains(&name) {
-                    self.names.push(name);
+                if !address.names.contains(&name) {
+                    address.names.push(name);
                 }
-                if self.names.len() > MAX_NAMES {
+                if address.names.len() > MAX_NAMES {
                     return Err(invalid("at most 8 names"));
                 }
             }
@@ -106,26 +244,36 @@ impl Endpoint {
                 let wait = wait.ok_or_else(|| invalid("a duration from 1s to 5min"))?;
                 self.wait = Duration::from_secs(wait.as_secs());
             }
-            _ => return Err(invalid("port, vip, name, pool_size or wait")),
+            _ => {
+                return Err(invalid(
+                    "primary_vip, primary_name, read_vip, read_name, pooler, port, vip, name, pool_size or wait",
+                ));
+            }
         }
         Ok(())
     }
 
     /// What applications notice when the setting changes from `before` to `next`.
-    pub(super) fn warning(before: Option<&Endpoint>, next: Option<&Endpoint>) -> Option<String> {
-        let text = match (before, next) {
-            (None, None) => return None,
-            (None, Some(_)) => SESSION_WARNING,
-            (Some(_), None) => "the endpoint stops, and applications that use it cannot connect",
+    pub(super) fn warnings(before: Option<&Endpoint>, next: Option<&Endpoint>) -> Vec<String> {
+        let port =
+            |endpoint: Option<&Endpoint>| endpoint.filter(|it| it.has_pooler).map(|it| it.port);
+        let (old_port, new_port) = (port(before), port(next));
+        let loss = match (before, next) {
+            (None, _) => None,
+            (Some(_), None) => {
+                Some("the endpoint stops, and applications that use it cannot connect")
+            }
             (Some(before), Some(next)) => {
-                let keeps = |host: &String| next.hosts().contains(host);
-                if before.port == next.port && before.hosts().iter().all(keeps) {
-                    return None;
-                }
-                "the endpoint loses its port, address or name, and applications that use it cannot connect"
+                let mut pairs = before.addresses.iter().zip(&next.addresses);
+                let keeps_hosts = pairs
+                    .all(|(old, new)| old.hosts().iter().all(|host| new.hosts().contains(host)));
+                (!keeps_hosts || old_port.is_some() && old_port != new_port).then_some(
+                    "the endpoint loses its port, address or name, and applications that use it cannot connect",
+                )
             }
         };
-        Some(text.to_owned())
+        let pooling = (old_port.is_none() && new_port.is_some()).then_some(SESSION_WARNING);
+        loss.into_iter().chain(pooling).map(str::to_owned).collect()
     }
 }
 
@@ -164,7 +312,7 @@ impl FromStr for Endpoint {
                 }
             }
         }
-        Ok(endpoint)
+        endpoint.checked()
     }
 }
 
@@ -174,11 +322,17 @@ impl fmt::Display for Endpoint {
         if self.port != DEFAULT_PORT {
             write!(f, " port={}", self.port)?;
         }
-        if let Some(vip) = self.vip {
-            write!(f, " vip={vip}")?;
+        for kind in AddressKind::ALL {
+            let (prefix, address) = (kind.option_prefix(), self.address(kind));
+            if let Some(vip) = address.vip {
+                write!(f, " {prefix}vip={vip}")?;
+            }
+            for name in &address.names {
+                write!(f, " {prefix}name={name}")?;
+            }
         }
-        for name in &self.names {
-            write!(f, " name={name}")?;
+        if !self.has_pooler {
+            f.write_str(" pooler=off")?;
         }
         if let Some(size) = self.pool_size {
             write!(f, " pool_size={size}")?;
@@ -219,9 +373,25 @@ mod tests {
     }
 
     #[test]
+    fn direct_addresses_need_no_pooler_and_no_warning() {
+        let text = "on primary_vip=10.0.0.9 primary_name=db read_vip=10.0.0.8 pooler=off";
+        let endpoint: Endpoint = text.parse().expect("valid");
+        assert_eq!(endpoint.to_string(), text);
+        assert_eq!(endpoint.hosts(), ["db", "10.0.0.9", "10.0.0.8"]);
+        assert!(Endpoint::warnings(None, Some(&endpoint)).is_empty());
+        assert_eq!(
+            Endpoint::warnings(Some(&endpoint), Some(&Endpoint::default())).len(),
+            2
+        );
+        for conflict in ["vip=10.0.0.7", "read_vip=10.0.1.9"] {
+            assert!(format!("{text} {conflict}").parse::<Endpoint>().is_err());
+        }
+    }
+
+    #[test]
     fn values_that_could_not_work_or_could_break_out_of_a_file_are_rejected() {
         let values = "port=80 vip=127.0.0.1 vip=0.0.0.0 vip=db vip=10.0.0.1/33 name= name=a;b name=*.a \
-            name=10.0.0.256 name=-a pool_size=0 wait=0s wait=1h size=1 maybe";
+            name=10.0.0.256 name=-a pool_size=0 wait=0s wait=1h size=1 maybe pooler=off read_port=5432";
         for text in values.split_whitespace() {
             assert!(text.parse::<Endpoint>().is_err(), "{text}");
         }

@@ -181,7 +181,8 @@ pub static SETTINGS: &[Descriptor] = &[
          Its text indexes may be corrupt.")
         .with_listing(Listed::LastIfChanged),
     setting!("endpoint", endpoint, ENDPOINT,
-        "Whether every database host runs PgBouncer. The options are `vip`, `name`, `port`, `pool_size` \
+        "The addresses and the pooler for applications. The options are `primary_vip`, `primary_name`, \
+         `read_vip`, `read_name`, `pooler`, `vip`, `name`, `port`, `pool_size` \
          and `wait`, as for `clusterctl endpoint enable`, which also verifies the result.")
         .with_listing(Listed::LastIfChanged),
 ];

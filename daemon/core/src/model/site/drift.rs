@@ -64,12 +64,22 @@ impl Comparison<'_> {
         all.extend(names.into_iter().filter_map(|name| self.parameter(name)));
         for (key, value) in &active.cluster {
             let theirs = passive.cluster.get(key).map(String::as_str);
+            let part = super::settings::ENDPOINT_PARTS
+                .iter()
+                .find(|(_, name, _)| name == key);
             // The number of standbys is not comparable between modes.
             if theirs != Some(value)
-                && (theirs.is_some() || key.starts_with("slots.") || key == "endpoint")
+                && (theirs.is_some() || key.starts_with("slots.") || part.is_some())
             {
                 let detail = self.values(Some(value), theirs);
-                all.push(difference(false, key, detail, self.set(key, value)));
+                let remedy = match part {
+                    Some((_, _, option)) => format!(
+                        "run `clusterctl endpoint enable {option}` on {}",
+                        self.passive.0
+                    ),
+                    None => self.set(key, value),
+                };
+                all.push(difference(false, key, detail, remedy));
             }
         }
         for item in &active.host_items {

@@ -66,6 +66,9 @@ pub struct SiteReport {
     /// The site's database. Absent before version 12.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database: Option<SiteDatabase>,
+    /// The site's setting `endpoint`, as text, because a later release may add options.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
 }
 
 /// Orders the reports of one site, which arrive late and out of order.

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Location, ReportVersion};
 use crate::model::cluster::view::ClusterView;
+use crate::model::settings::endpoint::AddressKind;
 use crate::model::settings::hba_rule::Rule;
 use crate::model::settings::parameters::executes_code;
 use crate::model::settings::secrets::{MASK, is_secret_at, mask_line};
@@ -26,6 +27,17 @@ const HOST_SUFFIXES: &str =
 
 /// The items of [`crate::model::cluster::host::HostFacts`] that a new active site needs too.
 const HOST_ITEMS: [&str; 4] = ["callbacks.", "pgbouncer", "preload_libraries.", "webhooks."];
+
+/// The parts of the endpoint, with their keys and the options that enable them.
+pub(super) const ENDPOINT_PARTS: [(AddressKind, &str, &str); 3] = [
+    (AddressKind::Pooler, "endpoint", "--pooler"),
+    (
+        AddressKind::Primary,
+        "endpoint.primary",
+        "--primary-vip ADDRESS",
+    ),
+    (AddressKind::Read, "endpoint.read", "--read-vip ADDRESS"),
+];
 
 /// The value of one setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,13 +215,12 @@ fn cluster_settings(state: &ClusterState) -> BTreeMap<String, String> {
     let slots = settings.slots.iter().filter(|it| Some(it.0) != own_slot);
     let slots = slots.map(|(name, slot)| (format!("slots.{name}"), slot.to_string()));
     let mut all: BTreeMap<String, String> = slots.collect();
-    // Each site has its own address.
-    all.extend(
-        settings
-            .endpoint
-            .iter()
-            .map(|_| ("endpoint".to_owned(), "on".to_owned())),
-    );
+    // Each site has its own addresses.
+    for (kind, key, _) in ENDPOINT_PARTS {
+        if settings.endpoint.as_ref().is_some_and(|it| it.has(kind)) {
+            all.insert(key.to_owned(), "on".to_owned());
+        }
+    }
     all.insert("mode".to_owned(), settings.mode.as_str().to_owned());
     if settings.mode != Mode::Async {
         all.insert("sync_standbys".to_owned(), settings.k.to_string());

@@ -8,8 +8,8 @@ use tonic::{Response, Status};
 
 use crate::ops::handle::{ClusterHandle, RequestProgress};
 use crate::peer::wire;
+use crate::status::dsn::DsnRole;
 use crate::status::model::LocalStatus;
-use crate::status::topology::{self, DsnRole};
 
 pub(super) fn changed(text: impl Into<String>) -> Response<v1::ChangeReply> {
     Response::new(v1::ChangeReply { text: text.into() })
@@ -31,14 +31,20 @@ pub(super) fn dsn(
             )));
         }
     };
-    let dsn = topology::dsn(status, now, role).ok_or_else(|| match role {
-        DsnRole::Endpoint => Status::failed_precondition("the endpoint is not enabled"),
+    let dsn = role.dsn(status, now).ok_or_else(|| match role {
+        DsnRole::Endpoint => Status::failed_precondition("the endpoint's pooler is not enabled"),
         _ => Status::unavailable("no PostgreSQL server is available"),
     })?;
     Ok(Response::new(v1::Dsn {
         dsn: dsn.libpq(),
         servers: dsn.servers.iter().map(ToString::to_string).collect(),
         epoch: status.state.epoch().0,
+        address: role.own_address(&status.state).map(|it| it.to_string()),
+        members: role
+            .members(status, now)
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
     }))
 }
 

@@ -67,7 +67,7 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
                 .settings
                 .endpoint
                 .as_ref()
-                .is_some_and(|it| it.vip.is_some())
+                .is_some_and(|it| it.pooler_vip().is_some())
             {
                 of_cluster.push((
                     ENDPOINT_VIP,
@@ -102,7 +102,7 @@ pub fn vip_problem(view: &ClusterView) -> Option<Problem> {
     let vip = settings
         .endpoint
         .as_ref()?
-        .vip
+        .pooler_vip()
         .filter(|_| settings.standby_cluster.is_none())?;
     let holds = |name: &&MemberName| {
         let endpoint = reachable(view, name).and_then(|report| report.health.endpoint.as_ref());

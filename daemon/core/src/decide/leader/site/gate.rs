@@ -6,8 +6,8 @@ use super::term::{is_fenced, other};
 use crate::change::Command;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
-use crate::model::cluster::view::ClusterView;
 use crate::model::ClusterState;
+use crate::model::cluster::view::ClusterView;
 use crate::model::site::{Contact, SiteView};
 
 /// A site that has had no primary for this long may have been replaced, and must ask the other site
@@ -51,7 +51,8 @@ pub(in crate::decide::leader) fn awaited(view: &ClusterView) -> Option<Reason> {
 }
 
 fn had_recent_primary(site: &SiteView) -> bool {
-    site.without_primary_for.is_some_and(|time| time < RETURNING_AFTER)
+    site.without_primary_for
+        .is_some_and(|time| time < RETURNING_AFTER)
 }
 
 /// Whether the leader may renew a lease, which resumes a suspended primary. A leader that has just

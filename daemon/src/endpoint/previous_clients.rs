@@ -1,0 +1,90 @@
+//! Tracks the clients of the virtual IP addresses, so that a new holder can reset their connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use cluster_core::model::MemberName;
+use cluster_core::model::cluster::endpoint::ClientPorts;
+use cluster_core::model::settings::endpoint::AddressKind;
+use cluster_pooler::services::{MAX_CLIENTS, Request};
+
+use super::connections::Connection;
+use crate::status::model::LocalStatus;
+
+/// The IP address and the port that clients connect to, for each kind.
+pub(super) type Listeners = BTreeMap<AddressKind, SocketAddr>;
+
+/// This host's clients, for its report.
+pub(super) fn own(listeners: &Listeners, connections: &[Connection]) -> Vec<ClientPorts> {
+    let mut by_host = BTreeMap::<(AddressKind, IpAddr), Vec<u16>>::new();
+    for (kind, server) in listeners {
+        for connection in connections
+            .iter()
+            .filter(|it| it.server == *server)
+            .take(MAX_CLIENTS)
+        {
+            by_host
+                .entry((*kind, connection.client.ip()))
+                .or_default()
+                .push(connection.client.port());
+        }
+    }
+    by_host
+        .into_iter()
+        .map(|((address, host), ports)| ClientPorts {
+            address,
+            host: host.to_string(),
+            ports,
+        })
+        .collect()
+}
+
+#[derive(Default)]
+pub(super) struct PreviousClients {
+    /// A new Raft leader has no report of a lost member, so its last one is kept here.
+    reported: BTreeMap<MemberName, Vec<ClientPorts>>,
+    reset: BTreeMap<AddressKind, BTreeSet<SocketAddr>>,
+}
+
+impl PreviousClients {
+    /// The requests for the other hosts' clients that have not been reset since this one took the address.
+    pub fn requests(
+        &mut self,
+        status: &LocalStatus,
+        listeners: &Listeners,
+        held: &BTreeSet<AddressKind>,
+    ) -> Vec<Request> {
+        for (name, seen) in status.reports.iter() {
+            if let Some(report) = &seen.report.health.addresses {
+                self.reported.insert(name.clone(), report.clients.clone());
+            }
+        }
+        self.reported
+            .retain(|name, _| *name != status.me && status.state.members.contains_key(name));
+        self.reset.retain(|kind, _| held.contains(kind));
+        let mut requests = Vec::new();
+        for (&kind, &server) in listeners.iter().filter(|(kind, _)| held.contains(kind)) {
+            let hosts = self
+                .reported
+                .values()
+                .flatten()
+                .filter(|it| it.address == kind);
+            let all: BTreeSet<_> = hosts
+                .flat_map(|it| {
+                    it.ports
+                        .iter()
+                        .filter_map(|port| Some(SocketAddr::new(it.host.parse().ok()?, *port)))
+                })
+                .collect();
+            let reset = self.reset.entry(kind).or_default();
+            for clients in Vec::from_iter(all.difference(reset).copied()).chunks(MAX_CLIENTS) {
+                requests.push(Request::ResetClients {
+                    server,
+                    clients: clients.to_vec(),
+                });
+            }
+            *reset = all;
+        }
+        requests
+    }
+}
