@@ -206,6 +206,14 @@ fn feature_version_14() -> Result<()> {
 }
 
 #[test]
+fn direct_addresses_of_feature_version_15() -> Result<()> {
+    check::<change::StampedCommand>("feature-15/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-15/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-15/member_report", Policy::Extensible)?;
+    check::<model::site::SiteReport>("feature-15/site_report", Policy::Extensible)
+}
+
+#[test]
 fn feature_version_13() -> Result<()> {
     use model::backup::origin::{RestoreSource, SavedConfiguration};
     check::<change::StampedCommand>("feature-13/command", Policy::Exact)?;
