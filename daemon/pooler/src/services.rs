@@ -8,7 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_core::model::cluster::address::Address;
 use cluster_core::model::settings::endpoint::AddressKind;
+use cluster_core::model::{ClusterState, MemberName};
+use futures_util::future::join_all;
 use ipnet::IpNet;
 use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
@@ -84,6 +87,8 @@ pub enum Request {
     CheckAddress(IpAddr),
     /// Run keepalived for these direct addresses, and for no other.
     Addresses(Vec<(AddressKind, Vip)>),
+    /// Restart keepalived for an address, which also removes the address from this host.
+    Restart(AddressKind),
     /// Reset the connections that clients had to the previous holder of an address.
     ResetClients {
         /// The virtual IP address and the port.
@@ -108,9 +113,10 @@ impl Request {
             io::Result::Ok(serde_json::from_slice(&reply)?)
         };
         let limit = match self {
-            Request::Run { .. } | Request::Addresses(_) | Request::ResetClients { .. } => {
-                START_TIMEOUT
-            }
+            Request::Run { .. }
+            | Request::Addresses(_)
+            | Request::Restart(_)
+            | Request::ResetClients { .. } => START_TIMEOUT,
             Request::Check { .. } | Request::CheckAddress(_) | Request::Stop => TIMEOUT,
         };
         match tokio::time::timeout(limit, exchange).await {
@@ -122,6 +128,30 @@ impl Request {
             Err(_elapsed) => Err(format!("{SOCKET_UNIT} did not answer within {limit:?}")),
         }
     }
+}
+
+/// The other database hosts, with which keepalived exchanges advertisements for `vip`.
+///
+/// # Errors
+/// One has no suitable address within `limit`. Without advertisements, it could take the VIP too.
+pub async fn peers(
+    state: &ClusterState,
+    me: &MemberName,
+    vip: IpAddr,
+    limit: Duration,
+) -> Result<Vec<IpAddr>, String> {
+    let others = state.databases().filter(|(name, _)| *name != me);
+    let others: Vec<Address> = others
+        .filter_map(|(_, member)| member.addresses.peer.parse().ok())
+        .collect();
+    let lookups = others.into_iter().map(|other| async move {
+        let (host, version) = (other.host(), if vip.is_ipv4() { 4 } else { 6 });
+        let found = tokio::time::timeout(limit, tokio::net::lookup_host((host, 0))).await;
+        let all = found.ok().and_then(Result::ok).into_iter().flatten();
+        let ip = all.map(|it| it.ip()).filter(|ip| ip.is_ipv4() == vip.is_ipv4()).min();
+        ip.ok_or_else(|| format!("the VIP {vip} needs members that advertise an IPv{version} address, or a name that resolves to one, unlike {host}"))
+    });
+    join_all(lookups).await.into_iter().collect()
 }
 
 /// Whether any host answers at this address, if only with a refusal.

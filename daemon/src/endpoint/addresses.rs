@@ -1,6 +1,6 @@
 //! Runs keepalived for the addresses that lead straight to PostgreSQL, and tells it when to hold them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use super::{EndpointTasks, connections};
 const TICK: Duration = Duration::from_secs(1);
 /// A fault is reported once it has lasted this long, which a move or a restart does not.
 const GRACE: Duration = Duration::from_secs(10);
-const REMEDY: &str = "see `journalctl -u 'clusterd-vip@*'` on the database hosts, and stop any other program that assigns the address";
+const REMEDY: &str = "see `journalctl -u 'clusterd-vip@*'` on the database hosts; clusterd restarts keepalived by itself, and no other program may assign the address";
 
 /// The results of the steps that can take long, which a claim must not wait for.
 #[derive(Default)]
@@ -65,23 +65,57 @@ fn write_claim(kind: AddressKind, claim: Claim) -> io::Result<()> {
     Ok(())
 }
 
-/// Passes the claim on, and fails until keepalived has followed it.
-fn apply(
-    endpoint: &Endpoint,
-    kind: AddressKind,
-    claim: Claim,
-    facts: &Facts,
-) -> Result<(), String> {
-    let Some(vip) = endpoint.address(kind).vip else {
-        return Ok(());
-    };
-    write_claim(kind, claim)
-        .map_err(|error| format!("could not write {}: {error}", claim_file(kind).display()))?;
-    match (claim != Claim::Release, facts.held.contains(&kind)) {
-        _ if !runs_keepalived(kind) => Err(format!("keepalived is not running for {vip}")),
-        (true, false) => Err(format!("this host should have {vip}, but does not")),
-        (false, true) => Err(format!("this host has {vip}, but should not")),
-        (true, true) | (false, false) => Ok(()),
+/// Sends a request that nothing waits for.
+fn send_in_background(request: Request, purpose: &'static str) {
+    tokio::spawn(async move {
+        if let Err(error) = request.send().await {
+            tracing::warn!(error, "could not {purpose}");
+        }
+    });
+}
+
+/// When to restart each keepalived that does not follow its claim. It may hang, or not know that the
+/// host has the address.
+#[derive(Default)]
+struct Restarts(BTreeMap<AddressKind, Instant>);
+
+impl Restarts {
+    /// Passes the claim on, and fails until keepalived has followed it.
+    fn apply(
+        &mut self,
+        endpoint: &Endpoint,
+        kind: AddressKind,
+        claim: Claim,
+        facts: &Facts,
+    ) -> Result<(), String> {
+        let (due, now) = (self.0.remove(&kind), Instant::now());
+        let Some(vip) = endpoint.address(kind).vip else {
+            return Ok(());
+        };
+        write_claim(kind, claim)
+            .map_err(|error| format!("could not write {}: {error}", claim_file(kind).display()))?;
+        let problem = match (claim != Claim::Release, facts.held.contains(&kind)) {
+            _ if !runs_keepalived(kind) => {
+                return Err(format!("keepalived is not running for {vip}"));
+            }
+            (true, false) => format!("this host should have {vip}, but does not"),
+            (false, true) => format!("this host has {vip}, but should not"),
+            (true, true) | (false, false) => return Ok(()),
+        };
+        let is_due = due.is_some_and(|due| due <= now);
+        if is_due {
+            tracing::warn!(problem, "restarting keepalived");
+            send_in_background(Request::Restart(kind), "restart keepalived");
+        }
+        // A busy host can be slow to take an address, and a restart would delay that further.
+        let patience = if claim == Claim::Release {
+            GRACE / 3
+        } else {
+            GRACE
+        };
+        self.0
+            .insert(kind, due.filter(|_| !is_due).unwrap_or(now + patience));
+        Err(problem)
     }
 }
 
@@ -118,6 +152,7 @@ impl EndpointTasks {
 
     async fn follow_roles(&self, units: &watch::Sender<Units>) {
         let (mut updates, mut failing_since, mut is_checked) = (self.status.clone(), None, false);
+        let mut restarts = Restarts::default();
         let (mut claims, mut previous) = (Claims::default(), PreviousClients::default());
         while !matches!(timeout(TICK / 2, updates.changed()).await, Ok(Err(_))) {
             let endpoint = self.setting();
@@ -145,27 +180,19 @@ impl EndpointTasks {
                 is_leaving,
             };
             let serves_reads = runs_keepalived(AddressKind::Read) && claims.serves_reads(&facts);
-            let followed = apply(
+            let primary = restarts.apply(
                 &endpoint,
                 AddressKind::Primary,
                 claims.primary(&facts),
                 &facts,
-            )
-            .and(apply(
-                &endpoint,
-                AddressKind::Read,
-                claims::read(&facts, serves_reads),
-                &facts,
-            ));
+            );
+            let read = claims::read(&facts, serves_reads);
+            let followed = primary.and(restarts.apply(&endpoint, AddressKind::Read, read, &facts));
             for request in previous.requests(&status, &self.listeners(&endpoint), &held) {
-                tokio::spawn(async move {
-                    if let Err(error) = request.send().await {
-                        tracing::warn!(
-                            error,
-                            "could not reset the connections to the previous holder of an address"
-                        );
-                    }
-                });
+                send_in_background(
+                    request,
+                    "reset the connections to the previous holder of an address",
+                );
             }
             let units = units.borrow();
             let applied = units

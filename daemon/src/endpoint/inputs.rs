@@ -7,9 +7,8 @@ use cluster_core::model::settings::endpoint::Endpoint;
 use cluster_core::model::{Member, NodeId};
 use cluster_host::Secret;
 use cluster_pooler::config::{Clients, PoolerConfig};
-use cluster_pooler::services::Vip;
+use cluster_pooler::services::{self, Vip};
 use cluster_postgres::{ENDPOINT_GROUP, Role};
-use futures_util::future::join_all;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -101,33 +100,8 @@ impl EndpointTasks {
         })
     }
 
-    /// Fails if a name does not resolve: a host that gets no advertisements would take the address.
     pub(super) async fn vip(&self, status: &LocalStatus, address: IpAddr) -> Result<Vip, String> {
-        let others = status
-            .state
-            .databases()
-            .filter(|(name, _)| **name != status.me);
-        let lookups = others
-            .filter_map(|(_, member)| host(member))
-            .map(async |other| {
-                let found =
-                    timeout(limits::LOCAL, tokio::net::lookup_host((other.host(), 0))).await;
-                let all = found.ok().and_then(Result::ok).into_iter().flatten();
-                let ip = all
-                    .map(|it| it.ip())
-                    .filter(|ip| ip.is_ipv4() == address.is_ipv4())
-                    .min();
-                ip.ok_or_else(|| {
-                    format!(
-                        "{} has no IP address of the same version as the VIP",
-                        other.host()
-                    )
-                })
-            });
-        let peers = join_all(lookups)
-            .await
-            .into_iter()
-            .collect::<Result<_, _>>()?;
+        let peers = services::peers(&status.state, &status.me, address, limits::LOCAL).await?;
         let ip = match self.http.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),

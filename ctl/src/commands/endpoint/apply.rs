@@ -47,6 +47,7 @@ fn handle() -> Result<(), CliError> {
         _ => Some(lock()?),
     };
     match request {
+        Request::Restart(kind) => start("try-restart", vip_service(kind)),
         Request::CheckAddress(vip) => check_vip(vip),
         Request::Addresses(wanted) => run_addresses(&wanted, &owner),
         Request::ResetClients { server, clients } => {

@@ -21,6 +21,8 @@ use crate::output::{Paint, Report, confirm};
 
 /// A member retries by itself, and its report may describe the previous options.
 const FAILURE_LIMIT: Duration = Duration::from_secs(12);
+/// An address that is moving is not broken.
+const MOVE_LIMIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn fetch(client: &Client) -> Result<v1::EndpointStatus, CliError> {
     let call = |channel| async move {
@@ -32,7 +34,10 @@ pub(super) async fn fetch(client: &Client) -> Result<v1::EndpointStatus, CliErro
 }
 
 pub(super) async fn status(context: &Context) -> Result<(), CliError> {
-    let status = fetch(&context.client).await?;
+    let (deadline, mut status) = (Deadline::after(MOVE_LIMIT), fetch(&context.client).await?);
+    while status.members.iter().any(|it| it.state == "starting") && deadline.pause().await {
+        status = fetch(&context.client).await?;
+    }
     context.write(&render(&status, context.paint))?;
     match unmet(&status).filter(|_| status.setting.is_some()) {
         Some(text) => Err(CliError::new(ExitKind::NotReady, text)),
@@ -179,7 +184,8 @@ async fn change(
             Some(text) => Ok(Progress::Waiting(text)),
         }
     };
-    let unfinished = |last: &str| format!("the setting is changed, but not in effect: {last}");
+    let unfinished =
+        |last: &str| format!("the setting is stored, but not in effect on every host: {last}");
     let status = Box::pin(follow(Deadline::after(timeout), poll, unfinished)).await?;
     context.write(&render(&status, context.paint))
 }
@@ -244,17 +250,17 @@ fn render(status: &v1::EndpointStatus, paint: Paint) -> Report {
     let rows = status.members.iter().map(row).collect();
     let names = ["Member", "State", "VIP", "Clients", "Addresses"];
     let mut report = Report::listing("", &names, rows, serde_json::json!(status), paint);
-    // People get no columns about a pooler that does not run.
-    if status.servers.is_empty() {
-        let row = |it: &v1::EndpointMember| {
-            vec![it.member.clone(), it.state.clone(), it.addresses.join(", ")]
-        };
-        let (names, rows) = (
-            ["Member", "State", "Addresses"],
-            status.members.iter().map(row).collect(),
-        );
-        report.human = Report::listing("", &names, rows, serde_json::Value::Null, paint).human;
-    }
+    // For people, the column VIP repeats Addresses, and only a pooler counts its clients.
+    let count = if status.servers.is_empty() { 3 } else { 4 };
+    let shown = |member| {
+        let cells = row(member);
+        [0, 1, 4, 3].map(|index| cells[index].clone())[..count].to_vec()
+    };
+    let (names, rows) = (
+        ["Member", "State", "Addresses", "Pooled clients"],
+        status.members.iter().map(shown).collect(),
+    );
+    report.human = Report::listing("", &names[..count], rows, serde_json::Value::Null, paint).human;
     let text = &mut report.human;
     match &status.setting {
         Some(setting) => text.insert_str(0, &format!("Endpoint: {setting}\n")),

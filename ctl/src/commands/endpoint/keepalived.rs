@@ -86,7 +86,7 @@ pub(super) fn interface(interfaces: &Interfaces, vip: IpAddr) -> Result<&str, Cl
         Some((name, _)) => Ok(name),
         None => Err(refused(format!(
             "this host has no interface in the network of {vip}; the database hosts must share that network, \
-             or else use a load balancer and --name"
+             or else use a load balancer"
         ))),
     }
 }
@@ -124,7 +124,8 @@ pub(super) fn files(
         // Only the cluster decides, so a late advertisement does no harm. A newer claim preempts.
         AddressKind::Primary => "priority 1\n    advert_int 0.05".to_owned(),
         // Moving the address breaks its connections, so it stays for as long as that works.
-        AddressKind::Pooler | AddressKind::Read => {
+        AddressKind::Read => format!("nopreempt\n    priority {priority}\n    advert_int 0.1"),
+        AddressKind::Pooler => {
             format!("nopreempt\n    priority {priority}\n    advert_int 0.4")
         }
     };
@@ -149,6 +150,12 @@ pub(super) fn files(
             "    track_file {\n        claim weight 1\n    }\n",
         ),
     };
+    // Renaming an instance would move its address in an upgrade.
+    let instance = if kind == AddressKind::Pooler {
+        "endpoint"
+    } else {
+        kind.as_str()
+    };
     let config = format!(
         "# Written by clusterd. Edits are lost.
 global_defs {{
@@ -170,7 +177,7 @@ vrrp_script endpoint {{
     init_fail
 }}
 {claim}
-vrrp_instance endpoint {{
+vrrp_instance {instance} {{
     interface {interface}
     virtual_router_id {}
     state BACKUP

@@ -4,16 +4,18 @@ use std::net::IpAddr;
 
 use cluster_core::model::settings::endpoint::{AddressKind, Endpoint};
 use cluster_core::model::settings::pooler_hba::REMEDY;
-use cluster_core::model::{ClusterState, Settings};
+use cluster_core::model::{ClusterState, MemberName, Settings};
 use cluster_pooler::services::{self, Request};
 use cluster_postgres::Postgres;
 
 use crate::status::dsn::database_servers;
+use crate::sys::limits;
 
 /// Why this host could not run the endpoint with `settings`. A fault that exists already does not
 /// block other changes.
 pub(super) async fn endpoint_problems(
     postgres: &Postgres,
+    me: &MemberName,
     state: &ClusterState,
     settings: &Settings,
 ) -> Vec<String> {
@@ -32,6 +34,7 @@ pub(super) async fn endpoint_problems(
             problems.extend(Request::CheckAddress(vip).send().await.err());
             problems.extend(listener_problem(postgres, state, vip));
         }
+        problems.extend(services::peers(state, me, vip, limits::LOCAL).await.err());
         // Two sites in one network can share the addresses that a passive site does not hold.
         let may_be_shared = state.settings.standby_cluster.is_some() && kind != AddressKind::Read;
         if problems.is_empty() && !may_be_shared && services::is_in_use(vip, endpoint.port).await {

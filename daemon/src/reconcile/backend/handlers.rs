@@ -27,7 +27,7 @@ impl PeerBackend for Backend {
         let task = io_runtime.spawn(async move {
             let (server, endpoint) = tokio::join!(
                 Box::pin(validate_locally(&postgres, &me, &settings)),
-                Box::pin(endpoint_problems(&postgres, &current, &settings))
+                Box::pin(endpoint_problems(&postgres, &me, &current, &settings))
             );
             [server, endpoint].concat()
         });

@@ -49,6 +49,16 @@ fn the_addresses_follow_the_roles_and_clients_without_timeouts_recover() -> Resu
         "f"
     );
 
+    fails_with(
+        site.ctl("endpoint enable --primary-vip fd77::100"),
+        "advertise an IPv6 address",
+    )?;
+    site.holder(READ_VIP)?
+        .sh(&format!("ip address add {PRIMARY_VIP}/32 dev eth0"))?;
+    eventually("a stray address is removed", || {
+        site.holder(PRIMARY_VIP).map(drop)
+    })?;
+
     let applications = site.at_primary_address()?;
     faults::blip(&site, &applications)?;
     let mark = applications.mark();
@@ -83,7 +93,20 @@ fn the_addresses_follow_the_roles_and_clients_without_timeouts_recover() -> Resu
     site.wait_until_healthy()?;
     applications.finish()?;
 
+    let (password, url) = (&site.password, site.dsn("--form plain")?);
+    site.application.sh(&format!(
+        "(PGPASSWORD={password} psql -X {url} -c 'SELECT pg_sleep(600)' || touch /tmp/reset) >/dev/null 2>&1 </dev/null &"
+    ))?;
+    eventually("a waiting client", || {
+        ensure!(
+            site.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")? == "1"
+        );
+        Ok(())
+    })?;
     site.ctl("endpoint disable")?;
+    eventually("its connection is reset", || {
+        site.application.sh("test -e /tmp/reset").map(drop)
+    })?;
     for member in &site.members {
         let left = member.sh(&format!(
             "ip -o address show to {VIP}/30; pgrep -x keepalived || true"

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::member::Health;
 use crate::model::settings::endpoint::AddressKind;
 
 /// Name of the check that logs in through a member's pooler, and verifies its services.
@@ -84,20 +83,6 @@ pub struct ClientPorts {
     pub host: String,
     /// The client's ports.
     pub ports: Vec<u16>,
-}
-
-impl Health {
-    /// Whether the member's host has this virtual IP address.
-    pub fn holds(&self, kind: AddressKind) -> bool {
-        match kind {
-            // Members of earlier releases report only this field.
-            AddressKind::Pooler => self.endpoint.as_ref().is_some_and(|it| it.holds_vip),
-            AddressKind::Primary | AddressKind::Read => self
-                .addresses
-                .as_ref()
-                .is_some_and(|it| it.held.contains(&kind)),
-        }
-    }
 }
 
 /// What a primary knows about the poolers that follow it.

@@ -16,6 +16,7 @@ use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
 use crate::model::operations::{integrity::IntegrityReport, job::JobRecords, open::ManualJob};
 use crate::model::replication::slots::SlotReport;
 use crate::model::replication::sync_standbys::SyncReport;
+use crate::model::settings::endpoint::AddressKind;
 use crate::model::site::{DivergedCopy, RemoteProbe, SurvivingWal};
 use crate::model::wal::flush_marks::FlushMarks;
 use crate::model::wal::lsn::Lsn;
@@ -308,6 +309,18 @@ pub struct RepositoryIdentity {
 }
 
 impl Health {
+    /// Whether the member's host has this virtual IP address.
+    pub fn holds(&self, kind: AddressKind) -> bool {
+        match kind {
+            // Members of earlier releases report only this field.
+            AddressKind::Pooler => self.endpoint.as_ref().is_some_and(|it| it.holds_vip),
+            AddressKind::Primary | AddressKind::Read => self
+                .addresses
+                .as_ref()
+                .is_some_and(|it| it.held.contains(&kind)),
+        }
+    }
+
     /// Whether corruption is suspected or confirmed.
     pub fn is_corrupt(&self) -> bool {
         let integrity = self.integrity.as_ref();

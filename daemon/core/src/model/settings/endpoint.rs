@@ -258,22 +258,26 @@ impl Endpoint {
         let port =
             |endpoint: Option<&Endpoint>| endpoint.filter(|it| it.has_pooler).map(|it| it.port);
         let (old_port, new_port) = (port(before), port(next));
-        let loss = match (before, next) {
-            (None, _) => None,
-            (Some(_), None) => {
-                Some("the endpoint stops, and applications that use it cannot connect")
-            }
-            (Some(before), Some(next)) => {
-                let mut pairs = before.addresses.iter().zip(&next.addresses);
-                let keeps_hosts = pairs
-                    .all(|(old, new)| old.hosts().iter().all(|host| new.hosts().contains(host)));
-                (!keeps_hosts || old_port.is_some() && old_port != new_port).then_some(
-                    "the endpoint loses its port, address or name, and applications that use it cannot connect",
-                )
-            }
-        };
-        let pooling = (old_port.is_none() && new_port.is_some()).then_some(SESSION_WARNING);
-        loss.into_iter().chain(pooling).map(str::to_owned).collect()
+        let mut lost = Vec::new();
+        for kind in AddressKind::ALL {
+            let [old, new] =
+                [before, next].map(|it| it.map(|it| it.address(kind).hosts()).unwrap_or_default());
+            lost.extend(old.into_iter().filter(|host| !new.contains(host)));
+        }
+        lost.extend(
+            old_port
+                .filter(|_| old_port != new_port)
+                .map(|port| format!("port {port}")),
+        );
+        let loss = (!lost.is_empty()).then(|| {
+            format!(
+                "applications that use {} can no longer connect",
+                lost.join(" or ")
+            )
+        });
+        let pooling =
+            (old_port.is_none() && new_port.is_some()).then(|| SESSION_WARNING.to_owned());
+        loss.into_iter().chain(pooling).collect()
     }
 }
 
