@@ -291,22 +291,23 @@ impl EndpointTasks {
     async fn probe(&self, console: Console, channels: &Channels) {
         let login = console.with_login(&self.logins()[0].name, AUTH_DATABASE);
         let query = AUTH_QUERY.replace("$1", "''");
-        let is_serving = || {
-            matches!(channels.plans.borrow().route, Route::Serve(_))
-                && channels.states.borrow().usage.is_some()
-        };
-        let mut failing_since = None;
+        let (mut plans, mut failing_since) = (channels.plans.subscribe(), None);
         loop {
-            let result = match is_serving() {
-                true => Some(
+            let attempt = async {
+                channels.states.borrow().usage?;
+                Some(
                     login
                         .run(PROBE_LIMIT, async |session| session.rows(&query).await)
                         .await,
-                ),
-                false => None,
+                )
             };
-            // A pause may have begun meanwhile.
-            let Some(result) = result.filter(|_| is_serving()) else {
+            // A query that a pause has held up shows nothing, even if the pause is over by now.
+            let result = tokio::select! {
+                biased;
+                _ = plans.wait_for(|plan| !matches!(plan.route, Route::Serve(_))) => None,
+                result = attempt => result,
+            };
+            let Some(result) = result else {
                 failing_since = None;
                 sleep(TICK / 5).await;
                 continue;
