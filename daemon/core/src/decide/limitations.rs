@@ -3,6 +3,7 @@
 //! A limitation lowers a member's rank and is shown to the operator. It never prevents a promotion.
 
 use crate::model::cluster::check::{BACKUP_CONFIGURATION, REPOSITORY};
+use crate::model::cluster::endpoint::ENDPOINT_ADDRESSES;
 use crate::model::cluster::host::{COMMANDS, DATABASE_DEPENDENCIES};
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::slots::{PermanentSlot, SlotReport};
@@ -33,6 +34,7 @@ impl Limitations {
         let failure = |check: &str| Some(own.health.checks.get(check)?.problem()?.message.clone());
         let mut found = Limitations::differences(view, own);
         found.databases.extend(failure(DATABASE_DEPENDENCIES));
+        found.databases.extend(failure(ENDPOINT_ADDRESSES));
         found.slots = lost_slots(view, own);
         found
             .archiving

@@ -54,7 +54,8 @@ fn limitations(fixture: &Fixture, member: &str) -> Vec<String> {
 
 #[test]
 fn switchover_forecast_and_failover_avoid_the_same_member() {
-    let limit_b: [fn(&mut Fixture); 6] = [
+    let limit_b: [fn(&mut Fixture); 7] = [
+        |fixture| fail(fixture, "b", "endpoint-addresses"),
         |fixture| fail(fixture, "b", "database-dependencies"),
         |fixture| fail(fixture, "b", "repository"),
         |fixture| fail(fixture, "b", "commands"),
