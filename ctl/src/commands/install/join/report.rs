@@ -1,5 +1,6 @@
 //! What `join` prints at the end.
 
+use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::check::REPOSITORY;
 use cluster_core::model::cluster::endpoint::ENDPOINT;
 use cluster_proto::v1;
@@ -27,7 +28,7 @@ pub(super) fn dry_run(name: &str, changed: bool) -> Report {
     }
 }
 
-/// The result of a join, with a connection string for all current members.
+/// The result of a join, with a connection string for the primary's address or all current members.
 pub(super) async fn joined(
     client: &Client,
     status: &v1::Status,
@@ -35,7 +36,10 @@ pub(super) async fn joined(
     changed: bool,
 ) -> Result<Report, CliError> {
     let postgres = Existing::read()?.and_then(|existing| existing.config.postgres);
-    let mut dsn = connection_string(&servers(status), postgres.as_ref());
+    let servers = Box::pin(primary_addresses(client))
+        .await
+        .unwrap_or_else(|| servers(status));
+    let mut dsn = connection_string(&servers, postgres.as_ref());
     let mut password_file = None;
     if let Some(postgres) = postgres {
         password_file = postgres.app_password_file;
@@ -67,6 +71,14 @@ pub(super) async fn joined(
             vec![name.to_owned(), changed.to_string(), dsn],
         ],
     })
+}
+
+/// The servers that `clusterctl dsn` names, if the endpoint has an address for the primary.
+async fn primary_addresses(client: &Client) -> Option<Vec<Address>> {
+    let reply =
+        client.read(|mut admin| async move { admin.get_dsn(v1::DsnRequest::default()).await });
+    let dsn = reply.await.ok().filter(|dsn| dsn.address.is_some())?;
+    dsn.servers.iter().map(|it| it.parse().ok()).collect()
 }
 
 /// A witness is not configured with the application's database and role, so it asks a member. The
