@@ -46,11 +46,6 @@ const SPECIAL: &[(&str, &str)] = &[
     ("clusterd_webhook_failed_total", WEBHOOKS),
     ("clusterd_webhook_oldest_pending_seconds", WEBHOOKS),
     ("clusterd_webhook_pending", WEBHOOKS),
-    ("clusterd_endpoint_address_held", ENDPOINT),
-    ("clusterd_pooler_clients", ENDPOINT),
-    ("clusterd_pooler_longest_wait_seconds", ENDPOINT),
-    ("clusterd_pooler_ready", ENDPOINT),
-    ("clusterd_pooler_server_connections", ENDPOINT),
     ("clusterd_site_passive", SITES),
     ("clusterd_site_unprotected", SITES),
     ("clusterd_archive_audit_time", AUDITED),
@@ -72,7 +67,6 @@ const AUDITED: &str = "served after the first archive audit: tested in recovery.
 const SITES: &str = "served by standby clusters and paired sites: tested in sites/pairing.rs";
 const DRILLS: &str = "served after the first drill: tested in drills/report.rs";
 const WEBHOOKS: &str = "served only if a webhook is configured: tested in security/alerts.rs";
-const ENDPOINT: &str = "served with the endpoint: tested in install/endpoint/pools.rs";
 const SCHEDULED: &str = "served after the first scheduled run: tested in recovery.rs";
 
 /// Prefixes of our metric names.

@@ -255,6 +255,8 @@ fn every_reader_gives_the_same_account_of_a_lost_primary() -> Result<()> {
     // This must not count.
     cluster.ctl(&["switchover", "--yes"])?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    // Leadership leaves a new primary, and the next leader would resend a page that is in flight.
+    crate::firewall::wait_leader(&cluster, primary, primary)?;
     cluster.members[primary].kill_postmaster()?;
     wait_agreement(&cluster, 1)?;
 
