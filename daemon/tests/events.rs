@@ -338,7 +338,11 @@ async fn web_page_state_matches_status_and_omits_private_details() {
     let newest = board.state.history.last().expect("an event").index;
     let events = seen["events"].as_array().expect("events");
     assert_eq!(events.last().expect("an event")["index"], newest);
-    for hidden in ["private-bucket", "10.0.0.", "real-time priority"] {
+    let address = seen["members"][0]["address"].as_str().expect("an address");
+    assert!(get(&running, "/cluster").await.1.contains("10.0.0."));
+    assert!(address.starts_with("10.0.0."), "{address}");
+    assert_eq!(seen["backups"].get("count"), Some(&Value::Null));
+    for hidden in ["private-bucket", "real-time priority"] {
         assert!(!seen.to_string().contains(hidden), "{hidden} in {seen}");
     }
 

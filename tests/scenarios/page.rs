@@ -109,6 +109,9 @@ fn check_healthy_page(browser: &mut Browser, primary: &str) -> Result<()> {
     wait_text(browser, &role, "primary")?;
     wait_text(browser, "#history", "No failover or switchover")?;
     wait_text(browser, "#recovery", "working")?;
+    wait_text(browser, "#hosts [data-column=Address]", ":5432")?;
+    wait_text(browser, "#hosts td:last-child", "B")?;
+    wait_text(browser, "#backups", "Schedule")?;
     wait_value(browser, DRAWN_LAG_LINES, "2")?;
     let expanded = browser.evaluate("document.querySelectorAll('details[open]').length")?;
     ensure!(expanded == 0, "{expanded} detail sections start expanded");

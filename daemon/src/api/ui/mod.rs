@@ -1,9 +1,9 @@
 //! The read-only web UI at `/ui` and its data at `/ui/state`, served by every member from its local
 //! status.
 //!
-//! The UI is unauthenticated, so it omits settings, parameter values, addresses and command output
-//! (the output of a failed archive command may contain paths or names). A reason text may still
-//! quote an error.
+//! The UI needs the same permission as `GET /cluster` and `GetStatus`, but may travel in plain text.
+//! It therefore omits parameter values, the repository's location and command output. A reason text
+//! may still quote an error.
 
 mod failovers;
 
@@ -127,6 +127,7 @@ pub fn state(
         })),
         "archive": archive(&cluster_status),
         "jobs": cluster_status.jobs.iter().map(job).collect::<Vec<_>>(),
+        "backups": backups(&cluster_status),
         "archive_audit": archive_audit(local_status),
         "members": members.collect::<Vec<_>>(),
         "successor": successor.map(|candidate| &candidate.member),
@@ -212,6 +213,21 @@ fn archive(cluster_status: &v1::Status) -> Option<Value> {
     }))
 }
 
+/// Returns the schedule, the latest scheduled backup, and the number that the last audit found.
+fn backups(cluster_status: &v1::Status) -> Value {
+    let scheduled = cluster_status.backups.as_ref();
+    let latest = scheduled.and_then(|it| it.newest_stored.as_ref());
+    let audit = cluster_status.audit.as_ref();
+    json!({
+        "count": audit.filter(|it| it.found_unix_ms.is_some()).map(|it| it.backups),
+        "schedule": scheduled.and_then(|it| non_empty(&it.schedule)),
+        "next_unix_ms": scheduled.and_then(|it| it.next_unix_ms),
+        "latest": latest.map(|run| json!({
+            "member": run.member, "ended_unix_ms": run.ended_unix_ms, "bytes": run.bytes,
+        })),
+    })
+}
+
 /// Omits the error and the location of a copy.
 fn job(job: &v1::Job) -> Value {
     json!({
@@ -251,6 +267,8 @@ fn member(cluster_status: &v1::Status, member_status: &v1::MemberStatus) -> Valu
         "is_voter": member_status.is_voter,
         "confirms": member_status.confirms,
         "busy": member_status.busy,
+        "address": non_empty(&member_status.addresses().postgres),
+        "free_bytes": member_status.free_bytes,
         "version": member_status.version,
         "server_version": member_status.server_version,
         "why": explain::member(cluster_status, member_status),

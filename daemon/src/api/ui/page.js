@@ -172,11 +172,28 @@ function memberRow(member) {
   };
 }
 
+// A stopped server reports only its major version.
+function serverVersion(number) {
+  if (!number) return 'unknown';
+  if (number < 10000) return String(number);
+  return `${Math.floor(number / 10000)}${number % 10000 ? `.${number % 10000}` : ''}`;
+}
+
+function hostRow(member) {
+  const ofDatabase = (text) => (member.role === 'witness' ? '' : text);
+  return {
+    attributes: { 'data-member': member.name },
+    cells: [member.name, member.address ?? '', ofDatabase(serverVersion(member.server_version)), member.version || 'unknown',
+      ofDatabase(bytes(member.is_heard ? member.free_bytes ?? null : null))],
+  };
+}
+
 function renderMembers(state) {
   const members = [...state.members].sort((a, b) =>
     ROLE_ORDER.indexOf(a.role) - ROLE_ORDER.indexOf(b.role) || a.name.localeCompare(b.name));
   render('members', members.map(memberRow), (rows) =>
     table(['Member', 'Role', 'State', 'Timeline', 'Receive lag', 'Replay lag'], rows));
+  render('hosts', members.map(hostRow), (rows) => table(['Member', 'Address', 'PostgreSQL', 'Matriarch', 'Disk free'], rows));
   render('member-details', members.map((member) => [member.name,
     [member.lsn && `LSN ${member.lsn}`, ...member.why.map((line) => line.text)].filter(Boolean).join('\n')]), definitions);
 }
@@ -259,6 +276,16 @@ function renderRecovery({ archive, archive_audit: audit }) {
   ], definitions);
 }
 
+function renderBackups({ backups = {} }) {
+  const { count, schedule, next_unix_ms: next, latest: last } = backups;
+  render('backups', [
+    ['In the repository', String(count ?? 'unknown'), count === 0 ? 'bad' : ''],
+    ['Schedule', schedule ?? 'off'],
+    ['Last scheduled', last ? `${utc(last.ended_unix_ms)}, ${bytes(last.bytes)}, from ${last.member}` : 'none'],
+    ['Next', next && utc(next)],
+  ], definitions);
+}
+
 function renderJobs({ jobs = [] }) {
   const tones = { ok: 'good', failing: 'bad', overdue: 'bad' };
   byId('jobs').parentElement.hidden = !jobs.length;
@@ -273,16 +300,18 @@ function estimate({ precision, ms }) {
   return precision === 'measured' ? duration(ms) : `${precision.replace('-', ' ')} ${duration(ms)}`;
 }
 
+const DISCARDED = { restore: 'after the target', 'restore-undo': 'since the restore', 'upgrade-undo': 'since the upgrade' };
+
 function failoverRow(failover, nowMs) {
-  const { kind, outcome, from, to, at_unix_ms: at, outage, loss } = failover;
+  const { kind, title = kind, outcome, from, to, at_unix_ms: at, outage, loss } = failover;
   const took = outcome === 'in progress' ? [`in progress for ${duration(nowMs - at)}`, 'bad']
     : outcome === 'completed' ? estimate(outage) : outcome;
   const text = capitalize(failover.message);
   return {
     attributes: { 'data-kind': kind },
-    cells: [dateTime(at), capitalize(kind.replace('-', ' ')) + (failover.drill === null ? '' : ' (drill)'),
+    cells: [dateTime(at), capitalize(title.replace('-', ' ')) + (failover.drill === null ? '' : ' (drill)'),
       to === from ? `${from} (unchanged)` : `${from || 'none'} → ${to ?? 'none'}`, took,
-      loss.ms === 0 ? 'none' : estimate(loss), failover.note ? [`${text} (${failover.note})`, 'warn'] : text],
+      loss.ms === 0 ? 'none' : DISCARDED[title] ?? estimate(loss), failover.note ? [`${text} (${failover.note})`, 'warn'] : text],
   };
 }
 
@@ -296,10 +325,10 @@ function addEvents(received) {
   for (const event of received) events.set(event.index, event);
   const indexes = [...events.keys()].sort((a, b) => b - a);
   for (const index of indexes.splice(MAX_EVENTS)) events.delete(index);
-  render('events', indexes, () => table(['Time (UTC)', 'Epoch', 'Event', 'Member', 'Details'], indexes.map((index) => {
-    const { at_unix_ms: at, epoch, what, member, message, who } = events.get(index);
+  render('events', indexes, () => table(['Time (UTC)', 'Event', 'Member', 'Details'], indexes.map((index) => {
+    const { at_unix_ms: at, what, member, message, who } = events.get(index);
     const actor = who === 'cluster' || message.includes(who) ? '' : ` (by ${who})`;
-    return { cells: [dateTime(at), String(epoch), what, member, message + actor] };
+    return { cells: [dateTime(at), what, member, message + actor] };
   })));
 }
 
@@ -335,6 +364,7 @@ function show(state) {
   sampleLag(state);
   render('lag', lagSamples.at(-1).at, () => lagChart(state));
   renderRecovery(state);
+  renderBackups(state);
   renderJobs(state);
   renderHistory(state);
   addEvents(state.events);
