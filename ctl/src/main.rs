@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, FromArgMatches as _};
 use cluster_host::manual;
-use clusterctl::cli::Arguments;
+use clusterctl::cli::{Arguments, help};
 use clusterctl::{commands, exit};
 
 fn main() -> ExitCode {
@@ -13,7 +13,8 @@ fn main() -> ExitCode {
     if let Some(code) = manual::write_if_requested(documented) {
         return code;
     }
-    let arguments = Arguments::parse();
+    let matches = help::for_arguments(Arguments::command(), std::env::args_os()).get_matches();
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -5,3 +5,4 @@ mod documents;
 mod help_and_tables;
 mod import_patroni;
 mod relocate;
+mod short_output;

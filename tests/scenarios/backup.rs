@@ -597,7 +597,7 @@ fn a_server_without_an_epoch_archives_nothing() -> Result<()> {
     push.arg(&segment);
     let output = format!("{:?}", Host::run(push));
     ensure!(
-        output.contains("not granted an epoch"),
+        output.contains("not the current primary"),
         "archived without an epoch: {output}"
     );
     cluster.finish_with(&["no-backup"])

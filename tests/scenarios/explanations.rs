@@ -131,7 +131,7 @@ fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
             }
         })
     };
-    wait_explained(&cluster, &primary_name, &["is the primary of epoch"])?;
+    wait_explained(&cluster, &primary_name, &["is the primary (is-primary)"])?;
     wait_explained(
         &cluster,
         &standby,

@@ -265,7 +265,7 @@ fn member_rejected_by_pre_promote_hook_is_skipped() -> Result<()> {
     cluster.members[right].kill_host()?;
     wait_until("both have refused", WAIT_TIMEOUT, || {
         let history = cluster
-            .ctl(&["history"])
+            .ctl(&["history", "--verbose"])
             .map_err(|error| format!("{error:#}"))?;
         match history.matches("pre_promote refused it").count() {
             times if times >= 2 => Ok(()),
@@ -297,7 +297,7 @@ fn slow_before_stop_hook_causes_no_failover() -> Result<()> {
         "{took:?}: it was not prepared"
     );
     ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == (primary + 1) % 3);
-    let history = cluster.ctl(&["history"])?;
+    let history = cluster.ctl(&["history", "--verbose"])?;
     ensure!(!history.contains("does not work"), "{history}");
     cluster.finish()
 }

@@ -292,7 +292,7 @@ fn an_encrypted_chain_is_scheduled_without_the_key_and_a_damaged_page_fails_it()
     wait_until(
         "a scheduled incremental backup",
         2 * WAIT_TIMEOUT,
-        || match cluster.ctl(&["backup", "list"]) {
+        || match cluster.ctl(&["backup", "list", "-o", "tsv"]) {
             Ok(listed) if listed.contains(&format!("since {full}")) => Ok(()),
             other => Err(format!("{other:?}")),
         },

@@ -201,7 +201,7 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
         "{}",
         deleted.body
     );
-    let list = cluster.ctl(&["list"])?;
+    let list = cluster.ctl(&["list", "-o", "tsv"])?;
     ensure!(list.contains("Scheduled restart"), "{list}");
 
     wait_until(

@@ -345,8 +345,8 @@ fn status_reports_sync_standbys_blockers_and_override_command() -> Result<()> {
         "--yes",
     ])?;
     cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
-    let history = cluster.ctl(&["history"])?;
-    for words in ["forced by ", "both are burnt", "after 0/", " in epoch "] {
+    let history = cluster.ctl(&["history", "--verbose"])?;
+    for words in ["forced by ", "both are burnt", "after 0/", " on timeline "] {
         ensure!(history.contains(words), "{words:?} is not in: {history}");
     }
     cluster.finish()

@@ -126,7 +126,7 @@ fn in_place_restore_reaches_the_target_and_resumes_service(cluster: &mut Cluster
     cluster.wait_archived()?;
     audit(cluster)?;
 
-    let history = cluster.ctl(&["history"])?;
+    let history = cluster.ctl(&["history", "--verbose"])?;
     println!("{history}");
     for event in ["restore-copied", "restore-turned", "restore-confirmed"] {
         ensure!(history.contains(event), "{event} is not in\n{history}");
@@ -184,7 +184,7 @@ fn restore_continues_after_any_daemon_crash() -> Result<()> {
         "the restored cluster to be open",
         WAIT_TIMEOUT * 4,
         || match cluster.ctl(&["restore", "status"]) {
-            Ok(output) if output.contains(": open") => Ok(()),
+            Ok(output) if output.contains("awaiting confirmation") => Ok(()),
             other => Err(format!("{other:?}")),
         },
     )?;

@@ -592,7 +592,7 @@ fn snapshot_fails_with_a_reason_when_its_member_fails() -> Result<()> {
     ensure!(
         member_status(&found, &source)
             .1
-            .contains("began while the snapshot of epoch"),
+            .contains("changed while the snapshot was"),
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);

@@ -1,20 +1,29 @@
 //! The layout of `--help`: commands grouped by task, their examples, and the keys of `settings`.
 
-use clap::Command;
+use std::ffi::OsString;
+
+use clap::{Arg, ArgAction, Command};
 use cluster_core::model::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SETTINGS};
+
+use crate::exit::EXIT_CODES_HELP;
 
 /// Each task with its top-level commands, in the order of the help and of the manual.
 #[rustfmt::skip]
 pub const GROUPS: &[(&str, &str)] = &[
     ("Set up", "init invite join members import-patroni unmanage demo"),
     ("Inspect", "status list doctor explain history logs bundle"),
-    ("Operate", "settings switchover restart reload upgrade maintenance pause resume cancel local"),
+    ("Operate", "settings switchover restart reload upgrade maintenance webhook pause resume cancel local"),
     ("Repair", "failover reinit scrub recover"),
     ("Back up and restore", "backup restore snapshot dr"),
     ("Run a second site", "site handoff promote-cluster demote-cluster"),
-    ("Secure", "tls token access audit"),
+    ("Secure", "tls token secret access audit"),
     ("Connect and script", "endpoint dsn query wait completions version"),
 ];
+
+/// The commands that only the longer help lists.
+const EXPERT: &str = "import-patroni unmanage explain bundle pause resume local failover scrub recover \
+    snapshot dr site handoff promote-cluster demote-cluster access audit completions";
+const HELP_ALL: &str = "help-all";
 
 /// Commands that remain for scripts and Patroni's users, each with the one to learn instead.
 pub const ALTERNATIVES: &[(&str, &str)] = &[
@@ -47,7 +56,8 @@ pub const EXAMPLES: &[&str] = &[
     "list --extended -o json",
     "doctor",
     "explain db2",
-    "history -n 20 --follow",
+    "history -n 20",
+    "history --follow --verbose",
     "logs -n 50 --follow",
     "bundle incident.tar.zst",
     "settings show",
@@ -96,6 +106,9 @@ pub const EXAMPLES: &[&str] = &[
     "demote-cluster --to dr1,dr2,dr3:5432 --dry-run",
     "tls issue alice --role operator --out alice-tls",
     "token create deploy --role operator --expires-in 30d",
+    "secret rotate replication-password admin-token --dry-run",
+    "webhook add chat --format slack --url-file chat.url",
+    "webhook test chat",
     "access whoami",
     "audit list --since 12h",
     "endpoint enable --primary-vip 10.0.0.100 --primary-name db.example.com",
@@ -122,24 +135,57 @@ pub(super) trait TaskHelp {
 
 impl TaskHelp for Command {
     fn with_task_help(self) -> Self {
-        let style = *self.get_styles().get_header();
-        let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
-        for (task, names) in GROUPS {
-            text += &format!("\n{style}{task}:{style:#}\n");
-            for name in names.split(' ') {
-                let about = self.find_subcommand(name).and_then(Command::get_about);
-                text += &entry(name, &about.map(ToString::to_string).unwrap_or_default());
-            }
-        }
-        let describe = |(name, preferred): &(&str, &str)| format!("{name} (see {preferred})");
-        let top_level = ALTERNATIVES.iter().filter(|(name, _)| !name.contains(' '));
-        let others: Vec<String> = top_level.map(describe).collect();
-        text += &format!("\nAlso: {}.\n", others.join(", "));
-        text += "Run `clusterctl COMMAND --help` for options and examples.\n";
-        text += &format!("\n{style}Global options:{style:#}\n{{options}}{{after-help}}");
-        self.help_template(text)
+        let mut text = command_list(&self, |name| !is_expert(name));
+        text += "\nRun `clusterctl --help-all` for all commands, including those for disasters.\n";
+        text += &options(&self);
+        text += &format!("\n\n{EXIT_CODES_HELP}");
+        let all = Arg::new(HELP_ALL).long(HELP_ALL).action(ArgAction::Help);
+        self.arg(all.help("List all commands (in place of a command)"))
+            .help_template(text)
             .mut_subcommands(|command| finish_subcommand(command, ""))
     }
+}
+
+/// Makes `root` print the longer help if the command line asks for it.
+pub fn for_arguments(root: Command, mut arguments: impl Iterator<Item = OsString>) -> Command {
+    let flag = OsString::from(format!("--{HELP_ALL}"));
+    if !arguments.any(|argument| argument == flag) {
+        return root;
+    }
+    let mut text = command_list(&root, |_| true);
+    let describe = |(name, preferred): &(&str, &str)| format!("{name} (see {preferred})");
+    let top_level = ALTERNATIVES.iter().filter(|(name, _)| !name.contains(' '));
+    let others: Vec<String> = top_level.map(describe).collect();
+    text += &format!("\nAlso: {}.\n", others.join(", "));
+    text += &options(&root);
+    root.help_template(text + "{after-help}")
+}
+
+fn is_expert(name: &str) -> bool {
+    EXPERT.split(' ').any(|expert| expert == name)
+}
+
+fn command_list(root: &Command, is_shown: fn(&str) -> bool) -> String {
+    let style = *root.get_styles().get_header();
+    let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    for (task, names) in GROUPS {
+        for (index, name) in names.split(' ').filter(|name| is_shown(name)).enumerate() {
+            if index == 0 {
+                text += &format!("\n{style}{task}:{style:#}\n");
+            }
+            let about = root.find_subcommand(name).and_then(Command::get_about);
+            text += &entry(name, &about.map(ToString::to_string).unwrap_or_default());
+        }
+    }
+    text
+}
+
+fn options(root: &Command) -> String {
+    let style = *root.get_styles().get_header();
+    format!(
+        "Run `clusterctl COMMAND --help` for options and examples.\n\
+         \n{style}Global options:{style:#}\n{{options}}"
+    )
 }
 
 /// Adds the examples, and points from an alternative to the preferred command.
@@ -231,9 +277,18 @@ mod tests {
         defined.sort_unstable();
         listed.sort_unstable();
         assert_eq!(defined, listed);
-        let text = help("");
-        for name in grouped() {
-            assert!(text.contains(&format!("\n  {name}  ")), "{name}: {text}");
+    }
+
+    #[test]
+    fn expert_commands_are_only_in_the_longer_help() {
+        let line = ["clusterctl", "--help-all"];
+        let root = for_arguments(Arguments::command(), line.map(OsString::from).into_iter());
+        let long = root.try_get_matches_from(line).unwrap_err().to_string();
+        let short = help("");
+        for name in grouped().chain(EXPERT.split(' ')) {
+            let listed = format!("\n  {name}  ");
+            assert!(long.contains(&listed), "{name}: {long}");
+            assert_ne!(short.contains(&listed), is_expert(name), "{name}: {short}");
         }
     }
 

@@ -11,7 +11,7 @@ use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Paint, Report, confirm};
+use crate::output::{Align, Paint, Report, confirm, table_without};
 use crate::units::{format_duration, format_timestamp};
 
 /// How long after its time limit the result of a drill is still awaited.
@@ -170,7 +170,11 @@ fn report(drill: &v1::Drill) -> Report {
 
 fn list_report(drills: &[v1::Drill], paint: Paint) -> Report {
     let cells: Vec<_> = drills.iter().map(cells).collect();
-    Report::listing("Drills", &COLUMNS, cells, json!(drills), paint)
+    let columns = COLUMNS.map(|name| (name, Align::Left));
+    Report {
+        human: table_without("Drills", &columns, &["Member", "By"], &cells, paint),
+        ..Report::listing("Drills", &COLUMNS, cells, json!(drills), paint)
+    }
 }
 
 fn measurement(ms: Option<u64>) -> String {

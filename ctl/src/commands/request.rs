@@ -14,6 +14,7 @@ use crate::cli::{ChangeArgs, WaitOptions};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::{Client, is_broken_connection};
 use crate::exit::{CliError, ExitKind};
+use crate::output::text::stage;
 use crate::output::{Report, survey};
 use crate::units::{format_bytes, format_duration};
 
@@ -169,7 +170,7 @@ impl Submission<'_> {
     fn timeout_error(&self) -> CliError {
         let id = &self.request.request_id;
         let progress = match &self.last {
-            Some(last) => format!("last step: {} {}", last.step().name(), last.text),
+            Some(last) => format!("last step: {} {}", stage(last.step().name()), last.text),
             None if self.was_sent => "no progress was reported".to_owned(),
             None => return CliError::new(ExitKind::Unreachable, "no member accepted the request"),
         };
@@ -308,7 +309,7 @@ impl ProgressDisplay {
     }
 
     fn show(&mut self, progress: &AskProgress) {
-        let mut line = progress.step().name().to_owned();
+        let mut line = stage(progress.step().name()).to_owned();
         if !progress.text.is_empty() {
             line = format!("{line}: {}", progress.text);
         }

@@ -1,4 +1,4 @@
-//! `list` and `topology`: shows members with the columns of `patronictl list`, plus the epoch.
+//! `list` and `topology`: shows members with the columns of `patronictl list`.
 
 use cluster_proto::json::{format_lsn, non_empty};
 use cluster_proto::v1;
@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use cluster_core::model::cluster::address::Address;
 
-use super::{Align, Paint, Report, table, text};
+use super::{Align, Paint, Report, table_without, text, wide_table};
 use crate::units::format_timestamp;
 
 /// A column. `title` is its table heading and `name` its key in JSON, YAML and TSV.
@@ -196,7 +196,12 @@ fn report(
         data.push(Value::Object(object));
     }
     let columns: Vec<(&str, Align)> = shown.iter().map(|(c, _)| (c.title, c.align)).collect();
-    let human = table(&title(status), &columns, &human_rows, paint) + &footer(status, paint);
+    let mut human = if show_all {
+        wide_table(&title(status), &columns, &human_rows, paint)
+    } else {
+        table_without(&title(status), &columns, &["Epoch"], &human_rows, paint)
+    };
+    human += &footer(status, paint);
     Report {
         human,
         data: Value::Array(data),
@@ -250,7 +255,7 @@ fn footer(status: &v1::Status, paint: Paint) -> String {
         lines.push_str(&format!(
             " In progress: {} to {to}, {}\n",
             request.verb(),
-            request.step().name()
+            text::stage(request.step().name())
         ));
     }
     lines

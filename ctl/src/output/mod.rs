@@ -1,6 +1,7 @@
 //! Writes data to stdout in the requested format.
 
 pub mod confirm;
+mod fit;
 pub mod jobs;
 pub mod members;
 pub mod settings;
@@ -19,6 +20,7 @@ use crate::cli::Format;
 use crate::exit::CliError;
 use crate::terminal;
 
+pub use fit::{WIDTH, wrap};
 pub use survey::survey;
 
 /// The result of a command, in every output format.
@@ -59,11 +61,23 @@ impl Report {
     pub fn table(
         title: &str,
         columns: &[(&str, Align)],
+        rows: Vec<Vec<String>>,
+        data: serde_json::Value,
+        paint: Paint,
+    ) -> Self {
+        Self::abridged(title, columns, &[], rows, data, paint)
+    }
+
+    /// Like [`Report::table`], but people do not see the columns named in `omitted`.
+    pub fn abridged(
+        title: &str,
+        columns: &[(&str, Align)],
+        omitted: &[&str],
         mut rows: Vec<Vec<String>>,
         data: serde_json::Value,
         paint: Paint,
     ) -> Self {
-        let human = table(title, columns, &rows, paint);
+        let human = table_without(title, columns, omitted, &rows, paint);
         let header = columns.iter().map(|(name, _)| (*name).to_owned());
         rows.insert(0, header.collect());
         Self { human, data, rows }
@@ -195,8 +209,55 @@ pub enum Align {
 }
 
 /// Renders a table with `title` in its top border, as `patronictl` does. States and roles are
-/// colored if `paint` is enabled.
+/// colored if `paint` is enabled. No line is wider than [`WIDTH`].
 pub fn table(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>], paint: Paint) -> String {
+    let mut all: Vec<Vec<String>> = vec![columns.iter().map(|it| it.0.to_owned()).collect()];
+    all.extend_from_slice(rows);
+    // Escaping widens a cell.
+    for cell in all.iter_mut().flatten() {
+        *cell = escape(cell).replace('\t', " ");
+    }
+    let Some(widths) = fit::column_widths(&all) else {
+        return fit::records(title, &all[0], &all[1..]);
+    };
+    for row in &mut all {
+        for (cell, width) in row.iter_mut().zip(&widths) {
+            *cell = wrap(cell, *width);
+        }
+    }
+    let names = all[0].iter().map(String::as_str);
+    let columns: Vec<_> = names.zip(columns.iter().map(|it| it.1)).collect();
+    if console::measure_text_width(title) + "+  +".len() > WIDTH {
+        return wrap(title, WIDTH) + "\n" + &wide_table("", &columns, &all[1..], paint);
+    }
+    wide_table(title, &columns, &all[1..], paint)
+}
+
+/// Like [`table`], without the columns named in `omitted`.
+pub fn table_without(
+    title: &str,
+    columns: &[(&str, Align)],
+    omitted: &[&str],
+    rows: &[Vec<String>],
+    paint: Paint,
+) -> String {
+    let is_shown = |column: &(&str, Align)| !omitted.contains(&column.0);
+    let mut kept: Vec<Vec<String>> = Vec::new();
+    for row in rows {
+        let cells = row.iter().zip(columns).filter(|it| is_shown(it.1));
+        kept.push(cells.map(|(cell, _)| cell.clone()).collect());
+    }
+    let columns: Vec<_> = columns.iter().copied().filter(is_shown).collect();
+    table(title, &columns, &kept, paint)
+}
+
+/// Like [`table`], but wraps nothing, for verbose output that is searched line by line.
+pub fn wide_table(
+    title: &str,
+    columns: &[(&str, Align)],
+    rows: &[Vec<String>],
+    paint: Paint,
+) -> String {
     let style = ASCII_FULL_CONDENSED.header_separator(LineStyle::new('+', '-', '+', '+'));
     let mut table = Table::new();
     table.load_style(style).force_no_tty();

@@ -1,5 +1,6 @@
 //! Phrases that several commands print.
 
+use cluster_core::model::settings::table;
 use cluster_proto::json::non_empty;
 use cluster_proto::v1;
 
@@ -47,4 +48,24 @@ pub fn site_lag(lag: &v1::SiteLag) -> String {
     let since = since.map_or_else(String::new, |time| format!(" since {time}"));
     let cause = lag.unknown_cause.as_deref().unwrap_or("no cause reported");
     format!("unknown{since} ({cause})")
+}
+
+/// Puts into words the released names of stages that do not speak for themselves.
+pub fn stage(name: &str) -> &str {
+    match name {
+        "accepted" => "requested",
+        "prepare" => "running a checkpoint",
+        "drain" => "pausing writes",
+        "moving" => "starting the new primary",
+        "rolling" => "restarting one member at a time",
+        "turning" => "switching to the restored data",
+        "open" => "finished, awaiting confirmation",
+        other => other,
+    }
+}
+
+/// The name of a setting for people, such as `sync_standbys` for `k`.
+pub fn setting(key: &str) -> String {
+    let alias = table::find(key).and_then(|setting| setting.alias);
+    alias.unwrap_or(key).to_owned()
 }

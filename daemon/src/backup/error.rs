@@ -31,7 +31,7 @@ pub enum BackupError {
         segment: String,
         source: std::io::Error,
     },
-    #[error("this server was not granted an epoch")]
+    #[error("this server is not the current primary")]
     NoEpoch,
     #[error("the cluster's system identifier is not known yet")]
     UnknownSystemIdentifier,

@@ -45,7 +45,7 @@ pub(crate) async fn add(
     let voters = local_status.raft.voters.len() + 1;
     let text = format!(
         "{member} joins from {peer}; the cluster then has {voters} voters and tolerates \
-         the loss of {}",
+         the loss of {}.\nOnce clusterd runs there, follow it with `clusterctl wait --healthy`.",
         (voters - 1) / 2
     );
     let command = Command::AddMember {
@@ -123,7 +123,17 @@ pub(crate) async fn replace(
             )));
         }
     }
-    let text = format!("{member} may join under a new id from {peer} with an empty store");
+    let text = if dry_run {
+        format!("The name {member} would be reserved for a new, empty host at {peer}")
+    } else {
+        let is_witness = existing.is_some_and(|it| it.kind == MemberKind::Witness);
+        let witness = if is_witness { " --witness" } else { "" };
+        format!(
+            "The name {member} is reserved for a new, empty host at {peer}.\n\
+             Run `clusterctl invite` here, then `clusterctl join STRING --name {member}{witness}` \
+             on that host.\nIf clusterd already waits there, it joins by itself."
+        )
+    };
     let command = Command::ReplaceMember { member, peer, by };
     cluster.change(command, dry_run).await?;
     Ok(text)

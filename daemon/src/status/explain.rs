@@ -119,23 +119,20 @@ fn unreachable(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<
 
 /// Explains whether the holder of the current epoch accepts writes, and if not, why.
 fn holder(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
-    let epoch = status.epoch;
     let is_activated = status
         .reign
         .as_ref()
         .is_some_and(|epoch_state| epoch_state.is_activated);
     let mut lines = vec![match (status.primary == member_status.name, is_activated) {
-        (true, _) => line("is-primary", format!("is the primary of epoch {epoch}")),
+        (true, _) => line("is-primary", "is the primary"),
         (false, false) => line(
             "not-open",
-            format!(
-                "was granted epoch {epoch} but accepts no clients until the epoch is activated"
-            ),
+            "was chosen as the primary but accepts no clients yet",
         ),
         (false, true) => line(
             "not-serving",
             format!(
-                "holds epoch {epoch} but does not accept writes: PostgreSQL state is {}",
+                "was chosen as the primary but does not accept writes: PostgreSQL state is {}",
                 member_status.state
             ),
         ),

@@ -76,7 +76,7 @@ fn every_fault_is_survived_without_a_lost_row(cluster: &mut Cluster) -> Result<(
         );
         if fault != "drop-replication" {
             ensure!(drill["caused_epoch"].is_u64(), "no new epoch: {drill}");
-            let history = cluster.ctl(&["history"])?;
+            let history = cluster.ctl(&["history", "--verbose"])?;
             let mark = format!("[drill {}] selected as primary", drill["id"]);
             ensure!(history.contains(&mark), "no `{mark}` in {history}");
         }

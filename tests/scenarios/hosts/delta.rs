@@ -96,7 +96,7 @@ fn restore_fetches_little_on_every_member_and_undo_is_exact() -> Result<()> {
     signal(next_worker(&hosts, None)?, Signal::SIGKILL)?;
     eventually("the restored cluster opens", || {
         let status = cluster.ctl(&["restore", "status"])?;
-        ensure!(status.contains(": open"), "{status}");
+        ensure!(status.contains("awaiting confirmation"), "{status}");
         Ok(())
     })?;
     wait_digest(&hosts, &at_target)?;

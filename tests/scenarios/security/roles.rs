@@ -51,7 +51,7 @@ fn named_token_has_its_role_across_a_failover_until_it_is_revoked(
     let token = token.context("no token was printed")?;
     wait_exit(cluster, token, &["pause", "--yes"], 0)?;
     wait_exit(cluster, token, &["resume", "--yes"], 0)?;
-    let history = wait_exit(cluster, token, &["history"], 0)?;
+    let history = wait_exit(cluster, token, &["history", "--verbose"], 0)?;
     ensure!(history.contains("token:ci via "), "{history}");
     let escalate = ["token", "create", "mine", "--role", "admin"];
     let refusal = wait_exit(cluster, token, &escalate, 6)?;

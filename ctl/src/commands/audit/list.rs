@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::cli::audit::AuditList;
 use crate::commands::Context;
 use crate::exit::CliError;
-use crate::output::Report;
+use crate::output::{Align, Report, table};
 use crate::units::format_timestamp;
 
 const COLUMNS: [&str; 12] = [
@@ -28,8 +28,39 @@ const COLUMNS: [&str; 12] = [
 pub(super) async fn run(context: &Context, args: &AuditList) -> Result<(), CliError> {
     let entries = fetch(context, args).await?;
     let cells: Vec<Vec<String>> = entries.iter().map(cells).collect();
-    let report = Report::listing("Audit log", &COLUMNS, cells, json!(entries), context.paint);
-    context.write(&report)
+    let shown: Vec<Vec<String>> = cells.iter().map(|row| folded(row)).collect();
+    let columns = ["#", "Time", "Who", "Operation", "Outcome"].map(|name| (name, Align::Left));
+    context.write(&Report {
+        human: table("Audit log", &columns, &shown, context.paint),
+        ..Report::listing("Audit log", &COLUMNS, cells, json!(entries), context.paint)
+    })
+}
+
+/// Joins the related ones of [`COLUMNS`], which do not fit side by side.
+fn folded(row: &[String]) -> Vec<String> {
+    let join = |parts: &[(&str, &str)]| {
+        let known = parts.iter().filter_map(|(label, column)| {
+            let (_, cell) = COLUMNS
+                .iter()
+                .zip(row)
+                .find(|(name, _)| **name == *column)?;
+            let is_implied = cell.is_empty() || (*column == "Count" && cell == "1");
+            (!is_implied).then(|| format!("{label}{cell}"))
+        });
+        known.collect::<Vec<_>>().join(" ")
+    };
+    vec![
+        join(&[("", "Sequence")]),
+        join(&[("", "Time")]),
+        join(&[
+            ("", "Actor"),
+            ("as ", "Claimed"),
+            ("from ", "Source"),
+            ("on ", "Member"),
+        ]),
+        join(&[("", "Operation"), ("", "Details"), ("reason: ", "Reason")]),
+        join(&[("", "Outcome"), ("", "Status"), ("count: ", "Count")]),
+    ]
 }
 
 /// Returns the entries, oldest first.

@@ -20,6 +20,7 @@ use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 use crate::output::confirm;
+use crate::output::text::stage;
 use crate::units::{format_bytes, format_duration, format_timestamp};
 
 /// Long, because the member may have to search the WAL archive for a transaction.
@@ -182,7 +183,9 @@ async fn follow_restore(
     let poll = async || {
         Ok(match get(context).await? {
             Some(restore) if is_over(&restore) => Progress::Done(restore),
-            Some(restore) => Progress::Stage(format!("{}: {}", restore.stage, restore.text)),
+            Some(restore) => {
+                Progress::Stage(format!("{}: {}", stage(&restore.stage), restore.text))
+            }
             None => Progress::Stale,
         })
     };
@@ -249,7 +252,7 @@ pub fn report(restore: Option<&v1::Restore>) -> Report {
     let mut human = format!(
         "Restore to {}: {}\n{}\nrequested {} ({} ago) by {}\n",
         restore.target,
-        restore.stage,
+        stage(&restore.stage),
         restore.text,
         format_timestamp(restore.at_unix_ms),
         format_duration(now_unix_ms().saturating_sub(restore.at_unix_ms)),

@@ -179,11 +179,12 @@ pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
             ]
         })
         .collect();
-    let mut report = Report::table("Snapshots", &columns, cells, json!(reply), paint);
+    let omitted = ["Epoch", "Consistent at", "Member"];
+    let mut report = Report::abridged("Snapshots", &columns, &omitted, cells, json!(reply), paint);
     if let Some(origin) = &reply.origin {
         report.human.push_str(&format!(
-            "This cluster was restored from snapshot {} of cluster {} (epoch {}, consistent at {} on timeline {}).\n",
-            origin.snapshot, origin.cluster_id, origin.epoch, origin.end, origin.timeline
+            "This cluster was restored from snapshot {} of cluster {} (consistent at {} on timeline {}).\n",
+            origin.snapshot, origin.cluster_id, origin.end, origin.timeline
         ));
     }
     report

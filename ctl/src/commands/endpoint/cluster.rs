@@ -46,7 +46,7 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
 }
 
 pub(super) async fn enable(context: &Context, args: &EnableEndpoint) -> Result<(), CliError> {
-    let usage = |error: InvalidEndpoint| CliError::new(ExitKind::Usage, error.to_string());
+    let usage = |error: InvalidEndpoint| CliError::new(ExitKind::Usage, error.for_flags());
     // An invalid option is reported whatever the state of the cluster.
     with_options(None, args).map_err(usage)?;
     let current = fetch(&context.client).await?.setting;

@@ -14,10 +14,11 @@ use cluster_proto::v1::follow_events_reply::Told;
 use serde_json::json;
 use tonic::{Code, Status, Streaming};
 
+use super::story::{self, Row, Story};
 use crate::cli::{Events, Format};
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Align, Report, table, write_chunk};
+use crate::output::{Align, Report, wide_table, write_chunk};
 use crate::units::format_timestamp;
 
 /// Delay before reconnecting.
@@ -47,6 +48,7 @@ pub async fn run(context: &Context, args: Events) -> Result<(), CliError> {
         args,
         seen: args.after,
         needs_header: true,
+        story: (!args.verbose && context.global.output == Format::Table).then(Story::default),
     };
     if !args.follow {
         return reader.print_existing().await;
@@ -95,6 +97,8 @@ struct Reader<'a> {
     seen: Option<u64>,
     /// Whether the header row has yet to be written.
     needs_header: bool,
+    /// Set if only the changes that matter are shown.
+    story: Option<Story>,
 }
 
 impl Reader<'_> {
@@ -115,7 +119,15 @@ impl Reader<'_> {
             .iter()
             .map(|event| (cells(event, &message(event)), cells(event, &event.reason)))
             .unzip();
-        let human = table("", &COLUMNS, &shown, self.context.paint);
+        let paint = self.context.paint;
+        let limit = self.args.after.map_or(self.args.limit, |_| 0);
+        let human = match &mut self.story {
+            Some(reader) => {
+                let short = events.iter().filter_map(|event| short_row(reader, event));
+                story::render(short.collect(), events.len(), limit, paint)
+            }
+            None => wide_table("", &COLUMNS, &shown, paint),
+        };
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
         self.context.write(&Report {
             human,
@@ -176,6 +188,10 @@ impl Reader<'_> {
     }
 
     fn write(&mut self, event: &v1::Event) -> Result<ControlFlow<()>, CliError> {
+        if let Some(reader) = &mut self.story {
+            let line = short_row(reader, event).map(|row| row.line());
+            return write_chunk(&line.unwrap_or_default());
+        }
         let format = self.context.global.output;
         let cells = cells(event, &event.reason);
         let names = COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect();
@@ -224,7 +240,12 @@ impl Reader<'_> {
         let channel = self.context.client.channel(address).await?;
         let request = v1::FollowEventsRequest {
             after: self.seen,
-            newest: self.args.limit,
+            // In the short table, the limit counts the rows that are shown.
+            newest: if self.story.is_some() && !self.args.follow {
+                0
+            } else {
+                self.args.limit
+            },
             stops_at_end: !self.args.follow,
         };
         let mut client = EventsClient::new(channel);
@@ -246,13 +267,31 @@ fn error_message(status: &Status) -> String {
     }
 }
 
-/// Formats an event as one line. Column widths of a table cannot be computed for a stream.
-fn format_line(event: &v1::Event) -> String {
-    let by = match event.who.as_str() {
+/// Names the operator, unless the reason does.
+fn actor_suffix(event: &v1::Event) -> String {
+    match event.who.as_str() {
         "cluster" => String::new(),
         who if event.reason.contains(who) => String::new(),
         who => format!(" (by {who})"),
-    };
+    }
+}
+
+fn short_row(reader: &mut Story, event: &v1::Event) -> Option<Row> {
+    let mut row = reader.row(&v1::HistoryEntry {
+        at_unix_ms: event.at_unix_ms,
+        epoch: event.epoch,
+        what: event.what.clone(),
+        member: event.member.clone(),
+        reason: event.reason.clone(),
+        ..v1::HistoryEntry::default()
+    })?;
+    row.text += &actor_suffix(event);
+    Some(row)
+}
+
+/// Formats an event as one line. Column widths of a table cannot be computed for a stream.
+fn format_line(event: &v1::Event) -> String {
+    let by = actor_suffix(event);
     let member = &event.member;
     format!(
         "{}  epoch {:<4} {:<14} {:<12} {}{by}\n",

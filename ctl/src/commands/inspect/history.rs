@@ -1,29 +1,44 @@
 //! `history`: shows the cluster history, oldest first.
 
-use cluster_core::model::Estimate;
 use cluster_core::model::cluster::history::message;
 use cluster_proto::json::format_lsn;
 use cluster_proto::v1;
 use serde_json::json;
 
+use super::story::{self, Story, impact, title_and_cause};
+use crate::cli::{Format, History};
 use crate::commands::Context;
 use crate::exit::CliError;
-use crate::output::{Align, Paint, Report, table};
-use crate::units::{format_estimate, format_timestamp};
+use crate::output::{Align, Paint, Report, wide_table};
+use crate::units::format_timestamp;
 
 /// Fetches and renders the history.
 ///
 /// # Errors
 /// No member responds.
-pub async fn report(context: &Context, limit: u32) -> Result<Report, CliError> {
+pub async fn report(context: &Context, args: History) -> Result<Report, CliError> {
+    let is_short = !args.verbose && context.global.output == Format::Table;
+    // In the short table, the limit counts the rows that are shown.
+    let limit = if is_short { 0 } else { args.limit };
     let response = context
         .client
         .read(|mut admin| async move { admin.get_history(v1::GetHistoryRequest { limit }).await })
         .await?;
-    Ok(render(&response, context.paint))
+    let mut report = render(&response, context.paint);
+    if is_short {
+        report.human = render_short(&response, args.limit, context.paint);
+    }
+    Ok(report)
 }
 
-/// Renders the history as a table.
+/// Renders the last `limit` changes that matter, or all of them for 0.
+pub fn render_short(history: &v1::History, limit: u32, paint: Paint) -> String {
+    let mut reader = Story::default();
+    let rows = history.entries.iter().filter_map(|entry| reader.row(entry));
+    story::render(rows.collect(), history.entries.len(), limit, paint)
+}
+
+/// Renders every entry.
 pub fn render(history: &v1::History, paint: Paint) -> Report {
     let entries = &history.entries;
     let columns = [
@@ -54,7 +69,8 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
         .map(|entry| {
             let mut text = message(&entry.what, &entry.reason);
             if let Some(change) = &entry.change {
-                text = format!("{} completed ({}); {text}", change.kind, impact(change));
+                let (title, _) = title_and_cause(change);
+                text = format!("{title} completed ({}); {text}", impact(change));
             }
             if let Some(drill) = entry.drill {
                 text = format!("[drill {drill}] {text}");
@@ -62,7 +78,7 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
             row(entry, text)
         })
         .collect();
-    let human = table("", &columns, &shown, paint);
+    let human = wide_table("", &columns, &shown, paint);
     let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(entries.iter().map(|entry| row(entry, entry.reason.clone())));
     Report {
@@ -70,17 +86,4 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
         data: json!(entries),
         rows,
     }
-}
-
-/// The outage and the data loss, each with its precision.
-pub(super) fn impact(change: &v1::PrimaryChange) -> String {
-    let outage = format_estimate(match change.outage_ms {
-        Some(ms) if !change.is_outage_measured => Estimate::AtLeast(ms),
-        ms => Estimate::measured(ms),
-    });
-    let loss = match change.max_loss_ms {
-        Some(0) => "none".to_owned(),
-        ms => format_estimate(ms.map_or(Estimate::Unknown, Estimate::AtMost)),
-    };
-    format!("outage: {outage}, data loss: {loss}")
 }

@@ -81,7 +81,7 @@ pub fn report(status: &v1::Status, paint: Paint) -> Report {
 fn summary_suffix(status: &v1::Status) -> String {
     match (&status.standby_cluster, &status.reign) {
         (Some(remote), _) => format!(" with the cluster of {remote}"),
-        (None, Some(epoch)) => format!(": epoch {}, timeline {}", status.epoch, epoch.timeline),
+        (None, Some(epoch)) => format!(" on timeline {}", epoch.timeline),
         (None, None) => ": there has been no primary yet".to_owned(),
     }
 }
@@ -133,7 +133,7 @@ fn inconsistency(status: &v1::Status, member: &v1::MemberStatus) -> Option<Strin
         return Some("there has been no primary yet".to_owned());
     };
     if epoch.phase != "granted" {
-        return Some(format!("epoch {} has ended: no primary", epoch.epoch));
+        return Some("there is no primary".to_owned());
     }
     if member.timeline != Some(epoch.timeline) && !member.needs_no_stream {
         let timeline = member.timeline.map(|number| number.to_string());
@@ -144,7 +144,7 @@ fn inconsistency(status: &v1::Status, member: &v1::MemberStatus) -> Option<Strin
         ));
     }
     if status.epoch_of(member) != Some(status.epoch) {
-        return Some(format!("not following epoch {} yet", status.epoch));
+        return Some(format!("not following {} yet", epoch.holder));
     }
     let expected_state = if member.is_primary() {
         "running"

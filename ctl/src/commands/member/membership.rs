@@ -54,7 +54,7 @@ pub fn list(status: &v1::Status, paint: Paint) -> Report {
         })
         .collect();
     let data = cluster_proto::json::members(status);
-    Report::table("", &columns, cells, data, paint)
+    Report::abridged("", &columns, &["Incarnation"], cells, data, paint)
 }
 
 /// Formats a `server_version_num`: `150014` becomes `15.14`. A bare major version has no minor

@@ -9,7 +9,8 @@ use std::time::Duration;
 use crate::model::{Epoch, Lsn, MemberName, NodeId, TimelineId};
 
 /// Defines [`Reason`]. A variant's name is its code, its doc comment is the sentence that operators
-/// read, and the expression after `=>` displays the details of one occurrence.
+/// read, and the expression after `=>` displays the details of one occurrence. Epochs are not
+/// displayed: every log line has one, and operators do not need them.
 macro_rules! reasons {
     ($(
         $(#[doc = $meaning:literal])+
@@ -158,7 +159,7 @@ reasons! {
     UpgradeWaits(stage: &'static str, members: Vec<MemberName>) => format!("{stage} {}", join_names(members)).trim_end(),
     /// The major upgrade cannot continue, so the old version starts again with all its data.
     UpgradeFails(why: String) => why,
-    /// Starting failover: the primary has not renewed its lease, so its epoch is revoked.
+    /// Starting failover: the primary has not renewed its lease.
     PrimarySilent(age: Duration) => format!("for {} ms", age.as_millis()),
     /// Failover is delayed until the primary's lease expires, because there were several failovers
     /// in the last 10 minutes.
@@ -172,7 +173,7 @@ reasons! {
     /// `clusterctl unmanage` has ended the cluster, and no member is ever promoted again. Run
     /// `clusterctl unmanage --standby` on the remaining hosts.
     Dissolved,
-    /// Waiting for members to stop replication and report their end of WAL (seal) before choosing a
+    /// Waiting for members to stop replication and report their end of WAL before choosing a
     /// primary.
     Sealing(members: Vec<MemberName>) => join_names(members),
     /// Waiting for the old primary's lease to expire before promoting another member.
@@ -232,7 +233,7 @@ reasons! {
     Switchover(step: String) => step,
     /// An operator requested a forced failover.
     FailoverRequested(member: MemberName) => member,
-    /// An operator requested a restart of the primary, which starts a new epoch on the same member.
+    /// An operator requested a restart of the primary.
     RestartRequested(member: MemberName) => member,
     /// The requested operation completed.
     RequestDone(detail: String) => detail,
@@ -257,7 +258,7 @@ reasons! {
     /// Moving Raft leadership off the primary's host, so that a failover does not have to wait for
     /// an election.
     LeaderOnPrimary(member: MemberName) => member,
-    /// Moving Raft leadership to a member that can reach the primary, or the members whose seals a
+    /// Moving Raft leadership to a member that can reach the primary, or the members whose WAL a
     /// failover needs.
     LeaderPartitioned(member: MemberName) => member,
 
@@ -299,56 +300,56 @@ reasons! {
     RunInitdb,
     /// Bootstrapping the cluster from the existing data directory.
     AdoptData,
-    /// Stopping PostgreSQL: it is running as a primary, but the cluster has not granted it that
+    /// Stopping PostgreSQL: it is running as a primary, but the cluster has not given it that
     /// role.
     PrimaryWithoutGrant,
-    /// Stopping PostgreSQL immediately: its epoch as primary was revoked.
-    Revoked(epoch: Epoch) => format!("epoch {epoch}"),
+    /// Stopping PostgreSQL immediately: it is no longer the primary.
+    Revoked(_epoch: Epoch) => "",
     /// PostgreSQL is suspended, because the primary lease has expired. A renewal resumes it.
-    Suspended(epoch: Epoch) => format!("epoch {epoch}"),
+    Suspended(_epoch: Epoch) => "",
     /// Stopping PostgreSQL: the primary lease has expired.
-    LeaseLost(epoch: Epoch) => format!("epoch {epoch}"),
+    LeaseLost(_epoch: Epoch) => "",
     /// Releasing the primary role, which this member can no longer hold.
     #[strum(serialize = "give-back")]
-    ReleaseGrant(epoch: Epoch, cause: String) => format!("epoch {epoch}: {cause}"),
+    ReleaseGrant(_epoch: Epoch, cause: String) => cause,
     /// The primary role is released and all PostgreSQL processes have exited; the next promotion
     /// need not wait for the lease to expire.
-    Released(epoch: Epoch) => format!("epoch {epoch}"),
-    /// Recording on disk that this member no longer acknowledges WAL from earlier epochs.
-    Promise(epoch: Epoch) => format!("epoch {epoch}"),
+    Released(_epoch: Epoch) => "",
+    /// Recording on disk that this member no longer acknowledges WAL from earlier primaries.
+    Promise(_epoch: Epoch) => "",
     /// Stopping the WAL receiver to determine the final end of WAL.
-    StopReceiving(epoch: Epoch) => format!("epoch {epoch}"),
+    StopReceiving(_epoch: Epoch) => "",
     /// Waiting for recovery to replay the local WAL.
     ReadingWal,
     /// Reading the end of WAL from pg_wal, because PostgreSQL is stopped or replay is slow or
     /// blocked.
-    ReadEndOfWal(epoch: Epoch) => format!("epoch {epoch}"),
+    ReadEndOfWal(_epoch: Epoch) => "",
     /// Lifting the replay pause or apply delay, because this standby's remaining WAL is needed now.
-    ReplayEverything(epoch: Epoch) => format!("epoch {epoch}"),
-    /// Replication is stopped and the end of WAL is reported (sealed); waiting for a new primary.
-    Sealed(epoch: Epoch, end: Lsn) => format!("epoch {epoch}, end of WAL {end}"),
+    ReplayEverything(_epoch: Epoch) => "",
+    /// Replication is stopped and the end of WAL is reported; waiting for a new primary.
+    Sealed(_epoch: Epoch, end: Lsn) => format!("end of WAL {end}"),
     /// This member cannot take part in choosing a primary: it has no usable data directory.
     NothingToSeal(cause: String) => cause,
     /// Starting PostgreSQL in recovery, without a replication source.
     StartSealed,
     /// Chosen as primary; waiting for the Raft leader to confirm the lease before promoting.
-    WaitingForLease(epoch: Epoch) => format!("epoch {epoch}"),
+    WaitingForLease(_epoch: Epoch) => "",
     /// Promoting PostgreSQL.
-    Promote(epoch: Epoch, timeline: TimelineId) => format!("epoch {epoch}, timeline {timeline}"),
+    Promote(_epoch: Epoch, timeline: TimelineId) => format!("timeline {timeline}"),
     /// Setting up roles and replication slots after promotion.
-    Preparing(epoch: Epoch) => format!("epoch {epoch}"),
+    Preparing(_epoch: Epoch) => "",
     /// Recording the start of the new timeline.
     #[strum(serialize = "tell-promoted")]
-    ReportPromotion(epoch: Epoch, fork: Lsn) => format!("epoch {epoch} at {fork}"),
+    ReportPromotion(_epoch: Epoch, fork: Lsn) => format!("at {fork}"),
     /// Recreating `standby.signal` under the running primary, so that any later start is read-only.
     RestoreSignal,
     /// Allowing client connections to the new primary.
     #[strum(serialize = "open-gate")]
-    AdmitClients(epoch: Epoch) => format!("epoch {epoch}"),
+    AdmitClients(_epoch: Epoch) => "",
     /// Waiting for the new primary to be activated, which allows client connections.
-    WaitingForActivation(epoch: Epoch) => format!("epoch {epoch}"),
+    WaitingForActivation(_epoch: Epoch) => "",
     /// This member is the primary.
-    Serving(epoch: Epoch) => format!("epoch {epoch}"),
+    Serving(_epoch: Epoch) => "",
     /// Shutting down the primary cleanly to become a standby cluster, so that the remote cluster
     /// receives all WAL.
     StepsDown(remote_primary: String) => remote_primary,
@@ -356,19 +357,19 @@ reasons! {
     /// parameters.
     StopToLower(parameters: String) => parameters,
     /// Recording the lowered parameters in WAL, in single-user mode, before promotion.
-    LowerParameters(epoch: Epoch) => format!("epoch {epoch}"),
+    LowerParameters(_epoch: Epoch) => "",
     /// Switchover: blocking writes until the target has received all WAL.
     Drain(member: MemberName) => member,
     /// The switchover was cancelled; allowing client connections again.
     Undrain,
     /// Configuring the standby to stream from its upstream server.
-    Follow(member: MemberName, epoch: Epoch) => format!("{member}, epoch {epoch}"),
+    Follow(member: MemberName, _epoch: Epoch) => member,
     /// This standby is following its upstream server.
-    Following(member: MemberName, epoch: Epoch) => format!("{member}, epoch {epoch}"),
-    /// Waiting for the local cluster state to catch up with a newer epoch that this member has
+    Following(member: MemberName, _epoch: Epoch) => member,
+    /// Waiting for the local cluster state to catch up with a change of primary that this member has
     /// already seen.
     #[strum(serialize = "stale-truth")]
-    StaleState(epoch: Epoch) => format!("epoch {epoch}"),
+    StaleState(_epoch: Epoch) => "",
     /// Stopping PostgreSQL for a rewind: its WAL has diverged from the primary's history.
     Diverged(fork: Lsn) => format!("diverged at {fork}"),
     /// Not following the upstream server, because that would lose this site's data.

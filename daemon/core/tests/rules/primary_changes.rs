@@ -158,3 +158,27 @@ fn an_outage_in_progress_breaches_the_objective_once_it_is_too_long() {
     assert_eq!(verdict(5000), ObjectiveStatus::NotMeasured);
     assert_eq!(verdict(5001), ObjectiveStatus::Breached);
 }
+
+#[test]
+fn an_undo_does_not_read_as_what_it_undoes() {
+    for (cause, event, title) in [
+        (
+            "upgrade",
+            "upgrade a PostgreSQL 15 to 17: starting",
+            "upgrade",
+        ),
+        (
+            "upgrade",
+            "upgrade a PostgreSQL 15 to 17: reverting (why)",
+            "upgrade-undo",
+        ),
+        ("restore", "restore-undone a reverted", "restore-undo"),
+    ] {
+        let change = only(&format!(
+            "revoked a {cause}|{event}|granted a {cause}|activated a"
+        ));
+        assert_eq!(change.kind.to_string(), cause);
+        assert_eq!(change.title(), title);
+        assert_eq!(change.describe().contains("undone"), title != cause);
+    }
+}

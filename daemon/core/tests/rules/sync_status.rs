@@ -301,7 +301,7 @@ fn blocked_failover_reports_missing_members_risk_and_override() {
     assert!(
         found
             .at_risk
-            .starts_with("commits acknowledged after 0/96 in epoch 1"),
+            .starts_with("commits acknowledged after 0/96 on timeline "),
         "{}",
         found.at_risk
     );

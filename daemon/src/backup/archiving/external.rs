@@ -26,7 +26,7 @@ pub async fn check_epochs(
             .filter(|epoch| epoch.holder == status.me);
         match newest.filter(|epoch| epoch.epoch == durable.get().promoted) {
             Some(epoch) if name.timeline() <= epoch.timeline => Ok(()),
-            _ => Err("this server was not granted the current epoch".to_owned()),
+            _ => Err("this server is not the current primary".to_owned()),
         }
     };
     loop {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use cluster_backup::codec::keys::KeyError;
 use cluster_core::model::backup::snapshot::PartStatus;
-use cluster_core::model::{Epoch, MemberName, TimelineId};
+use cluster_core::model::{MemberName, TimelineId};
 
 use crate::backup::error::BackupError;
 use crate::status::model::ProposeError;
@@ -34,8 +34,8 @@ pub(super) enum SnapshotError {
     Deleted,
     #[error("the snapshot is already {}: {why}", status.as_str())]
     Ended { status: PartStatus, why: String },
-    #[error("epoch {current} began while the snapshot of epoch {began_in} was being taken")]
-    EpochChanged { current: Epoch, began_in: Epoch },
+    #[error("the primary changed while the snapshot was being taken")]
+    EpochChanged,
     #[error("the copy is on timeline {0}, not the primary's")]
     WrongTimeline(TimelineId),
     #[error("this member has no PostgreSQL")]

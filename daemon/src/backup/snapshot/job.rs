@@ -112,10 +112,7 @@ impl SnapshotJob {
         if state.epoch() == found.epoch {
             Ok(found.clone())
         } else {
-            Err(SnapshotError::EpochChanged {
-                current: state.epoch(),
-                began_in: found.epoch,
-            })
+            Err(SnapshotError::EpochChanged)
         }
     }
 

@@ -135,9 +135,9 @@ impl FailoverDrill<'_> {
         let recovery = if epoch == self.drill.epoch {
             format!("{member} remained the primary")
         } else if member == status.me {
-            format!("{member} was restarted in place in epoch {epoch}")
+            format!("{member} was restarted in place")
         } else {
-            format!("{member} took over in epoch {epoch}")
+            format!("{member} took over")
         };
         Ok(format!("{recovery}; {loss}; redundancy is restored"))
     }

@@ -51,6 +51,8 @@ pub fn rule(rule: &SyncQuorum) -> v1::Rule {
 pub fn primary_change(change: &PrimaryChange) -> v1::PrimaryChange {
     v1::PrimaryChange {
         kind: change.kind.to_string(),
+        title: change.title(),
+        why: cluster_core::model::text::shortened(change.why()),
         cause: cluster_core::model::text::shortened(&change.cause.to_string()),
         is_unplanned: change.kind.is_unplanned(),
         from: change.from.as_ref().map(ToString::to_string),

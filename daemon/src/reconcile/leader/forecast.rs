@@ -17,10 +17,10 @@ fn member_messages(
 ) -> Vec<(String, String)> {
     let candidates = assessment.candidates.iter().map(|candidate| {
         let text = format!(
-            "{} could be promoted: {} of epoch {}, priority {}",
+            "{} could be promoted: WAL up to {} on timeline {}, priority {}",
             candidate.seal.member,
             candidate.position.end,
-            candidate.position.epoch,
+            candidate.seal.timeline,
             candidate.priority
         );
         ("candidate".to_owned(), text)

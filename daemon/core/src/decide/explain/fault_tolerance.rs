@@ -267,8 +267,8 @@ fn at_risk(
         return (None, text);
     };
     let mut text = format!(
-        "commits acknowledged after {} in epoch {}, which may exist only on {names}",
-        seal.end, position.epoch
+        "commits acknowledged after {} on timeline {}, which may exist only on {names}",
+        seal.end, seal.timeline
     );
     let behind = known_lag(view, seal, assessment.best.unwrap_or(position));
     if behind > 0 {

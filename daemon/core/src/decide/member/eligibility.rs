@@ -17,7 +17,7 @@ use super::storage::promotion_obstacle;
 const PRE_PROMOTE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The reasons why this member cannot be promoted now. `refused_at` is when its `pre_promote` hook
-/// last failed.
+/// last failed. Each continues a sentence that begins with the member's name.
 pub fn promotion_blockers(
     view: &MemberView,
     retries: &Retries,
@@ -29,17 +29,18 @@ pub fn promotion_blockers(
     let is_paused =
         matches!(view.postgres, PostgresStatus::Standby(standby) if standby.has_low_parameter);
     let missing = health.missing_volume.iter();
+    let storage = promotion_obstacle(view).map(|cause| format!("has a storage problem: {cause}"));
     let conditions = [
         retries.not_promotable(view.now),
-        was_refused.then_some("pre_promote refused it recently"),
+        was_refused.then_some("was refused by pre_promote recently"),
         is_paused.then_some(
-            "its WAL replay is paused because a parameter is lower than on the primary; restart it",
+            "has paused its WAL replay because a parameter is lower than on the primary; restart it",
         ),
-        promotion_obstacle(view),
+        storage.as_deref(),
         health
             .fails(INBOUND_CALLS)
             .then_some("accepts no connections from the Raft leader"),
-        health.is_leaving.then_some("it was asked to leave"),
+        health.is_leaving.then_some("is shutting down"),
     ];
     let mismatch = collations
         .filter(|_| !view.state.settings.accept_other_collations)

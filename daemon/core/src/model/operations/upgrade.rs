@@ -68,7 +68,17 @@ pub struct UpgradeSpec {
 }
 
 /// The progress of an upgrade.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    strum::IntoStaticStr,
+    strum::EnumString,
+)]
 #[strum(serialize_all = "kebab-case")]
 pub enum UpgradeStage {
     /// The members check the new version, and then wait for the operator. The cluster is unaffected.

@@ -113,6 +113,21 @@ pub struct InvalidEndpoint {
     expected: &'static str,
 }
 
+impl InvalidEndpoint {
+    /// The error in terms of the flags of `clusterctl endpoint enable`.
+    pub fn for_flags(&self) -> String {
+        let expected = self.expected;
+        match self.word.split_once('=') {
+            Some(("pooler", _)) => format!("without a pooler, the endpoint needs {expected}"),
+            Some((option, value)) => {
+                let flag = option.replace('_', "-");
+                format!("invalid `--{flag} {value}` (expected {expected})")
+            }
+            None => self.to_string(),
+        }
+    }
+}
+
 impl Default for Endpoint {
     fn default() -> Self {
         Endpoint {
@@ -374,6 +389,13 @@ mod tests {
         let shown = "on port=7432 vip=10.0.0.9 name=db.example pool_size=5 wait=120s";
         assert_eq!(endpoint.to_string(), shown);
         assert_eq!(shown.parse(), Ok(endpoint));
+    }
+
+    #[test]
+    fn errors_name_the_flag_that_was_typed() {
+        let error = |text: &str| text.parse::<Endpoint>().expect_err(text).for_flags();
+        assert!(error("on pool_size=0").starts_with("invalid `--pool-size 0`"));
+        assert!(error("on pooler=off").starts_with("without a pooler"));
     }
 
     #[test]

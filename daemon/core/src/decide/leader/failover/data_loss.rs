@@ -61,7 +61,7 @@ pub(super) fn force(
             sync_quorum::missing_seals(view.state, &known_seals(view, assessment))
         }
     };
-    let from = format!("{} in epoch {}", seal.end, position.epoch);
+    let from = format!("{} on timeline {}", seal.end, seal.timeline);
     let mut loss = if !missing.is_empty() {
         let missing: Vec<&str> = missing.iter().map(MemberName::as_str).collect();
         format!(
@@ -70,8 +70,8 @@ pub(super) fn force(
         )
     } else if position < best {
         format!(
-            "all WAL between {from} and {} in epoch {}",
-            best.end, best.epoch
+            "all WAL between {from} and the most advanced member's {}",
+            best.end
         )
     } else {
         "nothing that the other reachable members have".to_owned()

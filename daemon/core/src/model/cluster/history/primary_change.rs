@@ -143,6 +143,8 @@ pub struct PrimaryChange {
     pub kind: ChangeKind,
     /// The cause that determined the kind.
     pub cause: Cause,
+    /// Whether it returned to the data from before a restore or an upgrade.
+    pub is_undo: bool,
     /// How far it got.
     pub progress: Progress,
     /// The former primary at this site, if the history shows one.
@@ -183,9 +185,25 @@ impl PrimaryChange {
         elapsed.map_or(Estimate::Unknown, Estimate::AtLeast)
     }
 
+    /// The kind for people, which tells an undo from what it undoes.
+    pub fn title(&self) -> String {
+        let suffix = if self.is_undo { "-undo" } else { "" };
+        format!("{}{suffix}", self.kind)
+    }
+
+    /// The cause for people.
+    pub fn why(&self) -> &str {
+        match (self.kind, &self.cause) {
+            (ChangeKind::Upgrade, _) if self.is_undo => "the upgrade was undone",
+            (ChangeKind::Restore, _) if self.is_undo => "the restore was undone",
+            (ChangeKind::Restart, Cause::Upgrade) => "an upgrade was abandoned",
+            (_, cause) => cause.describe(),
+        }
+    }
+
     /// The cause, the notes and the result, for people.
     pub fn describe(&self) -> String {
-        let mut parts = vec![self.cause.describe().to_owned()];
+        let mut parts = vec![self.why().to_owned()];
         parts.extend_from_slice(&self.notes);
         parts.extend(self.to.as_ref().map(|to| match &self.from {
             Some(from) if from == to => format!("{to} resumed as primary"),

@@ -4,6 +4,7 @@
 
 use super::primary_change::{Activation, ChangeKind, Estimate, PrimaryChange, Progress};
 use super::{EventKind, HistoryEntry, stored_text};
+use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::site::HandoffStep;
 use crate::model::{Cause, ClusterState, MemberName};
 
@@ -116,6 +117,12 @@ impl Reader {
                     change.kind = ChangeKind::Restart;
                 }
             }
+            EventKind::RestoreUndone => self.set_undo(ChangeKind::Restore, true),
+            EventKind::Upgrade => match stored_text::upgrade_stage(text) {
+                Some(UpgradeStage::Reverting) => self.set_undo(ChangeKind::Upgrade, true),
+                Some(UpgradeStage::Starting) => self.set_undo(ChangeKind::Upgrade, false),
+                _ => {}
+            },
             EventKind::UpgradeUndo => self.discards_commits = true,
             EventKind::QuorumRecovered => {
                 self.replace(self.site_change(Cause::QuorumRecovery, entry))
@@ -153,6 +160,12 @@ impl Reader {
         }
     }
 
+    fn set_undo(&mut self, kind: ChangeKind, is_undo: bool) {
+        if let Some(change) = self.open.as_mut().filter(|it| it.kind == kind) {
+            change.is_undo = is_undo;
+        }
+    }
+
     fn is_open(&self, kind: ChangeKind) -> bool {
         self.open.as_ref().is_some_and(|change| change.kind == kind)
     }
@@ -161,6 +174,7 @@ impl Reader {
         PrimaryChange {
             kind: ChangeKind::of(&cause),
             cause,
+            is_undo: false,
             progress: Progress::InProgress,
             from: self.primary.clone(),
             to: None,
