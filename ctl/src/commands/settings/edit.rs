@@ -1,10 +1,10 @@
-//! `settings edit` and `settings apply`: replaces all settings from an editor or a file. Omitted
-//! settings are reset to their defaults, unless the file was written for PostgreSQL.
+//! `settings edit` and `settings apply`: changes the settings from an editor or a file.
 
 use std::fmt::Write as _;
 use std::io::Read as _;
 use std::process::Command;
 
+use cluster_core::model::settings::key;
 use cluster_proto::v1;
 
 use super::{Context, input};
@@ -34,14 +34,16 @@ pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError
         if after == before {
             return Err(CliError::new(ExitKind::Usage, "nothing was changed"));
         }
-        let result = match request(change, &after) {
-            Ok(message) => {
+        let result = match request(change, "", &after) {
+            Ok((mut message, origins)) => {
+                add_removals(&reply.rows, &mut message.assignments);
                 let message = v1::ChangeSettingsRequest {
                     replaces: true,
                     expected_revision: Some(reply.revision),
                     ..message
                 };
-                super::change(context, message, "settings edit").await
+                let result = super::change(context, message, "settings edit").await;
+                result.map_err(|error| origins.locate("", error))
             }
             Err(error) => Err(error),
         };
@@ -50,6 +52,27 @@ pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError
                 confirm::prompt(&format!("{}\nThe editor will be reopened.", error.message))?;
             }
             result => return result,
+        }
+    }
+}
+
+/// A member keeps some settings that a document omits, because older files lack them. In the editor,
+/// a line is deleted on purpose.
+fn add_removals(shown: &[v1::SettingsRow], assignments: &mut Vec<v1::Assignment>) {
+    // An emptied document is refused, not taken for a reset.
+    if assignments.is_empty() {
+        return;
+    }
+    let kept: Vec<String> = assignments
+        .iter()
+        .map(|one| input::typed(one).row_key())
+        .collect();
+    for row in shown.iter().filter(|row| !kept.contains(&row.key)) {
+        if key::is_access_line(&row.key)
+            || row.key.ends_with("_preload_libraries")
+            || matches!(row.key.split_once('.'), Some(("security" | "webhooks", _)))
+        {
+            assignments.push(input::removal(&row.key));
         }
     }
 }
@@ -72,26 +95,42 @@ pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), CliErr
         let path = args.file.display();
         CliError::new(ExitKind::Usage, format!("could not read {path}: {error}"))
     })?;
-    let message = request(&args.change, &text)?;
-    if !message.replaces {
+    let name = match args.file.to_str() {
+        Some("-") => "standard input: ".to_owned(),
+        _ => format!("{}: ", args.file.display()),
+    };
+    let (mut message, origins) = request(&args.change, &name, &text)?;
+    let is_explicit = args.merge || args.replace;
+    if is_explicit {
+        message.replaces = args.replace;
+    } else if !message.replaces {
         eprintln!("The file has only PostgreSQL parameters; all other settings are kept.");
     }
-    super::change(context, message, "settings apply").await
+    let names_omissions = message.replaces && !is_explicit;
+    let result = super::submit(context, message, "settings apply", names_omissions).await;
+    result.map_err(|error| origins.locate(&name, error))
 }
 
-/// The request for a file. The output of pgtune must not reset backups, slots or access rules.
-fn request(change: &ChangeArgs, text: &str) -> Result<v1::ChangeSettingsRequest, CliError> {
-    let input = input::read(text)
-        .map_err(|problems| CliError::new(ExitKind::Refused, problems.join("\n")))?;
-    Ok(v1::ChangeSettingsRequest {
+/// The request for a file, whose errors begin with `prefix`. The output of pgtune must not reset
+/// backups, slots or access rules.
+fn request(
+    change: &ChangeArgs,
+    prefix: &str,
+    text: &str,
+) -> Result<(v1::ChangeSettingsRequest, input::Origins), CliError> {
+    let mut input = input::read(text).map_err(|problems| {
+        let lines: Vec<String> = problems.iter().map(|it| format!("{prefix}{it}")).collect();
+        CliError::new(ExitKind::Refused, lines.join("\n"))
+    })?;
+    let origins = std::mem::take(&mut input.origins);
+    let message = v1::ChangeSettingsRequest {
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
         replaces: !input.is_for_postgres,
         assignments: input.accept(),
-        expected_revision: None,
-        restore_revision: None,
-        accept_wal_loss: false,
-    })
+        ..v1::ChangeSettingsRequest::default()
+    };
+    Ok((message, origins))
 }
 
 fn run_editor(path: &std::path::Path) -> Result<(), CliError> {
@@ -143,12 +182,7 @@ mod tests {
     fn applied(text: &str) -> Settings {
         let input = input::read(text).expect(text);
         assert!(!input.is_for_postgres);
-        let convert = |one: v1::Assignment| Assignment {
-            key: one.key,
-            value: one.value,
-            member: Some(one.member).filter(|name| !name.is_empty()),
-        };
-        let assignments: Vec<Assignment> = input.assignments.into_iter().map(convert).collect();
+        let assignments: Vec<Assignment> = input.assignments.iter().map(input::typed).collect();
         let (change, problems) = SettingsChange::read(&assignments);
         assert_eq!(problems, Vec::<String>::new(), "{text}");
         change.applied_to(&Settings::default())
@@ -241,7 +275,7 @@ mod tests {
             dry_run: false,
             reason: None,
         };
-        let replaces = |text: &str| request(&change, text).expect(text).replaces;
+        let replaces = |text: &str| request(&change, "", text).expect(text).0.replaces;
         assert!(!replaces("work_mem = 8MB"));
         for setting in SETTINGS {
             assert!(replaces(&format!("work_mem = 8MB\n{} = 1", setting.key)));

@@ -1,19 +1,19 @@
 //! `settings`: shows and changes the cluster-wide settings.
 
+pub mod consent;
 pub mod edit;
 pub mod input;
 pub mod revisions;
 
 use std::fmt::Write as _;
 
-use cluster_core::model::settings::literal;
+use cluster_core::model::settings::{literal, readable};
 use cluster_proto::v1;
 
 use super::Context;
 use crate::cli::{SetSettings, SettingsCommand};
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
-use crate::output::confirm;
 use crate::output::settings::{document, overrides};
 use crate::output::{Paint, Report};
 
@@ -57,10 +57,13 @@ pub fn render(settings: &v1::SettingsReply, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = settings
         .rows
         .iter()
-        .map(|row| vec![row.key.clone(), row.value.clone()])
+        .map(|row| vec![row.key.clone(), readable::value(&row.key, &row.value)])
         .collect();
     // TSV contains only the settings, so that `settings apply` can read it back.
     let mut report = Report::listing("", &["Key", "Value"], cells, document(settings), paint);
+    for (cells, row) in report.rows.iter_mut().skip(1).zip(&settings.rows) {
+        *cells = vec![row.key.clone(), row.value.clone()];
+    }
     for member in &settings.priorities {
         let overrides = describe_overrides(&overrides(settings, &member.member));
         let text = match member.priority {
@@ -125,15 +128,24 @@ async fn set(context: &Context, args: &SetSettings) -> Result<(), CliError> {
     change(context, message, "settings set").await
 }
 
-/// Applies a change and prints the result. Prompts first if the change reduces durability or could
-/// let two clusters accept writes.
+/// Applies a change and prints the result. Prompts first if the change weakens protection.
 ///
 /// # Errors
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn change(
     context: &Context,
+    message: v1::ChangeSettingsRequest,
+    verb: &str,
+) -> Result<(), CliError> {
+    submit(context, message, verb, false).await
+}
+
+/// Like [`change`]. With `names_omissions`, it also asks before resetting a key that is not assigned.
+async fn submit(
+    context: &Context,
     mut message: v1::ChangeSettingsRequest,
     verb: &str,
+    names_omissions: bool,
 ) -> Result<(), CliError> {
     let asks = !message.dry_run && !context.global.yes;
     if asks || message.assignments.iter().any(is_quoted) {
@@ -141,12 +153,16 @@ pub async fn change(
             dry_run: true,
             ..message.clone()
         };
-        let preview = send(context, dry_run_request).await?;
+        let mut preview = send(context, dry_run_request).await?;
         avoid_stored_quotes(&mut message.assignments, &preview.changes)?;
-        if asks && !preview.lowers.is_empty() {
-            let verb = format!("{verb} reduces safety and");
-            confirm::require_terminal(false, &verb)?;
-            confirm::prompt(&preview.lowers.join("\n"))?;
+        if names_omissions {
+            preview
+                .weakens
+                .extend(omissions(&message.assignments, &preview.changes));
+        }
+        if asks && consent::ask(context, &preview, verb)? {
+            // The answer covers only the settings that were shown.
+            message.expected_revision.get_or_insert(preview.revision);
         }
     }
     let is_dry_run = message.dry_run;
@@ -156,6 +172,29 @@ pub async fn change(
         eprintln!("clusterctl: warning: the change is not in effect on {members}");
     }
     context.write(&changed(&reply, is_dry_run))
+}
+
+/// Lists the changes to keys that are not assigned.
+fn omissions(assignments: &[v1::Assignment], changes: &[String]) -> Option<String> {
+    // `nostream` and `replicatefrom` are listed as tags.
+    let plain = |text: &str| text.replacen(".tags.", ".", 1);
+    let assigned: Vec<String> = assignments
+        .iter()
+        .map(|one| plain(&input::typed(one).row_key()) + " ")
+        .collect();
+    let omitted: Vec<String> = changes
+        .iter()
+        .filter(|change| {
+            !assigned
+                .iter()
+                .any(|key| plain(change).starts_with(key.as_str()))
+        })
+        .map(|change| readable::changes(change))
+        .collect();
+    (!omitted.is_empty()).then(|| {
+        let list = omitted.join("\n  ");
+        format!("settings that the file omits are reset (--merge keeps them):\n  {list}")
+    })
 }
 
 fn is_quoted(assignment: &v1::Assignment) -> bool {
@@ -214,9 +253,13 @@ pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
     };
     let mut human = format!("{head}\n");
     for change in &reply.changes {
-        let _ = writeln!(human, "  {change}");
+        let _ = writeln!(human, "  {}", readable::changes(change));
     }
-    let warnings = reply.lowers.iter().map(|text| format!("WARNING: {text}"));
+    let warnings = reply
+        .lowers
+        .iter()
+        .chain(&reply.weakens)
+        .map(|text| format!("WARNING: {text}"));
     for note in warnings.chain(reply.notes.iter().cloned()) {
         let _ = writeln!(human, "  - {note}");
     }
@@ -234,12 +277,29 @@ pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
     if !reply.ineffective_on.is_empty() {
         data["ineffective_on"] = reply.ineffective_on.clone().into();
     }
+    if !reply.weakens.is_empty() {
+        data["weakens"] = reply.weakens.clone().into();
+    }
     Report { human, data, rows }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_changes_that_the_file_does_not_name_are_omissions() {
+        let file = input::read("sync_standbys = 2\nmembers.a.nostream = on").expect("valid");
+        let changes = [
+            "k 1 -> 2",
+            "members.a.tags.nostream as announced -> true",
+            "keep_window 840h -> none",
+        ]
+        .map(str::to_owned);
+        assert_eq!(omissions(&file.assignments, &changes[..2]), None);
+        let text = omissions(&file.assignments, &changes).expect("one is omitted");
+        assert!(text.ends_with(":\n  keep_window 35d -> 7d"), "{text}");
+    }
 
     #[test]
     fn a_member_that_would_store_the_quotes_is_detected() {

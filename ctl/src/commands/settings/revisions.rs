@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_core::model::settings::readable;
 use cluster_proto::v1;
 use serde_json::json;
 
@@ -29,11 +30,16 @@ pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
                 entry.revision.to_string(),
                 at.unwrap_or_default(),
                 entry.by.clone(),
-                entry.changes.join(", "),
+                readable::changes(&entry.changes.join(", ")),
             ]
         })
         .collect();
     let mut report = Report::table("", &columns, cells, json!(all), paint);
+    // TSV keeps the stored text.
+    for (cells, entry) in report.rows.iter_mut().skip(1).zip(all) {
+        cells.pop();
+        cells.push(entry.changes.join(", "));
+    }
     if all.is_empty() {
         report.human = "The settings have not changed since the cluster was formed.\n".to_owned();
     }
@@ -71,10 +77,10 @@ pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, CliError> 
             continue;
         }
         if let Some(before) = before {
-            human += &format!("- {key} = {before}\n");
+            human += &format!("- {key} = {}\n", readable::value(key, before));
         }
         if let Some(after) = after {
-            human += &format!("+ {key} = {after}\n");
+            human += &format!("+ {key} = {}\n", readable::value(key, after));
         }
         let text =
             |value: Option<&&str>| value.map_or_else(String::new, |entry| (*entry).to_owned());

@@ -6,6 +6,7 @@
 mod alter_system;
 mod entry;
 mod lines;
+mod origins;
 mod structured;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use cluster_core::model::settings::key;
 use cluster_proto::v1;
 
 use entry::Entry;
+pub use origins::Origins;
 
 /// The content of a file or an argument.
 #[derive(Debug, Default)]
@@ -25,6 +27,8 @@ pub struct Input {
     pub is_for_postgres: bool,
     /// How each ambiguous value was read.
     pub warnings: Vec<String>,
+    /// Where the file has each assignment.
+    pub origins: Origins,
 }
 
 impl Input {
@@ -35,6 +39,20 @@ impl Input {
         }
         self.assignments
     }
+}
+
+/// An assignment as the member reads it.
+pub(super) fn typed(one: &v1::Assignment) -> Assignment {
+    Assignment {
+        key: one.key.clone(),
+        value: one.value.clone(),
+        member: Some(one.member.clone()).filter(|name| !name.is_empty()),
+    }
+}
+
+/// The assignment that removes the row with this key.
+pub(super) fn removal(key: &str) -> v1::Assignment {
+    Entry::new(key).assignment()
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell's `>` writes.
@@ -51,8 +69,11 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec())
-            .map_err(|error| format!("{error} (save the file as UTF-8)")),
+        _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
+            let valid = &bytes[..error.utf8_error().valid_up_to()];
+            let line = valid.split(|byte| *byte == b'\n').count();
+            format!("line {line}: invalid character (save the file as UTF-8)")
+        }),
     }
 }
 
@@ -80,7 +101,9 @@ pub fn read(text: &str) -> Result<Input, Vec<String>> {
             }
         }
     }
+    let origin = |entry: &Entry| Some((entry.line?, typed(&entry.assignment())));
     Ok(Input {
+        origins: Origins(entries.iter().filter_map(origin).collect()),
         assignments: distinct(&entries)?,
         is_for_postgres,
         warnings: entries
@@ -129,12 +152,7 @@ fn distinct(entries: &[Entry]) -> Result<Vec<v1::Assignment>, Vec<String>> {
     let (mut assignments, mut problems) = (Vec::new(), Vec::new());
     let mut seen: BTreeMap<String, &Entry> = BTreeMap::new();
     for entry in entries {
-        let target = Assignment {
-            key: entry.key.clone(),
-            value: String::new(),
-            member: entry.member.clone(),
-        };
-        let key = target.row_key();
+        let key = typed(&entry.assignment()).row_key();
         match seen.insert(key.clone(), entry) {
             None => assignments.push(entry.assignment()),
             Some(earlier) if earlier.value == entry.value => {}
@@ -269,6 +287,21 @@ mod tests {
         ] {
             let problems = read(text).expect_err(text).join("\n");
             assert!(problems.contains(expected), "{text}: {problems}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_line_in_every_format() {
+        use crate::exit::{CliError, ExitKind};
+        for text in [
+            "# rpo: 1\r\nrpo = soon\r\nwork_mem = lots",
+            "# rpo: 1\nrpo: soon\nparameters: {work_mem: lots}",
+            "{\n\"rpo\": \"soon\", \"parameters\": {\n\"work_mem\": \"lots\"}}",
+        ] {
+            let refusal = CliError::new(ExitKind::Refused, "rpo: no\ndb1: bad \"work_mem\"\nbusy");
+            let located = read(text).expect(text).origins.locate("f: ", refusal);
+            let expected = "f: line 2: rpo: no\nf: line 3: db1: bad \"work_mem\"\nbusy";
+            assert_eq!(located.message, expected, "{text}");
         }
     }
 

@@ -1,5 +1,7 @@
 //! Reads the JSON and YAML of `settings show`. Their strings are literal.
 
+use std::collections::BTreeMap;
+
 use cluster_core::model::settings::key;
 use cluster_core::model::settings::table::SETTINGS;
 use serde_yaml_ng::Value;
@@ -25,6 +27,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
         serde_yaml_ng::from_str(text).map_err(|error| vec![format!("invalid YAML: {error}")])?
     };
     let mut reader = Reader::default();
+    reader.find_lines(text, &mut 0, &document);
     for (field, value) in reader.fields("the document", &document) {
         match field.as_str() {
             "revision" => {}
@@ -43,13 +46,47 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
 struct Reader {
     entries: Vec<Entry>,
     problems: Vec<String>,
+    /// The line of each field, by the address of its value in the document.
+    lines: BTreeMap<*const Value, usize>,
 }
 
 impl Reader {
+    /// The parsers keep the order of fields but not their positions, so this looks for each name
+    /// after the previous one.
+    fn find_lines(&mut self, text: &str, from: &mut usize, value: &Value) {
+        for item in value.as_sequence().into_iter().flatten() {
+            self.find_lines(text, from, item);
+        }
+        for (name, field) in value.as_mapping().into_iter().flatten() {
+            let (name, start) = (scalar(name).unwrap_or_default(), *from);
+            let is_name = |end: &usize| {
+                let line = text[..*end].rsplit('\n').next().unwrap_or_default();
+                let rest = text[*end..].trim_start_matches(['"', '\'', ' ']);
+                rest.starts_with(':') && !line.trim_start().starts_with('#')
+            };
+            let found = text[start..].match_indices(name.as_str());
+            if let Some(end) = found.map(|(at, _)| start + at + name.len()).find(is_name) {
+                self.lines
+                    .insert(std::ptr::from_ref(field), text[..end].split('\n').count());
+                *from = end;
+            }
+            self.find_lines(text, from, field);
+        }
+    }
+
+    fn line(&self, value: &Value) -> Option<usize> {
+        self.lines.get(&std::ptr::from_ref(value)).copied()
+    }
+
+    fn report(&mut self, value: &Value, problem: &str) {
+        let place = self.line(value).map(|line| format!("line {line}: "));
+        self.problems.push(place.unwrap_or_default() + problem);
+    }
+
     /// The fields that are not null. A null stands for the default, like an omitted field.
     fn fields<'a>(&mut self, path: &str, value: &'a Value) -> Vec<(String, &'a Value)> {
         let Value::Mapping(map) = value else {
-            self.problems.push(format!("{path}: expected a map"));
+            self.report(value, &format!("{path}: expected a map"));
             return Vec::new();
         };
         let mut fields = Vec::new();
@@ -65,12 +102,12 @@ impl Reader {
 
     fn members(&mut self, value: &Value) {
         let Value::Sequence(members) = value else {
-            return self.problems.push("members: expected a list".to_owned());
+            return self.report(value, "members: expected a list");
         };
         for member in members {
             let Some(name) = member.get("member").and_then(scalar) else {
                 let problem = "members: an item lacks the field `member`";
-                self.problems.push(problem.to_owned());
+                self.report(value, problem);
                 continue;
             };
             let scope = format!("members.{name}.");
@@ -105,10 +142,11 @@ impl Reader {
     fn add(&mut self, path: &str, value: &Value, unit: &str) {
         let Some(text) = scalar(value) else {
             let problem = format!("{path}: expected a string, number or boolean");
-            return self.problems.push(problem);
+            return self.report(value, &problem);
         };
         let unit = if value.is_number() { unit } else { "" };
         let mut entry = Entry::new(path);
+        entry.line = self.line(value);
         entry.value = Some(format!("{text}{unit}"));
         if key::is_bare_parameter(&entry.key) {
             entry.make_parameter();
