@@ -1,8 +1,10 @@
 //! Which files make up the configuration of `clusterd`, and how they are merged.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
 
 use crate::files;
@@ -36,6 +38,81 @@ pub fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
         found.insert(0, path.to_owned());
     }
     Ok(found)
+}
+
+/// Parses one file. TOML reads `pg_stat_statements.track` as a table with one key; among PostgreSQL's
+/// parameters it becomes one name, as if it were quoted.
+///
+/// # Errors
+/// The text is not TOML, or has a parameter in both spellings.
+pub fn parse(text: &str) -> Result<Table, String> {
+    let mut file: Table = toml::from_str(text).map_err(|error| syntax_problem(text, &error))?;
+    for section in ["postgres", "settings"] {
+        let parameters = file
+            .get_mut(section)
+            .and_then(|it| it.get_mut("parameters"));
+        if let Some(Value::Table(parameters)) = parameters {
+            let nested = std::mem::take(parameters);
+            flatten("", nested, parameters).map_err(|name| {
+                let key = format!("{section}.parameters.{name}");
+                let lines = key_lines(text);
+                let line = lines.get(&key).copied().unwrap_or(1);
+                format!("line {line}: {key}: given twice (keep one)")
+            })?;
+        }
+    }
+    Ok(file)
+}
+
+/// Fails with the name that occurs twice.
+fn flatten(prefix: &str, nested: Table, into: &mut Table) -> Result<(), String> {
+    for (key, value) in nested {
+        let name = format!("{prefix}{key}");
+        match value {
+            Value::Table(inner) if !inner.is_empty() => flatten(&format!("{name}."), inner, into)?,
+            _ if into.contains_key(&name) => return Err(name),
+            value => drop(into.insert(name, value)),
+        }
+    }
+    Ok(())
+}
+
+/// The line and the cause of an error. The parser's own text quotes the line, which may have a secret.
+pub fn syntax_problem(text: &str, error: &toml::de::Error) -> String {
+    match error.span() {
+        Some(span) => format!("line {}: {}", line_at(text, span.start), error.message()),
+        None => error.message().to_owned(),
+    }
+}
+
+fn line_at(text: &str, offset: usize) -> usize {
+    1 + text.bytes().take(offset).filter(|it| *it == b'\n').count()
+}
+
+/// The line of every table, key and array element of a valid file, by a path such as `members[0].peer`.
+pub fn key_lines(text: &str) -> BTreeMap<String, usize> {
+    let mut lines = BTreeMap::new();
+    if let Ok(file) = DeTable::parse(text) {
+        add_lines(text, "", &DeValue::Table(file.into_inner()), &mut lines);
+    }
+    lines
+}
+
+fn add_lines(text: &str, path: &str, value: &DeValue<'_>, lines: &mut BTreeMap<String, usize>) {
+    if let DeValue::Table(table) = value {
+        let dot = if path.is_empty() { "" } else { "." };
+        for (key, value) in table {
+            let path = format!("{path}{dot}{}", key.get_ref());
+            add_lines(text, &path, value.get_ref(), lines);
+            lines.insert(path, line_at(text, key.span().start));
+        }
+    } else if let DeValue::Array(items) = value {
+        for (index, item) in items.iter().enumerate() {
+            let path = format!("{path}[{index}]");
+            add_lines(text, &path, item.get_ref(), lines);
+            lines.insert(path, line_at(text, item.span().start));
+        }
+    }
 }
 
 /// Merges tables key by key. Any other value, including an array, replaces the earlier one.

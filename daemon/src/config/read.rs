@@ -1,6 +1,7 @@
 //! Reads the configuration from a file and its drop-ins, or from a directory of files, and lists
 //! the files that it references.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::settings::table;
@@ -25,14 +26,15 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
     let files = config_files::list(path).map_err(read_error(&config_files::directory(path)))?;
     if files.is_empty() {
         return Err(Error::Invalid {
-            path: path.to_owned(),
+            place: path.display().to_string(),
             problems: vec!["the directory contains no .toml file".to_owned()],
         });
     }
     let (mut merged, mut permissions) = (Table::new(), Permissions::default());
     for file_path in &files {
         let text = std::fs::read_to_string(file_path).map_err(read_error(file_path))?;
-        let file: ConfigFile = parse(file_path, &text)?;
+        let file: ConfigFile =
+            toml::from_str(&text).map_err(|error| syntax_error(file_path, error))?;
         if let Some(problem) = validate::permission_problem(file_path) {
             let message = match files.len() {
                 1 => format!("(this file): {problem}"),
@@ -44,25 +46,78 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
                 permissions.warnings.push(message);
             }
         }
-        if files.len() == 1 {
-            return Ok((file, permissions));
+        let values = config_files::parse(&text).map_err(|error| syntax_error(file_path, error))?;
+        match files.len() {
+            1 => merged = values,
+            _ => merge(&mut merged, resolve_aliases(values)),
         }
-        merge(&mut merged, resolve_aliases(parse(file_path, &text)?));
     }
     let file = merged
         .try_into()
-        .map_err(|error: toml::de::Error| Error::Syntax {
-            path: path.to_owned(),
-            message: error.to_string().trim_end().to_owned(),
-        })?;
+        .map_err(|error: toml::de::Error| syntax_error(path, error))?;
     Ok((file, permissions))
 }
 
-/// The last line of a list of problems, whose keys may come from a drop-in.
-pub(super) fn drop_in_note(path: &Path) -> Option<String> {
-    let has_drop_ins = !path.is_dir() && config_files::list(path).is_ok_and(|all| all.len() > 1);
-    let directory = config_files::directory(path);
-    has_drop_ins.then(|| format!("(merged with the drop-ins in {})", directory.display()))
+impl Error {
+    /// The error for problems of the form `key: text` in the configuration at `path`. Each is given
+    /// the file and line that set its key.
+    pub fn invalid(path: &Path, mut problems: Vec<String>) -> Error {
+        let origins = origins(path);
+        let mut first_lines = BTreeMap::new();
+        let show = |file: &Path, line: usize| format!("{}, line {line}", file.display());
+        for problem in &mut problems {
+            if let Some((file, line)) = origin(&origins, problem) {
+                let place = show(file, *line);
+                *problem = format!("{problem} [{place}]");
+                first_lines.entry(file).or_insert(place);
+            }
+        }
+        let place = if first_lines.is_empty() {
+            path.display().to_string()
+        } else {
+            first_lines.into_values().collect::<Vec<_>>().join(" and ")
+        };
+        Error::Invalid { place, problems }
+    }
+}
+
+/// The file and line of each key of the merged configuration.
+type Origins = BTreeMap<String, (PathBuf, usize)>;
+
+fn origins(path: &Path) -> Origins {
+    let mut origins = Origins::new();
+    for file in config_files::list(path).unwrap_or_default() {
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        for (key, line) in config_files::key_lines(&text) {
+            // A later array replaces an earlier one. Its own elements sort after its key.
+            let key = canonical(&key);
+            let elements = format!("{key}[");
+            origins.retain(|other, _| !other.starts_with(&elements));
+            origins.insert(key, (file.clone(), line));
+        }
+    }
+    origins
+}
+
+fn canonical(key: &str) -> String {
+    match key.strip_prefix("settings.").and_then(table::find) {
+        Some(setting) => format!("settings.{}", setting.key),
+        None => key.to_ascii_lowercase(),
+    }
+}
+
+/// A missing key has no line, unless it belongs to an element of an array.
+fn origin<'a>(origins: &'a Origins, problem: &str) -> Option<&'a (PathBuf, usize)> {
+    let (key, text) = problem.split_once(": ")?;
+    let key = canonical(key.split(' ').next()?);
+    // PostgreSQL checks a whole table, and quotes the parameter that it rejects.
+    let quoted = text.split('"').skip(1).step_by(2);
+    let mut candidates: Vec<String> = quoted
+        .map(|name| canonical(&format!("{key}.{name}")))
+        .collect();
+    candidates.extend([key.clone(), format!("{key}_file")]);
+    candidates.extend(key.rfind(']').map(|end| key[..=end].to_owned()));
+    candidates.iter().find_map(|key| origins.get(key))
 }
 
 fn read_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
@@ -72,11 +127,11 @@ fn read_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
     }
 }
 
-fn parse<T: serde::de::DeserializeOwned>(path: &Path, text: &str) -> Result<T, Error> {
-    toml::from_str(text).map_err(|error| Error::Syntax {
+fn syntax_error(path: &Path, error: impl std::fmt::Display) -> Error {
+    Error::Syntax {
         path: path.to_owned(),
         message: error.to_string().trim_end().to_owned(),
-    })
+    }
 }
 
 /// Renames the aliases in `[settings]`, so that a later file overrides a setting by either name.

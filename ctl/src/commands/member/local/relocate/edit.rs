@@ -25,8 +25,8 @@ impl Document {
     pub fn read(path: &Path) -> Result<Document, CliError> {
         let invalid = |cause: &str| usage(format!("could not read {}: {cause}", path.display()));
         let text = fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))?;
-        // The full error quotes the line, which may contain a secret.
-        let original: Table = toml::from_str(&text).map_err(|error| invalid(error.message()))?;
+        let original: Table = toml::from_str(&text)
+            .map_err(|error| invalid(&cluster_host::config_files::syntax_problem(&text, &error)))?;
         Ok(Document {
             path: path.to_owned(),
             values: original.clone(),
