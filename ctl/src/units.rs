@@ -16,6 +16,18 @@ pub fn parse_duration(text: &str) -> Result<Duration, units::InvalidQuantity> {
     units::duration_or_seconds(text)
 }
 
+/// Parses the interval of `--watch` into seconds.
+///
+/// # Errors
+/// It is not a duration, or out of range.
+pub fn parse_interval(text: &str) -> Result<u32, String> {
+    let interval = parse_duration(text).map_err(|error| error.to_string())?;
+    match u32::try_from(interval.as_secs()) {
+        Ok(seconds @ 1..=3600) if interval.subsec_nanos() == 0 => Ok(seconds),
+        _ => Err("expected whole seconds, from 1s to 1h".to_owned()),
+    }
+}
+
 /// Formats a duration with its precision: `at least 2.5 s`.
 pub fn format_estimate(estimate: Estimate) -> String {
     match estimate {
@@ -55,6 +67,25 @@ mod tests {
         assert_eq!(format_duration(720_000), "12 min");
         assert_eq!(format_duration(11_100_000), "3 h 5 min");
         assert_eq!(format_duration(187_200_000), "2 d 4 h");
+    }
+
+    #[test]
+    fn printed_times_and_durations_are_read_back() {
+        for ms in [0, 250, 2700, 61_000, 720_000, 11_100_000, 187_200_000] {
+            assert_eq!(
+                parse_duration(&format_duration(ms)),
+                Ok(Duration::from_millis(ms))
+            );
+            let age = format!("{} ago", format_duration(ms));
+            assert!(cluster_host::time::parse(&age).is_ok(), "{age}");
+        }
+        let printed = format_timestamp(951_782_400_000);
+        assert_eq!(
+            cluster_host::time::period_start(&printed).ok(),
+            Some(951_782_400_000)
+        );
+        assert_eq!(parse_interval("1 min"), Ok(60));
+        assert!(parse_interval("0").is_err());
     }
 
     #[test]

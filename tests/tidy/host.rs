@@ -20,6 +20,8 @@ const COPIES: &[(&str, &str)] = &[
     ("Timestamp::now().as_millisecond(", "clock"),
     (r#""'\''""#, "shell"),
     (r"'\\''", "shell"),
+    ("::strptime(", "time"),
+    ("Pieces::parse(", "time"),
     ("structSecret(", "Secret"),
     ("structOwner{", "user"),
     ("fnerror_chain(", "error_chain"),

@@ -3,10 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use cluster_core::model::units::InvalidQuantity;
-use cluster_host::clock::{millis, now_unix_ms};
-
-use crate::units::parse_duration;
+use cluster_host::time::{InvalidTime, period_start};
 
 /// Arguments of `audit`.
 #[derive(Clone, Debug, Args)]
@@ -44,7 +41,7 @@ pub struct AuditList {
     /// List at most this many entries (0: all retained entries)
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 50)]
     pub limit: u32,
-    /// List only requests since this time or age, e.g. 2026-11-21T10:00:00Z, 12h
+    /// List only requests since this time, UTC date or age: "2026-11-21 10:00 UTC", 2026-11-21, "2 hours ago"
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     pub since: Option<u64>,
     /// List only this authenticated actor or claimed name, e.g. token:deploy
@@ -52,18 +49,10 @@ pub struct AuditList {
     pub actor: Option<String>,
 }
 
-/// Returns Unix milliseconds.
-fn parse_since(text: &str) -> Result<u64, String> {
-    if let Ok(time) = text.parse::<jiff::Timestamp>() {
-        return Ok(u64::try_from(time.as_millisecond()).unwrap_or(0));
+/// Returns Unix milliseconds. As in the other flags, a number without a unit means seconds.
+fn parse_since(text: &str) -> Result<u64, InvalidTime> {
+    match text.trim().parse::<u64>() {
+        Ok(seconds) => period_start(&format!("{seconds}s")),
+        Err(_) => period_start(text),
     }
-    let age = parse_duration(text).map_err(|error| match error {
-        InvalidQuantity::DurationBecause(..) => error.to_string(),
-        InvalidQuantity::Duration(_) | InvalidQuantity::Size(_) => {
-            "expected a time with a zone, such as 2026-11-21T10:00:00Z, or an age, such as 12h"
-                .to_owned()
-        }
-    })?;
-    let age_ms = millis(age);
-    Ok(now_unix_ms().saturating_sub(age_ms))
 }

@@ -10,19 +10,21 @@ use cluster_core::change::command::ScheduleSpec;
 use cluster_core::decide::leader::schedules;
 use cluster_core::model::operations::schedule::{DueTime, ScheduleSlot, ScheduledAction};
 use cluster_core::model::{MemberName, MemberReport, Schedule};
+use cluster_host::time::{self, Reason};
 use jiff::Timestamp;
-use jiff::fmt::temporal::Pieces;
-use jiff::tz::Offset;
+use jiff::tz::TimeZone;
 
 use super::OpError;
 use super::handle::ClusterHandle;
 use crate::status::model::{LocalStatus, ProposeError};
 
 /// Why a scheduled time is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvalidTime {
     /// The time could not be parsed.
     Malformed,
+    /// The time has no single meaning, for this reason.
+    Unclear(String),
     /// The time has no UTC offset and is therefore ambiguous.
     NoZone,
     /// The time is in the past.
@@ -31,12 +33,15 @@ pub enum InvalidTime {
 
 impl InvalidTime {
     /// Returns Patroni's error message. `action` is `switchover` or `restart`.
-    pub fn message(self, action: &str) -> String {
+    pub fn message(&self, action: &str) -> String {
         match self {
             InvalidTime::Malformed => {
                 "Unable to parse scheduled timestamp. It should be in an unambiguous \
                                     format, e.g. ISO 8601"
                     .to_owned()
+            }
+            InvalidTime::Unclear(reason) => {
+                format!("{}: {reason}", InvalidTime::Malformed.message(action))
             }
             InvalidTime::NoZone => {
                 format!("Timezone information is mandatory for the scheduled {action}")
@@ -46,28 +51,28 @@ impl InvalidTime {
     }
 }
 
-/// Parses a future time in ISO 8601 format with a UTC offset.
+/// Parses a future time in any form. It is stored in ISO 8601, with the offset that was given.
 ///
 /// # Errors
 /// The time is malformed, has no offset or is in the past.
 pub fn parse_due(text: &str, now: Duration) -> Result<DueTime, InvalidTime> {
-    let pieces = Pieces::parse(text.trim()).map_err(|_| InvalidTime::Malformed)?;
-    let time = pieces.time().ok_or(InvalidTime::Malformed)?;
-    let offset = pieces.to_numeric_offset().ok_or(InvalidTime::NoZone)?;
-    let at = offset.to_timestamp(pieces.date().to_datetime(time));
-    let at = at.map_err(|_| InvalidTime::Malformed)?;
+    let clock = Timestamp::UNIX_EPOCH
+        .checked_add(now)
+        .unwrap_or(Timestamp::MAX);
+    let parsed = time::parse_at(text, &clock.to_zoned(TimeZone::system()));
+    let (at, offset) = parsed.map_err(|reason| match reason {
+        Reason::NoZone(_) => InvalidTime::NoZone,
+        Reason::Syntax | Reason::OnlyDate(_) | Reason::OutOfRange(_) => InvalidTime::Malformed,
+        other => InvalidTime::Unclear(other.to_string()),
+    })?;
     let unix_ms = u64::try_from(at.as_millisecond()).map_err(|_| InvalidTime::Past)?;
     if u128::from(unix_ms) < now.as_millis() {
         return Err(InvalidTime::Past);
     }
     Ok(DueTime {
         unix_ms,
-        text: format_with_offset(at, offset),
+        text: at.display_with_offset(offset).to_string(),
     })
-}
-
-fn format_with_offset(at: Timestamp, offset: Offset) -> String {
-    at.display_with_offset(offset).to_string()
 }
 
 /// Returns the latest report of a member.
@@ -138,6 +143,11 @@ mod tests {
     fn time_with_zone_round_trips() {
         let now = Duration::from_secs(1_795_000_000);
         for (text, unix_ms, written) in [
+            (
+                "2026-11-24 03:00 Europe/Berlin",
+                1_795_485_600_000,
+                "2026-11-24T03:00:00+01:00",
+            ),
             (
                 "2026-11-24T03:00:00+01:00",
                 1_795_485_600_000,

@@ -47,6 +47,7 @@ const CALENDAR_UNIT: &str = "months and years have no fixed length (use days, as
 const CAPITAL_M: &str = "M could mean minutes or months (write min, or use days)";
 const COMMA: &str =
     "the comma could separate decimals or thousands (use a decimal point, or no separator)";
+const POINT_IN_TIME: &str = "this is a point in time (give a length of time, without \"ago\")";
 const NEGATIVE: &str = "it must not be negative";
 
 /// Parses a duration such as `"250ms"`, `"10s"`, `"5 min"`, `"1h30m"`, `"1.5d"` or `"2 weeks"`,
@@ -75,14 +76,25 @@ pub fn duration_with_ambiguous_comma(text: &str) -> Option<Duration> {
 
 fn general_duration(text: &str) -> Result<Duration, InvalidQuantity> {
     let refused = |cause| InvalidQuantity::DurationBecause(text.to_owned(), cause);
-    let lower = text.trim().to_ascii_lowercase();
+    let lower = text.to_ascii_lowercase();
+    // PostgreSQL's verbose intervals begin with `@`.
+    let words = lower.split_whitespace().filter_map(|word| match word {
+        "@" | "and" => None,
+        "a" | "an" => Some("1"),
+        "mon" | "mons" => Some("months"),
+        other => Some(other),
+    });
+    let lower = words.collect::<Vec<_>>().join(" ");
     let time = match lower.parse::<Span>() {
+        Ok(span) if span.is_negative() && lower.ends_with("ago") => {
+            return Err(refused(POINT_IN_TIME));
+        }
         Ok(span) if span.is_negative() => return Err(refused(NEGATIVE)),
         Ok(span) if span.get_years() != 0 || span.get_months() != 0 => {
             return Err(refused(CALENDAR_UNIT));
         }
         Ok(span) => exact(span),
-        Err(_) => real_duration(&lower),
+        Err(_) => real_duration(&lower).or_else(|| fractional_days(&lower)),
     };
     time.ok_or_else(|| InvalidQuantity::Duration(text.to_owned()))
 }
@@ -151,6 +163,17 @@ pub(crate) fn real_duration(text: &str) -> Option<Duration> {
     // An `f64` holds every integer in this range.
     let is_exact = (0.0..9e15).contains(&us);
     is_exact.then(|| Duration::from_millis((us as u64).div_ceil(1000)))
+}
+
+/// Parses `1.5 days` or `0.5w`. A [`Span`] has fractions only of hours and smaller units.
+fn fractional_days(text: &str) -> Option<Duration> {
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let days = match &text[number.len()..] {
+        "day" | "days" => 1,
+        "w" | "week" | "weeks" => 7,
+        _ => return None,
+    };
+    real_duration(&format!("{number}d"))?.checked_mul(days)
 }
 
 fn exact(span: Span) -> Option<Duration> {
@@ -251,6 +274,11 @@ mod tests {
             ("1 day, 100 minutes", 92_400_000),
             ("01:30:00", 5_400_000),
             ("PT5M", 300_000),
+            ("1 day 02:00:00", 93_600_000),
+            ("@ 1 hour 30 mins", 5_400_000),
+            ("an hour and 30\u{a0}minutes", 5_400_000),
+            ("1.5 days", 129_600_000),
+            ("0.5w", 302_400_000),
         ] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
             assert_eq!(duration_or_seconds(text), duration(text), "{text}");
@@ -269,6 +297,8 @@ mod tests {
             ("P1M", CALENDAR_UNIT),
             ("6M", CAPITAL_M),
             ("-1s", NEGATIVE),
+            ("1 mon", CALENDAR_UNIT),
+            ("2 hours ago", POINT_IN_TIME),
         ] {
             let expected = InvalidQuantity::DurationBecause(text.to_owned(), cause);
             assert_eq!(duration(text), Err(expected));

@@ -23,7 +23,7 @@ where `off` is null.
 | boolean | `true`, `on`, `yes`, `1`; `false`, `off`, `no`, `0`; in any letter case |
 | [duration](configuration.md#durations) | `250ms`, `5min`, `7d` |
 | size | `512kB`, `16MB`, `4GB`, in powers of 1024 |
-| schedule | `off`, `every 6h`, `daily 02:00`, `weekly sun 02:00` or cron's `30 2 * * mon-fri`, in UTC |
+| [schedule](values.md#schedules) | `off`, `every 6h`, `daily 02:00`, `weekly sun 02:00` or cron's `30 2 * * mon-fri`, in UTC |
 ";
 
 fn row(setting: &Descriptor) -> String {

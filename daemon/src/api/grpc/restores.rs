@@ -36,7 +36,7 @@ fn parse_target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, OpE
         }
         Some(Target::Latest(true)) => RestoreTarget::Latest,
         Some(Target::Time(text)) => {
-            let at = cluster_backup::format::time::parse(text)
+            let at = cluster_host::time::parse(text)
                 .map_err(|error| OpError::invalid(error.to_string()))?;
             RestoreTarget::Time(at.to_string())
         }

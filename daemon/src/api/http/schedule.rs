@@ -51,7 +51,9 @@ fn parse_time(value: &Value, action: &str, problems: &mut Problems) -> Option<Du
         Err(error) => {
             let code = match error {
                 InvalidTime::NoZone => StatusCode::BAD_REQUEST,
-                InvalidTime::Malformed | InvalidTime::Past => StatusCode::UNPROCESSABLE_ENTITY,
+                InvalidTime::Malformed | InvalidTime::Unclear(_) | InvalidTime::Past => {
+                    StatusCode::UNPROCESSABLE_ENTITY
+                }
             };
             problems.add(code, error.message(action));
             None

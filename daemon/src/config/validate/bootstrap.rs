@@ -98,7 +98,7 @@ impl Validator<'_> {
             self.private_file("bootstrap.restore.identity", file);
         }
         if let Some(text) = &table.to
-            && let Err(error) = cluster_backup::format::time::parse(text)
+            && let Err(error) = cluster_host::time::parse(text)
         {
             self.problem("bootstrap.restore.to", error);
         }

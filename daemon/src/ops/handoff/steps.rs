@@ -1,10 +1,10 @@
 //! Starts and cancels the steps of a handoff. Starting a step again has no effect unless it failed.
 
-use cluster_backup::format::time;
 use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Applied, Command};
 use cluster_core::model::ClusterState;
 use cluster_core::model::site::{Confirmation, HandoffStep, StepState};
+use cluster_host::time;
 use jiff::Timestamp;
 
 use super::report::{HandoffContext, HandoffReport, ReportRequest};

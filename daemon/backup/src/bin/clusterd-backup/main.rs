@@ -421,7 +421,7 @@ fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
 
 fn target(flags: &TargetFlags) -> anyhow::Result<Target> {
     if let Some(text) = &flags.to {
-        return Ok(Target::Time(cluster_backup::format::time::parse(text)?));
+        return Ok(Target::Time(cluster_host::time::parse(text)?));
     }
     let lsn = flags.lsn.map(Target::Lsn);
     let xid = flags.xid.map(Target::Xid);

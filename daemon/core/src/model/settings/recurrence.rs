@@ -16,7 +16,15 @@ const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
 const WEEK: u64 = 7 * DAY;
 /// Day names, starting on Thursday like the Unix epoch.
-const DAYS: [&str; 7] = ["thu", "fri", "sat", "sun", "mon", "tue", "wed"];
+const DAYS: [&str; 7] = [
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+    "monday",
+    "tuesday",
+    "wednesday",
+];
 
 /// The accepted syntax, for error messages.
 const FORMS: &str = "expected off, `every 6h` (1min to 168h), `daily 02:00`, `weekly sun 02:00` or five cron \
@@ -79,6 +87,18 @@ impl Recurrence {
         }
     }
 
+    /// The longest wait between two occurrences, or `None` if the schedule is off.
+    pub(super) fn longest_gap_ms(&self) -> Option<u64> {
+        // Enough to reach the night in a schedule that runs every five minutes by day.
+        const SAMPLE: usize = 300;
+        let times = std::iter::successors(self.next(0), |last| self.next(*last));
+        let times: Vec<u64> = times.take(SAMPLE).collect();
+        times
+            .windows(2)
+            .map(|pair| pair[1].saturating_sub(pair[0]))
+            .max()
+    }
+
     /// The period and the first occurrence, if the schedule has a fixed period.
     fn period_and_offset(&self) -> Option<(u64, u64)> {
         match self {
@@ -90,16 +110,77 @@ impl Recurrence {
     }
 }
 
-/// Parses a time such as `02:00` into minutes since midnight.
-fn time_of_day(text: &str) -> Option<u64> {
-    let (hour, minute) = text.split_once(':')?;
-    let is_plain =
-        |digits: &str| digits.len() == 2 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_plain(hour) || !is_plain(minute) {
+/// Parses `02:00`, `2:00:00`, `2am` or `2:30 pm` into minutes since midnight.
+fn time_of_day(words: &[&str]) -> Option<u64> {
+    let text = match words {
+        ["midnight"] => return Some(0),
+        ["noon"] => return Some(12 * 60),
+        [_] | [_, "am" | "pm"] => words.concat(),
+        _ => return None,
+    };
+    let clock = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let half = &text[clock.len()..];
+    let parts: Vec<&str> = clock.split(':').collect();
+    let (hour, minute) = match parts[..] {
+        [hour] if !half.is_empty() => (hour, "00"),
+        [hour, minute] | [hour, minute, "00"] => (hour, minute),
+        _ => return None,
+    };
+    if clock.contains('+') || hour.len() > 2 || minute.len() != 2 {
         return None;
     }
     let (hour, minute): (u64, u64) = (hour.parse().ok()?, minute.parse().ok()?);
-    (hour < 24 && minute < 60).then_some(hour * 60 + minute)
+    let hour = match (half, hour) {
+        ("", 0..24) => hour,
+        ("am", 1..=12) => hour % 12,
+        ("pm", 1..=12) => hour % 12 + 12,
+        _ => return None,
+    };
+    (minute < 60).then_some(hour * 60 + minute)
+}
+
+/// Parses `sun`, `sunday` or `sundays` into days after Thursday.
+fn weekday(word: &str) -> Option<u64> {
+    let word = word.strip_suffix('s').unwrap_or(word);
+    let found = (0..)
+        .zip(DAYS)
+        .find(|(_, name)| word.len() >= 3 && name.starts_with(word));
+    found.map(|(day, _)| day)
+}
+
+/// Parses a schedule in words. Each is stored in a form that every release reads.
+fn in_words(text: &str) -> Option<Recurrence> {
+    let lower = text.to_ascii_lowercase();
+    let words = lower
+        .split_whitespace()
+        .map(|word| word.trim_end_matches(','));
+    let words: Vec<&str> = words.filter(|word| !matches!(*word, "at" | "on")).collect();
+    let cron = |fields: &str| CronText::read(fields).ok().map(Recurrence::Cron);
+    match words.as_slice() {
+        ["off" | "never" | "none" | "false"] => Some(Recurrence::Off),
+        ["every", "minute"] => Some(Recurrence::Every { period_ms: MINUTE }),
+        ["hourly" | "@hourly"] | ["every", "hour"] => Some(Recurrence::Every {
+            period_ms: 60 * MINUTE,
+        }),
+        // As in crontab(5).
+        ["@daily" | "@midnight"] => Some(Recurrence::Daily { minute: 0 }),
+        ["@weekly"] => in_words("sunday midnight"),
+        ["@monthly"] => cron("0 0 1 * *"),
+        ["daily" | "nightly", time @ ..] | ["every", "day" | "night", time @ ..] => {
+            time_of_day(time).map(|minute| Recurrence::Daily { minute })
+        }
+        ["weekdays", time @ ..] | ["every", "weekday", time @ ..] => {
+            let minute = time_of_day(time)?;
+            cron(&format!("{} {} * * mon-fri", minute % 60, minute / 60))
+        }
+        ["every", "week", day, time @ ..]
+        | ["weekly" | "every", day, time @ ..]
+        | [day, time @ ..] => Some(Recurrence::Weekly {
+            day: weekday(day)?,
+            minute: time_of_day(time)?,
+        }),
+        [] => None,
+    }
 }
 
 /// Text that is not a schedule.
@@ -120,21 +201,23 @@ impl FromStr for Recurrence {
     type Err = InvalidSchedule;
 
     fn from_str(text: &str) -> Result<Recurrence, InvalidSchedule> {
-        let words: Vec<&str> = text.split_whitespace().collect();
+        let mut words: Vec<&str> = text.split_whitespace().collect();
+        words.pop_if(|zone| matches!(zone.to_ascii_lowercase().as_str(), "utc" | "(utc)" | "gmt"));
+        if let Some(schedule) = in_words(&words.join(" ")) {
+            return Ok(schedule);
+        }
         let found = match words.as_slice() {
-            ["off"] => Some(Recurrence::Off),
-            ["every", length @ ..] if !length.is_empty() => {
-                let period = units::duration(&length.join(" "))?;
+            [every, length @ ..] if every.eq_ignore_ascii_case("every") => {
+                let period = units::duration(&length.join(" ")).map_err(|error| match error {
+                    units::InvalidQuantity::DurationBecause(..) => InvalidSchedule::Period(error),
+                    units::InvalidQuantity::Duration(_) | units::InvalidQuantity::Size(_) => {
+                        InvalidSchedule::Form(text.to_owned())
+                    }
+                })?;
                 let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
                 (MINUTE..=WEEK)
                     .contains(&period_ms)
                     .then_some(Recurrence::Every { period_ms })
-            }
-            ["daily", time] => time_of_day(time).map(|minute| Recurrence::Daily { minute }),
-            ["weekly", day, time] => {
-                let day = (0..).zip(DAYS).find(|(_, name)| name == day);
-                day.zip(time_of_day(time))
-                    .map(|((day, _), minute)| Recurrence::Weekly { day, minute })
             }
             [_, _, _, _, _] => Some(Recurrence::Cron(CronText::read(&words.join(" "))?)),
             _ => None,
@@ -155,7 +238,7 @@ impl fmt::Display for Recurrence {
             Recurrence::Daily { minute } => write!(f, "daily {}", time(*minute)),
             Recurrence::Weekly { day, minute } => {
                 let named = (0..).zip(DAYS).find(|(number, _)| number == day);
-                let name = named.map_or("?", |(_, name)| name);
+                let name = named.map_or("?", |(_, name)| &name[..3]);
                 write!(f, "weekly {name} {}", time(*minute))
             }
             Recurrence::Cron(text) => f.write_str(text.as_str()),
@@ -245,7 +328,10 @@ mod tests {
             "on",
             "daily",
             "daily 24:00",
-            "daily 2:00",
+            "daily 2",
+            "daily 13pm",
+            "daily 1 2:00",
+            "daily 02:00:30",
             "daily 02:60",
             "daily +2:00",
             "every 59s",
@@ -253,10 +339,10 @@ mod tests {
             "every 0",
             "weekly 02:00",
             "weekly someday 02:00",
-            "daily 02:00 UTC",
+            "daily 02:00 CET",
             "* * * *",
             "* * * * * *",
-            "@daily",
+            "@reboot",
             "60 * * * *",
             "* 24 * * *",
             "0 0 30 2 *",
@@ -272,6 +358,28 @@ mod tests {
             .expect_err("invalid minute")
             .to_string();
         assert!(error.contains("61"), "{error}");
+    }
+
+    #[test]
+    fn ordinary_spellings_are_stored_in_the_released_form() {
+        for (text, stored) in [
+            ("daily 2:00", "daily 02:00"),
+            ("Daily at 02:00:00 UTC", "daily 02:00"),
+            ("every day at 2:30 PM", "daily 14:30"),
+            ("nightly 12am", "daily 00:00"),
+            ("weekly Sunday 02:00", "weekly sun 02:00"),
+            ("every Tues, 4am", "weekly tue 04:00"),
+            ("on Saturdays at noon", "weekly sat 12:00"),
+            ("weekdays 22:15", "15 22 * * mon-fri"),
+            ("0 2 * * * UTC", "0 2 * * *"),
+            ("Every 6 hours", "every 6h"),
+            ("hourly", "every 1h"),
+            ("@weekly", "weekly sun 00:00"),
+            ("never", "off"),
+        ] {
+            assert_eq!(read(text).to_string(), stored, "{text}");
+            assert_eq!(read(text), read(stored), "{text}");
+        }
     }
 
     #[test]
