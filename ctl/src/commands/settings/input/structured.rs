@@ -9,13 +9,14 @@ use serde_yaml_ng::Value;
 use super::entry::Entry;
 
 /// The fields that are maps, with the prefix of their settings keys.
-const MAPS: [(&str, &str); 7] = [
+const MAPS: [(&str, &str); 8] = [
     ("access", ""),
     ("parameters", "parameters."),
     ("primary_parameters", "primary.parameters."),
     ("slots", "slots."),
     ("standby_parameters", "standby.parameters."),
     ("tags", "tags."),
+    ("webhooks", "webhooks."),
     ("zones", "zones."),
 ];
 
