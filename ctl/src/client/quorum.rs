@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use cluster_proto::v1;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, no_member_responded};
@@ -13,6 +14,15 @@ use crate::exit::{CliError, ExitKind};
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 /// The interval between reads while newer reports are awaited.
 const REREAD_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long an endpoint is awaited once a later one has shown that a member is silent. Otherwise the
+/// order is kept, so that a read goes to the member that took the previous change.
+const HEAD_START: Duration = Duration::from_millis(250);
+
+fn has_silent_member(status: &v1::Status) -> bool {
+    let mut ages = status.members.iter().map(|member| member.report_age_ms);
+    ages.any(|age| age.is_none_or(|ms| Duration::from_millis(ms) > MAX_REPORT_AGE))
+}
 
 /// Returns whether the view is recent enough that no other member can have a better one.
 fn is_current(status: &v1::Status) -> bool {
@@ -29,19 +39,30 @@ fn is_current(status: &v1::Status) -> bool {
 /// # Errors
 /// No member responds.
 pub async fn best_member(client: &Client) -> Result<(String, v1::Status), CliError> {
+    let (found, mut alternative) = watch::channel(false);
     let query = |address: &String| {
-        let (client, address) = (client.clone(), address.clone());
+        let (client, address, found) = (client.clone(), address.clone(), found.clone());
         tokio::spawn(async move {
-            client
-                .status_of(&address)
-                .await
-                .map(|status| (address, status))
+            let status = client.status_of(&address).await?;
+            if is_current(&status) && has_silent_member(&status) {
+                found.send_replace(true);
+            }
+            Ok::<_, CliError>((address, status))
         })
     };
     let tasks: Vec<_> = client.endpoints().iter().map(query).collect();
     let (mut responses, mut failures) = (Vec::new(), Vec::new());
     for response in tasks {
-        match response.await.map_err(CliError::unexpected)? {
+        let is_overtaken = async {
+            let _ = alternative.wait_for(|exists| *exists).await;
+            sleep(HEAD_START).await;
+        };
+        let response = tokio::select! {
+            biased;
+            response = response => response,
+            () = Box::pin(is_overtaken) => continue,
+        };
+        match response.map_err(CliError::unexpected)? {
             Ok(response) if is_current(&response.1) => return Ok(response),
             Ok(response) => responses.push(response),
             Err(error) if error.kind == ExitKind::Unreachable => failures.push(error.message),

@@ -15,6 +15,7 @@ use super::Context;
 use super::request::requester;
 use crate::cli::ChangeArgs;
 use crate::cli::tls::{TlsCommand, TlsIssue, TlsRotate};
+use crate::client::absent;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Align, Paint, Report, confirm, table};
 use crate::units::format_timestamp;
@@ -57,6 +58,7 @@ pub async fn run(context: &Context, command: &TlsCommand) -> Result<(), CliError
     if !is_enabling {
         ask(context, change, "changing the TLS mode", consequence)?;
     }
+    let mut down = absent::known(&context.client).await;
     let message = v1::SetTlsModeRequest {
         mode: mode.to_owned(),
         by: requester(change.reason.as_deref()),
@@ -75,7 +77,11 @@ pub async fn run(context: &Context, command: &TlsCommand) -> Result<(), CliError
     let stays_required =
         is_enabling && reply.status.as_ref().is_some_and(|it| it.mode == "require");
     let text = if stays_required { REQUIRE } else { consequence };
-    conclude(context, reply, change.dry_run, text)
+    // While a member is pending, `disable` has stopped half-way.
+    if mode == "off" {
+        down.clear();
+    }
+    conclude(context, reply, &down, change.dry_run, text)
 }
 
 fn ask(context: &Context, change: &ChangeArgs, what: &str, text: &str) -> Result<(), CliError> {
@@ -124,6 +130,7 @@ async fn rotate(context: &Context, args: &TlsRotate) -> Result<(), CliError> {
     if args.sign || args.finish {
         ask(context, &args.change, "tls rotate-ca", &consequence)?;
     }
+    let down = absent::known(&context.client).await;
     let message = v1::RotateAuthorityRequest {
         stage: stage.to_owned(),
         by: requester(args.change.reason.as_deref()),
@@ -140,26 +147,32 @@ async fn rotate(context: &Context, args: &TlsRotate) -> Result<(), CliError> {
             .change_on(Some(CHANGE_TIMEOUT), message, call),
     )
     .await?;
-    conclude(context, reply, args.change.dry_run, &consequence)
+    conclude(context, reply, &down, args.change.dry_run, &consequence)
 }
 
-/// Prints the status after a change, and fails if a member has not installed it.
+/// Prints the status after a change, and fails if a member that was not `down` has not installed it.
 fn conclude(
     context: &Context,
     reply: v1::TlsChangeReply,
+    down: &[String],
     dry_run: bool,
     consequence: &str,
 ) -> Result<(), CliError> {
+    let is_done = reply.pending.iter().all(|name| down.contains(name));
     let status = reply.status.unwrap_or_default();
     let mut report = render(&status, context.paint);
     report.data["dry_run"] = json!(dry_run);
     if dry_run {
         report.human = format!("Dry run; nothing was changed. After this change:\n{consequence}\n");
-    } else if reply.pending.is_empty() {
+    } else if is_done {
         let _ = writeln!(report.human, "{consequence}");
     }
     context.write(&report)?;
-    if reply.pending.is_empty() {
+    if is_done {
+        absent::warn(
+            &reply.pending,
+            "a member installs the change when it returns",
+        );
         return Ok(());
     }
     let text = format!(

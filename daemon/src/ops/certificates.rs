@@ -11,8 +11,8 @@ use cluster_core::model::security::tls::TlsMode;
 use cluster_core::model::{ClusterState, MemberName};
 use cluster_host::clock::now_unix_ms;
 
-use super::OpError;
 use super::handle::ClusterHandle;
+use super::{OpError, absent};
 use crate::certificates::{self, Issued, Signer, create_authority};
 use crate::status::model::ProposeError;
 use crate::sys::limits;
@@ -67,6 +67,13 @@ impl TlsOperation<'_> {
                 return self.change(TlsCommand::Enable { authority, by }).await;
             }
             (TlsMode::Require, TlsMode::Off) => {
+                // A member that still requires TLS could not rejoin a cluster that has none.
+                absent::check(self.cluster, |_, down| {
+                    Some(format!(
+                        "{down}, and every member must accept plain text first"
+                    ))
+                })
+                .await?;
                 let relax = TlsCommand::SetMode {
                     mode: TlsMode::Prefer,
                     by: by.clone(),
@@ -142,9 +149,9 @@ impl TlsOperation<'_> {
         Arc::clone(&self.cluster.local_status().state)
     }
 
-    /// Proposes a command, waits for the members and returns those that have not installed it.
+    /// Proposes a command, waits for the members that are up, and returns all that have not installed it.
     async fn change(&self, command: TlsCommand) -> Result<Vec<MemberName>, OpError> {
-        let before = self.state();
+        let (before, down) = (self.state(), absent::members(&self.cluster.local_status()));
         let revision = before.security.tls.revision;
         let mode = before.security.tls.mode;
         let is_repeated = matches!(&command, TlsCommand::SetMode { mode: set, .. } if *set == mode);
@@ -158,7 +165,11 @@ impl TlsOperation<'_> {
         if !self.wait(limits::APPLY, is_applied).await {
             return Err(OpError::Propose(ProposeError::Unknown));
         }
-        self.wait(INSTALL_TIMEOUT, |state| pending(state).is_empty())
+        self.wait(INSTALL_TIMEOUT, |state| {
+            pending(state).iter().all(|name| down.contains(name))
+        })
+        .await;
+        self.wait(absent::REPORT_GRACE, |state| pending(state).is_empty())
             .await;
         Ok(pending(&self.state()))
     }

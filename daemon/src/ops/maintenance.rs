@@ -2,12 +2,13 @@
 
 use cluster_core::change::Command;
 use cluster_core::change::command::MaintenanceSpec;
+use cluster_core::decide::leader::admission;
 use cluster_core::model::{Maintenance, MemberName};
 use cluster_host::clock::now_unix_ms;
 use jiff::Timestamp;
 
-use super::OpError;
 use super::handle::ClusterHandle;
+use super::{OpError, absent};
 use crate::peer::wire;
 
 /// Maximum duration in seconds, so that a forgotten maintenance expires. It can be extended with
@@ -35,6 +36,12 @@ pub(crate) async fn begin(
     let (Some(member), true) = (member, problems.is_empty()) else {
         return Err(OpError::Invalid(problems));
     };
+    if !force {
+        absent::check(cluster, |view, down| {
+            admission::maintenance(view, &member, down)
+        })
+        .await?;
+    }
     let now_ms = now_unix_ms();
     let until_unix_ms = now_ms.saturating_add(for_s * 1000);
     let previous = current(cluster, &member);

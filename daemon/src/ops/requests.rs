@@ -2,10 +2,11 @@
 //! resumes the cluster.
 
 use cluster_core::change::Command;
+use cluster_core::decide::leader::admission;
 use cluster_core::model::{MemberName, RequestId, RequestKind, RequestOutcome};
 
-use super::OpError;
 use super::handle::{ClusterHandle, request_id};
+use super::{OpError, absent};
 
 /// Records a request and returns its id, which is generated if `id` is empty.
 pub(crate) async fn submit(
@@ -24,6 +25,14 @@ pub(crate) async fn submit(
         )));
     }
     let id = request_id(id)?;
+    // The dry run of a switchover or failover explains its obstacles in its notes.
+    if !(dry_run && kind.moves_primary()) {
+        absent::check(cluster, |view, down| {
+            // A client that resends a request only follows it.
+            admission::request(view, &kind, down).filter(|_| !view.state.requests.contains_key(&id))
+        })
+        .await?;
+    }
     let command = Command::Ask {
         id: id.clone(),
         kind,

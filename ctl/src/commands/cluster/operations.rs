@@ -4,6 +4,7 @@ use cluster_proto::v1::{self, request_kind::Kind as RequestKind};
 
 use super::schedule;
 use crate::cli::{ChangeArgs, Failover, Reinit, ReloadArgs, Restart, Switchover, WaitOptions};
+use crate::client::absent;
 use crate::client::quorum::best_member;
 use crate::commands::Context;
 use crate::commands::request;
@@ -197,6 +198,10 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> 
         Some(_) => args.members.clone(),
         None => schedule::matching_members(context, args).await?,
     };
+    // The cluster checks each request, but a refusal must come before the first restart.
+    if at.is_none() && members.len() > 1 {
+        absent::require_up(&context.client, &members).await?;
+    }
     if members.is_empty() {
         return context.write(&Report::single(
             "text",
@@ -217,16 +222,32 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> 
         return schedule::restart(context, args, &members, at).await;
     }
     let waiting = wait_options(args);
-    for member in &members {
+    for (index, member) in members.iter().enumerate() {
         let kind = RequestKind::Restart(v1::OnMember {
             member: member.clone(),
         });
         let description = format!("restart of PostgreSQL on {member}");
-        context
+        let result = context
             .submit(kind, description, None, &args.change, waiting)
-            .await?;
+            .await;
+        result.map_err(|mut error| {
+            for name in &members[index + 1..] {
+                error.message += &format!("\n{name} was not restarted");
+            }
+            error.kind = exit_kind(error.kind, index > 0 && !args.change.dry_run);
+            error
+        })?;
     }
     Ok(())
+}
+
+/// After a part of the work is done, the exit code must not say that nothing changed.
+fn exit_kind(kind: ExitKind, is_partial: bool) -> ExitKind {
+    if is_partial && kind != ExitKind::TimedOut {
+        ExitKind::Failed
+    } else {
+        kind
+    }
 }
 
 async fn restart_pending(context: &Context, args: &Restart) -> Result<(), CliError> {
@@ -286,8 +307,23 @@ pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError
         let witnesses = status.members.iter().filter(|member| member.is_witness());
         members.extend(witnesses.map(|member| member.name.clone()));
     }
-    let mut failures = Vec::new();
+    if !args.members.is_empty() {
+        absent::require_up(&context.client, &members).await?;
+    }
+    let (mut failures, mut left_out) = (Vec::new(), Vec::new());
     for (index, member) in members.iter().enumerate() {
+        // Checked for each, because a member can go down meanwhile.
+        if args.members.is_empty() {
+            let down = absent::among(&context.client, std::slice::from_ref(member)).await;
+            absent::warn(
+                &down,
+                "it was not reloaded, and reads its files when clusterd starts",
+            );
+            if !down.is_empty() {
+                left_out.extend(down);
+                continue;
+            }
+        }
         let Err(error) = Box::pin(reload_member(context, args, &status, member)).await else {
             continue;
         };
@@ -302,17 +338,13 @@ pub async fn reload(context: &Context, args: &ReloadArgs) -> Result<(), CliError
         if error.kind != ExitKind::Failed || !context.status().await.is_ok_and(is_up) {
             let rest = members[index + 1..].iter();
             failures.extend(rest.map(|name| format!("{name} was not reloaded")));
-            // The other exit codes would say that nothing changed.
-            let is_partial = index > 0 && !args.change.dry_run && error.kind != ExitKind::TimedOut;
-            let kind = if is_partial {
-                ExitKind::Failed
-            } else {
-                error.kind
-            };
+            let kind = exit_kind(error.kind, index > left_out.len() && !args.change.dry_run);
             return Err(CliError::new(kind, failures.join("\n")));
         }
     }
-    if failures.is_empty() {
+    if !members.is_empty() && left_out == members {
+        Err(CliError::new(ExitKind::Refused, "no member was reloaded"))
+    } else if failures.is_empty() {
         Ok(())
     } else {
         Err(CliError::new(ExitKind::Failed, failures.join("\n")))

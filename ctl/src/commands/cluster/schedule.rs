@@ -9,6 +9,7 @@ use cluster_proto::v1::unschedule_request::What;
 use serde_json::json;
 
 use crate::cli::{ChangeArgs, Flush, Restart, Switchover};
+use crate::client::absent;
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -186,8 +187,9 @@ pub async fn matching_members(context: &Context, args: &Restart) -> Result<Vec<S
         None => None,
     };
     let status = context.status().await?;
-    let mut fitting = Vec::new();
-    for name in &members_or_all(&args.members, &status) {
+    let (mut fitting, names) = (Vec::new(), members_or_all(&args.members, &status));
+    let down = absent::among(&context.client, &names).await;
+    for name in &names {
         let Some(member) = status.member(name) else {
             return Err(CliError::new(
                 ExitKind::Refused,
@@ -195,6 +197,7 @@ pub async fn matching_members(context: &Context, args: &Restart) -> Result<Vec<S
             ));
         };
         match unmet_condition(member, args, older_than) {
+            _ if down.contains(name) => eprintln!("skipped: {name} is unreachable"),
             None => fitting.push(name.clone()),
             Some(reason) => eprintln!("skipped: {name} {reason}"),
         }

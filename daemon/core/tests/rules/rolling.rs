@@ -2,8 +2,9 @@
 
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
-use cluster_core::decide::leader::rolling_restart;
+use cluster_core::decide::leader::absent::Absent;
 use cluster_core::decide::leader::rolling_restart::restart_pending;
+use cluster_core::decide::leader::{admission, rolling_restart};
 use cluster_core::model::cluster::parameters::{
     ParameterRefusal, PendingRestart, PendingRestartReport, RefusedParameter,
 };
@@ -184,7 +185,10 @@ fn waits_for_all_reports_and_another_synchronous_standby() {
     fixture.silent("c");
     assert!(fixture.passes(), "c is unreachable");
     let delay = |fixture: &Fixture| fixture.with_view(&[], rolling_restart::delay);
-    assert_eq!(delay(&fixture).as_deref(), Some("c is unreachable"));
+    fixture = waiting();
+    fixture.report("c").health.pending_restart = None;
+    let awaited = "c has not reported its pending restart status yet";
+    assert_eq!(delay(&fixture).as_deref(), Some(awaited));
     assert_eq!(delay(&waiting()), None);
     let mut fixture = waiting();
     fixture.settings(cluster_core::model::settings::Mode::Sync, 2, 1, &[]);
@@ -246,6 +250,72 @@ fn stops_at_first_failure_and_reports_its_error() {
             "still has a pending restart after being restarted: shared_buffers 128MB -> 1GB"
         ),
         "{why}"
+    );
+}
+
+fn refusal(fixture: &Fixture, kind: &RequestKind) -> Option<String> {
+    fixture.with_view(&[], |view| {
+        admission::request(view, kind, &Absent::now(view))
+    })
+}
+
+fn proposal(fixture: &Fixture) -> Command {
+    let verdict = fixture.with_view(&[], |view| {
+        let mut view = view.clone();
+        view.leading_for = fixture.leading_for;
+        restart_pending(&view)
+    });
+    match verdict {
+        Verdict::Propose(command, _) => *command,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_last_synchronous_standby_is_not_restarted_while_another_is_down() {
+    let mut fixture = waiting();
+    assert_eq!(refusal(&fixture, &RequestKind::RestartPending), None);
+    fixture.reports.remove(&name("c"));
+    assert!(refusal(&fixture, &restart("c")).is_some());
+    assert_eq!(refusal(&fixture, &restart("b")), None);
+    let why = refusal(&fixture, &RequestKind::RestartPending).expect("a refusal");
+    assert!(why.starts_with("c is unreachable"), "{why}");
+
+    // One that has begun ends for the same reason, once the leader has listened for long enough.
+    let outcome = RequestOutcome::Failed { why };
+    assert_eq!(
+        proposal(&fixture),
+        Command::End {
+            id: roll(),
+            outcome
+        }
+    );
+    // A leader that was just elected waits.
+    assert_eq!(fixture.with_view(&[], restart_pending), Verdict::Pass);
+}
+
+#[test]
+fn a_member_that_is_down_and_not_needed_is_left_out_and_named() {
+    let mut fixture = waiting();
+    fixture.reports.remove(&name("c"));
+    let member = fixture.state.members.get_mut(&name("c")).expect("a member");
+    member.tags.nosync = true;
+    assert_eq!(refusal(&fixture, &RequestKind::RestartPending), None);
+    let step = Step::Rolling {
+        member: name("b"),
+        number: 1,
+    };
+    assert_eq!(proposal(&fixture), Command::Step { id: roll(), step });
+    for member in ["a", "b"] {
+        set_pending(&mut fixture, member, &[]);
+    }
+    let outcome = success("c is unreachable and was left out");
+    assert_eq!(
+        proposal(&fixture),
+        Command::End {
+            id: roll(),
+            outcome
+        }
     );
 }
 

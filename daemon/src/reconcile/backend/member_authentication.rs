@@ -1,5 +1,5 @@
-//! The leader's proposals about authentication: requiring replay protection, and following the key
-//! of the paired site.
+//! The leader's proposals about what members require of each other: replay protection, the feature
+//! version, and the key of the paired site.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +49,34 @@ impl Backend {
                 let command = PeersCommand::RequireReplayProtection { nodes };
                 has_proposed = true;
                 self.try_propose(command).await;
+            }
+        }
+    }
+
+    /// Records this build's feature version as soon as every member reports it, and then returns.
+    pub async fn record_feature_version(self: Arc<Self>, mut shutdown: watch::Receiver<bool>) {
+        let version = feature::FEATURE_VERSION;
+        loop {
+            tokio::select! {
+                _ = shutdown.wait_for(|stop| *stop) => return,
+                () = timers::sleep(CHECK_INTERVAL) => {}
+            }
+            let state = Arc::clone(&self.store.state().state);
+            if state.security.peers.feature_version >= Some(version) {
+                return;
+            }
+            let reports = self.reports.with_ages();
+            let is_supported = state.members.iter().all(|(name, member)| {
+                member.joining.is_none()
+                    && reports.get(name).is_some_and(|seen| {
+                        seen.report.node == member.node
+                            && seen.report.health.feature_version >= Some(version)
+                    })
+            });
+            if is_supported && state.identity.is_some() && self.is_ready_leader() {
+                let nodes = state.members.values().map(|member| member.node).collect();
+                self.try_propose(PeersCommand::RecordFeatureVersion { version, nodes })
+                    .await;
             }
         }
     }

@@ -130,6 +130,11 @@ fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Resul
     holder.sh("systemctl freeze clusterd-guard clusterd")?;
     wait_for_address(holder, false)?;
     applications.wait_for_commits()?;
+    if let Some(other) = site.members.iter().find(|it| it.name() != holder.name()) {
+        let output = other.sh("clusterctl endpoint enable --yes --timeout 30s 2>&1")?;
+        let warning = format!("{} is unreachable", holder.name());
+        assert!(output.contains(&warning), "{output}");
+    }
     holder.sh("systemctl thaw clusterd-guard clusterd")?;
     site.wait_until_healthy()?;
 

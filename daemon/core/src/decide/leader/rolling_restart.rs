@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use crate::change::Command;
 use crate::model::cluster::parameters::{PendingRestart, format_pending};
-use crate::model::cluster::postgres::Standby;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
 use crate::model::replication::slots::{PermanentSlot, pending_name};
@@ -15,19 +14,19 @@ use crate::model::{
     ClusterState, EpochState, MemberName, MemberReport, PostgresStatus, Request, RequestId,
 };
 
+use super::absent::Absent;
 use super::requests::{done, fail, switchover_target};
 use super::restart_result::{START_LIMIT, restart_result};
+use super::spare::{can_be_spared, has_no_candidate, lacks_candidate, standby, stands_in};
 use super::{Verdict, propose};
 use crate::decide::reason::Reason;
-use crate::decide::sync::facts::standby_facts;
-use crate::decide::sync::quorum_change::sync_report;
-use crate::decide::sync::selection::{Selection, StandbyFacts, select_quorum};
 
 /// Restarts every member with a pending restart: the standbys first, then the primary, by
 /// switchover if possible.
 ///
 /// Parameters that recovery cannot lower reverse the order: the primary is restarted in place to
-/// record them, and the standbys follow.
+/// record them, and the standbys follow. A member that is down is left out: it starts with the
+/// current parameters.
 pub fn restart_pending(view: &ClusterView) -> Verdict {
     open_request(view).map_or(Verdict::Pass, |request| advance(view, request))
 }
@@ -40,10 +39,34 @@ fn open_request<'a>(view: &ClusterView<'a>) -> Option<&'a Request> {
 /// Why the open rolling restart cannot begin its next step yet.
 pub fn delay(view: &ClusterView) -> Option<String> {
     let asked = issued_requests(view.state, open_request(view)?);
-    match next(view, &asked) {
+    match next(view, &asked, &Absent::now(view)) {
         Err(NotReady::Temporary(why)) if !asked.iter().any(|it| it.is_open()) => Some(why),
         _ => None,
     }
+}
+
+/// Why the restarts that may be due are not safe while these members are down.
+pub(super) fn obstacle(view: &ClusterView, down: &Absent) -> Option<String> {
+    let holder = &view.state.granted()?.holder;
+    let risk = view.state.databases().find_map(|(name, _)| {
+        if down.contains(name) || pending(view, name).is_ok_and(|left| left.is_empty()) {
+            None
+        } else if name == holder {
+            lacks_candidate(view, holder, down)
+                .then(|| format!("no standby can take over from {name}"))
+        } else {
+            stands_in(view, name, down).then(|| {
+                format!("commits would wait or lose their synchronous copy while {name} restarts")
+            })
+        }
+    })?;
+    let mut standbys = view.state.databases().map(|(name, _)| name);
+    let absent =
+        standbys.find(|it| down.contains(it) && !view.state.maintenance.contains_key(*it))?;
+    Some(format!(
+        "{down}, so {risk}; start {absent}, or accept that with `clusterctl maintenance on {absent} \
+         --force`, then repeat the command"
+    ))
 }
 
 fn advance(view: &ClusterView, request: &Request) -> Verdict {
@@ -65,8 +88,9 @@ fn advance(view: &ClusterView, request: &Request) -> Verdict {
             );
         }
     }
-    let next = match next(view, &asked) {
-        Ok(NextStep::Finished) => return done(request, summary(view, &asked)),
+    let down = Absent::lasting(view);
+    let next = match next(view, &asked, &down) {
+        Ok(NextStep::Finished) => return done(request, summary(view, &asked, &down)),
         Ok(next) => next,
         Err(NotReady::Permanent(why)) => return fail(request, why),
         Err(NotReady::Temporary(why)) => {
@@ -120,7 +144,7 @@ fn issued_requests<'a>(state: &'a ClusterState, request: &Request) -> Vec<&'a Re
     asked
 }
 
-fn summary(view: &ClusterView, asked: &[&Request]) -> String {
+fn summary(view: &ClusterView, asked: &[&Request], down: &Absent) -> String {
     let mut texts: Vec<String> = asked
         .iter()
         .filter_map(|request| match &request.step {
@@ -129,6 +153,9 @@ fn summary(view: &ClusterView, asked: &[&Request]) -> String {
         })
         .collect();
     for (name, _) in view.state.databases() {
+        if down.contains(name) {
+            texts.push(format!("{name} is unreachable and was left out"));
+        }
         let left = pending(view, name).unwrap_or_default();
         let is_late = view.state.granted().is_none() || replays_late(view, name);
         if is_late && !left.is_empty() {
@@ -165,9 +192,13 @@ enum NotReady {
 
 /// A standby cluster has no commits to protect. Its leader is restarted last, and lowered values wait
 /// for the upstream primary.
-fn next_in_standby_cluster(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
+fn next_in_standby_cluster(
+    view: &ClusterView,
+    asked: &[&Request],
+    down: &Absent,
+) -> Result<NextStep, NotReady> {
     let mut due = Vec::new();
-    for (name, _) in view.state.databases() {
+    for (name, _) in view.state.databases().filter(|(it, _)| !down.contains(it)) {
         let mut parameters = pending(view, name)?;
         parameters.retain(|parameter| !parameter.is_held);
         if !parameters.is_empty() {
@@ -180,9 +211,9 @@ fn next_in_standby_cluster(view: &ClusterView, asked: &[&Request]) -> Result<Nex
     Ok(next.cloned().map_or(NextStep::Finished, NextStep::Restart))
 }
 
-fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
+fn next(view: &ClusterView, asked: &[&Request], down: &Absent) -> Result<NextStep, NotReady> {
     if view.state.settings.standby_cluster.is_some() {
-        return next_in_standby_cluster(view, asked);
+        return next_in_standby_cluster(view, asked, down);
     }
     let epoch_state = view
         .state
@@ -193,7 +224,12 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
     };
     let mut pending_changes = BTreeMap::new();
     for (name, _) in view.state.databases() {
-        pending_changes.insert(name, pending(view, name)?);
+        if *name == epoch_state.holder || !down.contains(name) {
+            pending_changes.insert(name, pending(view, name)?);
+        }
+    }
+    if let Some(why) = obstacle(view, down) {
+        return Err(NotReady::Permanent(why));
     }
     let holder = &epoch_state.holder;
     let own = pending_changes.remove(holder).unwrap_or_default();
@@ -211,6 +247,7 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
             epoch_state,
             asked,
             &pending_changes,
+            down,
             PendingRestart::raises,
         )? {
             return Ok(next);
@@ -218,9 +255,8 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
         only_once(asked, holder, &own)?;
         return Ok(NextStep::Lower(holder.clone(), format_pending(&held)));
     }
-    if let Some(next) = next_standby(view, epoch_state, asked, &pending_changes, |parameter| {
-        !parameter.is_held
-    })? {
+    let is_due = |parameter: &PendingRestart| !parameter.is_held;
+    if let Some(next) = next_standby(view, epoch_state, asked, &pending_changes, down, is_due)? {
         return Ok(next);
     }
     all_recorded(view, epoch_state, &pending_changes)?;
@@ -237,7 +273,7 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<NextStep, NotReady> {
             to,
         }),
         // All standbys stream but none may be promoted, so restart in place.
-        Err(_) if has_no_candidate(view, holder) => Ok(NextStep::Restart(holder.clone())),
+        Err(_) if has_no_candidate(view, holder, down) => Ok(NextStep::Restart(holder.clone())),
         Err(why) => Err(NotReady::Temporary(why)),
     }
 }
@@ -251,6 +287,7 @@ fn next_standby(
     epoch_state: &EpochState,
     asked: &[&Request],
     pending_changes: &PendingChanges,
+    down: &Absent,
     matches: impl Fn(&PendingRestart) -> bool,
 ) -> Result<Option<NextStep>, NotReady> {
     for (name, parameters) in pending_changes {
@@ -261,7 +298,10 @@ fn next_standby(
             .collect();
         if !parameters.is_empty() {
             only_once(since_lowered(asked, &epoch_state.holder), name, &parameters)?;
-            can_be_spared(view, epoch_state, name)?;
+            if !can_be_spared(view, name, down) {
+                let why = format!("too few synchronous standbys would remain without {name}");
+                return Err(NotReady::Temporary(why));
+            }
             return Ok(Some(NextStep::Restart((*name).clone())));
         }
     }
@@ -306,28 +346,9 @@ fn all_recorded(
     Ok(())
 }
 
-fn standby<'a>(view: &'a ClusterView, name: &MemberName) -> Option<&'a Standby> {
-    match &view.fresh(name)?.postgres {
-        PostgresStatus::Standby(standby) => Some(standby),
-        _ => None,
-    }
-}
-
 /// Whether the member is a delayed or archive-only standby.
 fn replays_late(view: &ClusterView, name: &MemberName) -> bool {
     standby(view, name).is_some_and(|it| it.is_archive_only || view.state.waits_to_replay(name, it))
-}
-
-/// Whether tags exclude every other member from a switchover.
-fn has_no_candidate(view: &ClusterView, holder: &MemberName) -> bool {
-    let mut others = view.state.databases().filter(|(name, _)| *name != holder);
-    let is_indirect = |standby: &Standby| {
-        let follows = standby.follows.as_ref();
-        standby.is_archive_only || follows.is_some_and(|upstream| upstream.member != *holder)
-    };
-    others.all(|(name, _)| {
-        view.state.never_promoted(name).is_some() || standby(view, name).is_some_and(is_indirect)
-    })
 }
 
 /// The member's pending parameter changes; an error while it is unhealthy or has not reported them.
@@ -400,50 +421,6 @@ fn unprepared_slot<'a>(view: &'a ClusterView, report: &MemberReport) -> Option<&
             .find(|slot| slot.is_permanent && slot.name == **name);
         !is_broken && !is_listed && own.is_none_or(|slot| slot.needs_restart)
     })
-}
-
-/// Checks that commits continue without this standby, where that is possible at all: the sync
-/// quorum without it must have enough standbys that acknowledge now. A standby that was just
-/// restarted joins that quorum immediately, without probation.
-fn can_be_spared(
-    view: &ClusterView,
-    epoch_state: &EpochState,
-    name: &MemberName,
-) -> Result<(), NotReady> {
-    let others = view
-        .state
-        .databases()
-        .filter(|(other, _)| *other != name && **other != epoch_state.holder)
-        .filter(|(other, _)| view.state.sync_priority(other) > 0)
-        .count() as u64;
-    if others < u64::from(view.state.settings.wanted_k()) {
-        // There are too few standbys in any case, so commits block or degrade according to the
-        // mode.
-        return Ok(());
-    }
-    let rule = view.state.activated_quorum();
-    let enough = rule.is_some_and(|rule| {
-        let mut facts = standby_facts(view, sync_report(view));
-        if let Some(standby) = facts.get_mut(name) {
-            (standby.priority, standby.is_leaving) = (0, true);
-        }
-        let (k, set) = match select_quorum(&view.state.settings, rule, &facts) {
-            Selection::Unchanged => (rule.k, rule.set.clone()),
-            Selection::Changed(change) => (change.k, change.set),
-            Selection::TooFew { .. } | Selection::PrimaryIsolated { .. } => return false,
-        };
-        let confirms = |other: &&MemberName| {
-            *other != name && facts.get(*other).is_some_and(StandbyFacts::acknowledges)
-        };
-        let acknowledging = set.keys().filter(confirms).count() as u64;
-        k >= view.state.settings.wanted_k() && acknowledging >= u64::from(k)
-    });
-    if enough && view.state.live_quorums.len() == 1 {
-        return Ok(());
-    }
-    Err(NotReady::Temporary(format!(
-        "too few synchronous standbys would remain without {name}"
-    )))
 }
 
 /// Fails if the member was already restarted and still has these pending changes.

@@ -15,6 +15,9 @@ pub struct PeersState {
     pub requires_replay_protection: bool,
     /// The members removed since then, oldest first. A name may be in use again.
     pub removed: Vec<MemberName>,
+    /// A feature version that every member has reported. A later leader may not hear from them all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feature_version: Option<u32>,
 }
 
 impl PeersState {

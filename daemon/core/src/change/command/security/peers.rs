@@ -15,6 +15,13 @@ pub enum PeersCommand {
         /// The nodes that support it. They must still be all the members.
         nodes: BTreeSet<NodeId>,
     },
+    /// Records that every member supports a feature version.
+    RecordFeatureVersion {
+        /// The version.
+        version: u32,
+        /// The nodes that support it. They must still be all the members.
+        nodes: BTreeSet<NodeId>,
+    },
     /// Stores the key that the paired site has derived from its new cluster secret.
     ReplaceSiteKey {
         /// The stored key, which has signed the new one.

@@ -1,9 +1,21 @@
 //! Applies the commands that change how members and sites authenticate each other.
 
+use std::collections::BTreeSet;
+
 use crate::change::command::Rejected;
 use crate::change::command::security::peers::PeersCommand;
 use crate::change::context::{Applied, EntryContext, changed};
-use crate::model::{ClusterState, Member};
+use crate::model::{ClusterState, Member, NodeId};
+
+fn require_checked(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<(), Rejected> {
+    let is_checked = |member: &Member| member.joining.is_none() && nodes.contains(&member.node);
+    if !state.members.values().all(is_checked) {
+        return Err(Rejected::Refused(
+            "the version of a new member is not known yet".to_owned(),
+        ));
+    }
+    Ok(())
+}
 
 pub(super) fn apply(
     state: &mut ClusterState,
@@ -12,15 +24,15 @@ pub(super) fn apply(
 ) -> Result<Applied, Rejected> {
     match command {
         PeersCommand::RequireReplayProtection { nodes } => {
-            let is_checked =
-                |member: &Member| member.joining.is_none() && nodes.contains(&member.node);
-            if !state.members.values().all(is_checked) {
-                return Err(Rejected::Refused(
-                    "the version of a new member is not known yet".to_owned(),
-                ));
-            }
+            require_checked(state, nodes)?;
             let is_required = &mut state.security.peers.requires_replay_protection;
             Ok(changed(!std::mem::replace(is_required, true)))
+        }
+        PeersCommand::RecordFeatureVersion { version, nodes } => {
+            require_checked(state, nodes)?;
+            let before = state.security.peers.feature_version;
+            state.security.peers.feature_version = before.max(Some(*version));
+            Ok(changed(before < Some(*version)))
         }
         PeersCommand::ReplaceSiteKey { old, new } => match &mut state.site.pairing {
             Some(pairing) if pairing.other_key == *old => {
@@ -38,7 +50,7 @@ pub(super) fn apply(
 mod tests {
     use super::*;
     use crate::model::site::{Pairing, Side};
-    use crate::model::{Addresses, MemberKind, MemberName, NodeId, Tags};
+    use crate::model::{Addresses, MemberKind, MemberName, Tags};
 
     const AT: EntryContext = EntryContext {
         index: 9,
@@ -78,6 +90,18 @@ mod tests {
         assert_eq!(require(&mut state), Ok(Applied::Changed));
         assert_eq!(require(&mut state), Ok(Applied::Unchanged));
         assert!(state.history.is_empty());
+    }
+
+    #[test]
+    fn a_recorded_feature_version_needs_no_reports() {
+        use crate::change::feature::{FEATURE_VERSION, check};
+        let (version, nodes) = (FEATURE_VERSION, [NodeId(5)].into());
+        let record = PeersCommand::RecordFeatureVersion { version, nodes };
+        assert!(apply(&mut with_member(8, None), AT, &record).is_err());
+        let mut state = with_member(5, None);
+        assert!(check(version, &state, &[].into()).is_err());
+        assert_eq!(apply(&mut state, AT, &record), Ok(Applied::Changed));
+        assert_eq!(check(version, &state, &[].into()), Ok(()));
     }
 
     #[test]

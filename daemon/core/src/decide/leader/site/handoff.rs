@@ -10,6 +10,7 @@ use super::report::end_of;
 use super::term::{is_fenced, other};
 use crate::change::command::SiteCommand;
 use crate::change::feature;
+use crate::decide::leader::absent::Absent;
 use crate::decide::leader::failover::candidate::collect_seals;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
@@ -192,7 +193,7 @@ fn deprovisioning(view: &ClusterView) -> Progress {
     }
 }
 
-/// Whether every standby follows the primary, with synchronous replication as configured.
+/// Whether every standby that is up follows the primary, with synchronous replication as configured.
 pub(super) fn is_reprovisioned(view: &ClusterView) -> bool {
     matches!(reprovisioning(view), Progress::Done(_))
 }
@@ -202,8 +203,11 @@ fn reprovisioning(view: &ClusterView) -> Progress {
     let (Some(epoch), Some(quorum)) = (state.granted(), state.activated_quorum()) else {
         return Progress::Waiting("no primary accepts writes".to_owned(), STEP_TIMEOUT);
     };
-    let (mut standbys, mut eligible) = (0, 0);
-    for (name, _) in state.databases().filter(|(name, _)| **name != epoch.holder) {
+    let (mut standbys, mut eligible, down) = (0, 0, Absent::lasting(view));
+    for (name, _) in state
+        .databases()
+        .filter(|(name, _)| **name != epoch.holder && !down.contains(name))
+    {
         let report = view.fresh(name);
         if let Some(busy) = report.and_then(|report| report.busy.as_ref()) {
             return Progress::Waiting(format!("{name} is busy with {}", busy.with), Duration::MAX);
@@ -226,5 +230,10 @@ fn reprovisioning(view: &ClusterView) -> Progress {
         let text = "synchronous replication is not restored".to_owned();
         return Progress::Waiting(text, STEP_TIMEOUT);
     }
-    Progress::Done(format!("standbys: {standbys}; synchronous: {}", quorum.k))
+    let text = format!("standbys: {standbys}; synchronous: {}", quorum.k);
+    Progress::Done(if down.is_empty() {
+        text
+    } else {
+        format!("{text}; {down}")
+    })
 }
