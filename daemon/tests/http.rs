@@ -544,7 +544,7 @@ async fn parameters_are_validated_by_every_server_before_proposal() {
             "parameters.fsync: is managed by clusterd",
         ),
         (
-            r#"{"parameters":{"shared_preload_libraries":"x"}}"#,
+            r#"{"parameters":{"shared_preload_libraries":"/x"}}"#,
             "config file",
         ),
         (

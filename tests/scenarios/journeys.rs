@@ -82,6 +82,7 @@ journeys! {
         lowering::a_lower_value_reaches_every_member_while_clients_write,
         access::access_rules_follow_the_role_and_never_lock_out_members,
         parameters::a_change_names_each_member_on_which_it_has_no_effect,
+        parameters::a_library_is_checked_and_then_preloaded_on_every_member,
     }
 
     /// Slots, synchronous quorums, and cascading, delayed and archive-only standbys.

@@ -106,7 +106,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing(cluster: &mut Clus
         cluster,
         &[
             "parameters.fsync=off",
-            "parameters.shared_preload_libraries=x",
+            "parameters.shared_preload_libraries=/x",
         ],
     )?;
     ensure!(
@@ -196,6 +196,27 @@ fn a_change_names_each_member_on_which_it_has_no_effect(cluster: &mut Cluster) -
     Ok(())
 }
 step!(a_change_names_each_member_on_which_it_has_no_effect);
+
+fn a_library_is_checked_and_then_preloaded_on_every_member(cluster: &mut Cluster) -> Result<()> {
+    const NAME: &str = "shared_preload_libraries";
+    let output = refused(cluster, &[&format!("parameters.{NAME}=uninstalled")])?;
+    ensure!(output.contains("uninstalled"), "{output}");
+    for list in ["pg_stat_statements", ""] {
+        cluster.ctl(&[
+            "settings",
+            "set",
+            "--yes",
+            &format!("parameters.{NAME}={list}"),
+        ])?;
+        cluster.ctl(&["restart", "--yes", "--pending", "--timeout", ROLL_PATIENCE])?;
+        for member in 0..cluster.members.len() {
+            wait_shown(cluster, member, NAME, list)?;
+        }
+        cluster.wait_healthy()?;
+    }
+    Ok(())
+}
+step!(a_library_is_checked_and_then_preloaded_on_every_member);
 
 #[test]
 fn pending_restart_is_applied_by_rolling_restart_under_writes() -> Result<()> {

@@ -16,6 +16,11 @@ pub fn document(reply: &v1::SettingsReply) -> serde_json::Value {
         let effective = json!({ "member": entry.member, "priority": entry.priority });
         extend(overrides(reply, &entry.member), effective)
     });
+    let webhooks: BTreeMap<&str, &str> = reply
+        .rows
+        .iter()
+        .filter_map(|row| Some((row.key.strip_prefix("webhooks.")?, row.value.as_str())))
+        .collect();
     let rest = json!({
         "zones": settings.zones,
         "parameters": settings.parameters,
@@ -23,6 +28,7 @@ pub fn document(reply: &v1::SettingsReply) -> serde_json::Value {
         "standby_parameters": settings.standby_parameters,
         "access": settings.access,
         "slots": settings.slots,
+        "webhooks": webhooks,
         "members": members.collect::<Vec<_>>(),
         "revision": reply.revision,
     });

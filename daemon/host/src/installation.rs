@@ -28,6 +28,20 @@ pub fn has_server(bin_dir: &Path) -> bool {
     bin_dir.join("postgres").is_file() && bin_dir.join("initdb").is_file()
 }
 
+/// Whether the library directory of the server in `bin_dir` has a library. `None` if that directory
+/// is not in a known place; `pg_config` is not part of every server package.
+pub fn has_library(bin_dir: &Path, name: &str) -> Option<bool> {
+    let server = bin_dir.join("postgres").canonicalize().ok()?;
+    let root = server.parent()?.parent()?;
+    let places = ["lib", "lib/postgresql", "lib64", "lib64/pgsql"].map(|it| root.join(it));
+    let directory = places.iter().find(|it| it.join("plpgsql.so").is_file())?;
+    Some(
+        directory
+            .join(format!("{}.so", name.trim_end_matches(".so")))
+            .is_file(),
+    )
+}
+
 /// The binary directories of the packaged servers that this user can see: Debian's, then PGDG's.
 pub fn packaged() -> Vec<PathBuf> {
     let list = |root| files::list(Path::new(root)).into_iter().flatten();

@@ -405,7 +405,7 @@ async fn grpc_routers(
         .add_service(grpc::enrollment::service(
             cluster.clone(),
             options.access.enrollment.clone(),
-            options.tls.has_external(),
+            options.tls.clone(),
         ))
         .add_service(grpc::audit::service(cluster.clone(), deps.audit))
         .add_service(grpc::certificates::service(

@@ -54,7 +54,11 @@ impl Advisor {
         let now_ms = now_unix_ms();
         let mut advisories = Vec::new();
         advisories.extend(transport(&self.tls));
-        advisories.extend(settings(self.configured, state));
+        let mut configured = self.configured;
+        if let Some(is_required) = state.settings.security.require_viewer {
+            configured.allows_anonymous_reads = !is_required;
+        }
+        advisories.extend(settings(configured, state));
         for problem in expiring(&self.tls.expiries(), now_ms) {
             advisories.push(advisory(
                 "certificate-expiry",
@@ -108,7 +112,7 @@ fn settings(configured: Configured, state: &ClusterState) -> Vec<v1::Advisory> {
             configured.allows_anonymous_reads,
             "anonymous-reads",
             "status, history and settings can be read without credentials",
-            "set security.require_viewer = true",
+            "run `clusterctl settings set security.require_viewer=true`",
         ),
         (
             configured.has_alternate_secret,

@@ -24,6 +24,8 @@ pub struct Enrollment {
     pub admin_token: Secret,
     /// An alternate cluster secret or admin token is configured.
     pub is_rotating: bool,
+    /// `security.allow_join`, which the setting overrides.
+    pub allow_join: bool,
     /// `security.require_viewer`.
     pub require_viewer: bool,
     /// `security.write_allowlist`.
@@ -35,18 +37,17 @@ pub struct Enrollment {
 }
 
 impl Enrollment {
-    /// Returns `None` without `security.allow_join` or without an admin token.
+    /// Returns `None` without an admin token.
     pub fn from_config(config: &Config) -> Option<Enrollment> {
         let security = &config.security;
-        if !security.allow_join {
-            return None;
-        }
+
         let networks = security.write_allowlist.iter();
         Some(Enrollment {
             cluster_secret: security.cluster_secret.clone(),
             admin_token: security.admin_token.clone()?,
             is_rotating: security.alternate_cluster_secret.is_some()
                 || security.alternate_admin_token.is_some(),
+            allow_join: security.allow_join,
             require_viewer: security.require_viewer,
             write_allowlist: networks.map(ToString::to_string).collect(),
             postgres: config.postgres.clone(),
@@ -66,7 +67,7 @@ pub(crate) async fn enroll(
     let me = &status.me;
     let Some(enrollment) = enrollment else {
         return Err(OpError::Refused(format!(
-            "{me} does not let hosts join; set security.allow_join = true there and reload"
+            "{me} does not let hosts join; run `clusterctl settings set security.allow_join=true`"
         )));
     };
     let signing = status.state.security.tls.signing.as_ref();
@@ -111,12 +112,20 @@ pub(crate) async fn enroll(
             Err(_elapsed) => "connection timed out".to_owned(),
         };
     }
+    // A member gets the settings through Raft, but another site does not.
+    let switches = if request.is_other_site {
+        status.state.settings.security.clone()
+    } else {
+        Default::default()
+    };
     Ok(v1::EnrollReply {
         cluster_secret: reveal(&enrollment.cluster_secret, is_withheld),
         admin_token: reveal(&enrollment.admin_token, is_withheld),
         database,
-        require_viewer: enrollment.require_viewer,
-        write_allowlist: enrollment.write_allowlist.clone(),
+        require_viewer: switches.require_viewer.unwrap_or(enrollment.require_viewer),
+        write_allowlist: switches
+            .write_allowlist
+            .unwrap_or_else(|| enrollment.write_allowlist.clone()),
         authority: authority.certificate.clone(),
         peer_problem,
         backup_secrets,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cluster_core::change::{Command, Rejected};
+use cluster_core::change::{Command, Rejected, feature};
 use cluster_core::decide::site_role::{self, Progress};
 use cluster_core::model::cluster::check::lease_survives;
 use cluster_core::model::cluster::lease::{BootTime, Preset};
@@ -17,6 +17,7 @@ use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
 use super::handle::{ClusterHandle, new_request_id};
 use super::settings_effect::ServerChange;
+use super::settings_kept::keep_unnamed;
 use super::settings_notes::notes;
 use super::{OpError, site_roles, sites};
 use crate::status::model::{LeaseView, LocalStatus, ValidateSettings};
@@ -106,7 +107,12 @@ pub async fn plan(
     let (mut change, mut problems) = parse_update(&local_status.state, update);
     let kept_slot = keep_pairing_slot(&local_status.state, &mut change);
     let kept_repository = super::repository_setup::keep_repository(before, &mut change);
-    let kept_endpoint = keep_endpoint(before, update, &mut change);
+    let is_document = matches!(update, SettingsUpdate::Replace(_));
+    let named = is_document.then(|| Box::new(SettingsChange::read(update.assignments()).0));
+    let kept = change
+        .whole
+        .as_mut()
+        .map(|whole| keep_unnamed(before, named.as_deref(), whole));
     let next = change.applied_to(before);
     let is_promotion = before.standby_cluster.is_some() && next.standby_cluster.is_none();
     if is_promotion && !removes_source(update) {
@@ -151,11 +157,23 @@ pub async fn plan(
         kept_slot
             .into_iter()
             .chain(kept_repository)
-            .chain(kept_endpoint),
+            .chain(kept.unwrap_or_default()),
     );
     if problems.is_empty() && before.affects_postgres(&next) {
         let validation = validator.validate_settings(&next).await;
         problems.extend(validation.problems);
+        if before.gains_library(&next) {
+            let rule = "shared_preload_libraries: every member must check a new library";
+            let (state, reports) = (&local_status.state, &local_status.reports);
+            let supported = feature::check(feature::CLUSTER_WIDE, state, reports);
+            problems.extend(supported.err().map(|why| format!("{rule}; {why}")));
+            problems.extend(
+                validation
+                    .unchecked
+                    .iter()
+                    .map(|why| format!("{rule}; {why}")),
+            );
+        }
         notes.extend(validation.unchecked);
         notes.extend(validation.warnings);
     }
@@ -247,23 +265,6 @@ fn keep_pairing_slot(state: &ClusterState, change: &mut SettingsChange) -> Optio
     given
         .is_none()
         .then(|| format!("slot {name} is kept, because it retains WAL for {other}"))
-}
-
-/// Keeps an older file or revision from taking the applications' address away, or bringing it back.
-fn keep_endpoint(
-    before: &Settings,
-    update: &SettingsUpdate,
-    change: &mut SettingsChange,
-) -> Option<String> {
-    let whole = change.whole.as_mut()?;
-    let is_named = SettingsChange::read(update.assignments())
-        .0
-        .endpoint
-        .is_some();
-    (!is_named && whole.endpoint != before.endpoint).then(|| {
-        whole.endpoint.clone_from(&before.endpoint);
-        "endpoint is kept; `clusterctl endpoint enable` and `disable` change it".to_owned()
-    })
 }
 
 /// Whether `next` demotes a cluster that has data, or promotes a paired site.

@@ -47,6 +47,13 @@ impl ValidateSettings for DeferredBackend {
         self.inner.get()?.probe_source(source).await
     }
 
+    async fn host_rules(&self) -> Vec<String> {
+        match self.inner.get() {
+            Some(backend) => backend.host_rules().await,
+            None => Vec::new(),
+        }
+    }
+
     async fn validate_settings(&self, settings: &Settings) -> SettingsValidation {
         match self.inner.get() {
             Some(backend) => backend.validate_settings(settings).await,

@@ -45,7 +45,7 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
         let mut items = configured.clone();
         for library in postgres
             .iter()
-            .flat_map(|postgres| postgres.config().preloaded_libraries())
+            .flat_map(|postgres| postgres.config().own_libraries())
         {
             let name = Path::new(&library)
                 .file_stem()

@@ -163,6 +163,18 @@ pub(super) fn start_loops(
     let snapshots = subsystems.snapshot_context(components.backup_lock);
 
     super::host::start(&subsystems, &components.secret);
+    tokio::spawn(auxiliary(
+        "security settings",
+        (
+            components.tls.clone(),
+            config.state_dir.clone(),
+            subsystems.store.watch(),
+            subsystems.is_current.subscribe(),
+        ),
+        |(tls, directory, state, is_current)| {
+            super::switches::follow(tls, directory, state, is_current)
+        },
+    ));
     subsystems.start_job_store();
     subsystems.start_archive_check();
     subsystems.start_readiness_checks(components.reserve);

@@ -249,6 +249,11 @@ pub trait ValidateSettings: Send + Sync {
     /// Asks all members and waits for their answers; changes nothing.
     async fn validate_settings(&self, settings: &Settings) -> SettingsValidation;
 
+    /// This member's access rules that follow those of the settings, without secrets.
+    async fn host_rules(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Queries the servers of a value of `standby_cluster` from this member. `None` if it has no
     /// PostgreSQL.
     async fn probe_source(&self, source: &RemotePrimary) -> Option<RemoteProbe>;

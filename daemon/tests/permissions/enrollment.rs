@@ -24,6 +24,7 @@ fn enrollment() -> Enrollment {
         cluster_secret: Secret::new(CLUSTER_SECRET),
         admin_token: Secret::new(TOKEN),
         is_rotating: false,
+        allow_join: true,
         require_viewer: false,
         write_allowlist: Vec::new(),
         postgres: None,
@@ -131,7 +132,14 @@ async fn secrets_need_allow_join_and_a_finished_rotation() {
         is_rotating: true,
         ..enrollment()
     };
-    for (enrollment, cause) in [(None, "security.allow_join"), (Some(rotating), "rotation")] {
+    let closed = Enrollment {
+        allow_join: false,
+        ..enrollment()
+    };
+    for (enrollment, cause) in [
+        (Some(closed), "security.allow_join"),
+        (Some(rotating), "rotation"),
+    ] {
         let (_member, secure) = start(enrollment).await;
         assert_refused(&secure, TOKEN, Code::FailedPrecondition, cause).await;
     }

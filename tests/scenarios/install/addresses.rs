@@ -55,7 +55,7 @@ fn hosts_keep_their_cluster_when_one_or_all_change_address() -> Result<()> {
     let command = "local move db1=10.77.1.1 db2=10.77.1.2 vote=10.77.1.3";
     let printed = ctl(&hosts[0], &format!("{command} --dry-run 2>&1"))?;
     ensure!(
-        printed.contains("postgres.hba admits 10.77.0.0/24"),
+        printed.contains("pg_hba.conf admits 10.77.0.0/24"),
         "{printed}"
     );
     for host in &hosts {

@@ -37,7 +37,7 @@ const DURABILITY_KEYS: [&str; 3] = ["mode", "k", "k_min"];
 /// Runs the command. `argument` is the value of `--follow`.
 pub(super) async fn run(global: &Global, args: &Init, argument: &str) -> Result<(), CliError> {
     let string = JoinString::read(argument, Purpose::Site)?;
-    let hba = init::client_rules(&args.allow)?;
+    let hba = init::clients::rules(&args.allow)?;
     let (host, existing) = init::open(args)?;
     let marker = format!("{FOLLOWING}{}\n", hex::encode(string.authority));
     let unfinished = init::unfinished(existing.as_ref())?;
@@ -160,9 +160,11 @@ async fn configure(
     first.keys.remove("join_only");
     let table = entry("standby_cluster", source.to_string());
     first.keys.insert("settings".into(), table);
-    if let Some(database) = &mut first.database {
-        database.hba.extend(hba);
-    }
+    let read =
+        client.read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await });
+    let rows = Box::pin(read).await?.rows.into_iter();
+    let copied: Vec<_> = rows.map(|row| (row.key, row.value)).collect();
+    init::clients::admit(&mut first, &hba, &copied)?;
     host.check(&first)?;
     Box::pin(host::sizing::warn_if_too_small(&client, &first)).await?;
 
@@ -252,7 +254,7 @@ async fn pair(own: &Context, string: &JoinString) -> Result<(), CliError> {
         .map(drop)
 }
 
-/// Whether applications depend on a setting. The daemon refuses parameters that can execute code.
+/// Whether applications depend on a setting. The daemon refuses parameters that name a command or a path to code.
 fn is_copied(name: &str) -> bool {
     key::parameter(name).is_some() || key::is_access_line(name) || name.starts_with("slots.")
 }

@@ -15,7 +15,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 15;
+pub const FEATURE_VERSION: u32 = 16;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -63,6 +63,15 @@ pub const SYNC_POLICIES: u32 = 14;
 
 /// From this version on, the endpoint can have addresses that lead straight to PostgreSQL.
 pub const DIRECT_ADDRESSES: u32 = 15;
+
+/// From this version on, members take webhooks, security switches and preloaded libraries from the
+/// settings.
+pub const CLUSTER_WIDE: u32 = 16;
+
+/// Libraries prove nothing, because `[settings.parameters]` of any release can list them.
+fn has_cluster_wide(settings: &Settings) -> bool {
+    !settings.security.is_default() || !settings.webhooks.is_empty()
+}
 
 fn has_direct_address(settings: &Settings) -> bool {
     settings.endpoint.iter().any(Endpoint::has_direct_address)
@@ -123,6 +132,20 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. }
+                if !change.security.is_empty()
+                    || !change.webhooks.is_empty()
+                    || change.whole.as_deref().is_some_and(has_cluster_wide) =>
+            {
+                CLUSTER_WIDE
+            }
+            Command::Form { settings, .. }
+            | Command::Restored { settings, .. }
+            | Command::RestoredBackup { settings, .. }
+                if has_cluster_wide(settings) =>
+            {
+                CLUSTER_WIDE
+            }
             Command::ChangeSettings { change, .. }
                 if change
                     .endpoint
@@ -311,6 +334,7 @@ fn proven_version(state: &ClusterState) -> u32 {
     let has_networks = site.pairing.iter().any(|it| !it.other_networks.is_empty());
     let evidence = [
         (SITES, !site.is_empty()),
+        (CLUSTER_WIDE, has_cluster_wide(&state.settings)),
         (DIRECT_ADDRESSES, has_direct_address(&state.settings)),
         (SYNC_POLICIES, has_sync_policy(&state.settings)),
         (DRILLS, !state.drills.is_empty()),

@@ -250,6 +250,7 @@ impl ConfigFiles {
                 all.insert(name, value.clone());
             }
         }
+        self.combine_libraries(inputs, &imported, &mut all);
         if all["wal_level"] == "logical" {
             // Without it, the primary vacuums rows that the logical slots on its standbys still
             // need.

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use cluster_core::model::cluster::postgres::Sender;
 use cluster_core::model::settings::pooler_hba::{self, Translation};
+use cluster_core::model::settings::secrets::mask_line;
 use cluster_core::model::settings::{Role, Settings};
 use ipnet::IpNet;
 
@@ -124,6 +125,19 @@ impl ConfigFiles {
             }
         }
         text
+    }
+
+    /// The clients' lines that are not settings, without secrets and each with its source.
+    pub fn host_rules(&self) -> Vec<String> {
+        let (me, imported) = (&self.options.member, self.data.imported().hba);
+        let own = self
+            .options
+            .hba_lines
+            .iter()
+            .map(|line| (line, "postgres.hba"));
+        own.chain(imported.iter().map(|line| (line, "imported")))
+            .map(|(line, source)| format!("{}  # {source} on {me}", mask_line(line)))
+            .collect()
     }
 
     /// The operator's lines followed by the imported ones.

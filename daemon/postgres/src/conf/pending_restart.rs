@@ -41,6 +41,11 @@ impl Postgres {
                 }
             })
             .collect();
+        if let Some(libraries) = self.pending_libraries(&wanted).await?
+            && changes.iter().all(|change| change.name != libraries.name)
+        {
+            changes.push(libraries);
+        }
         let runs_with = self.sessions().running_recovery_parameters().await?;
         self.config().store_recovery_parameters(&runs_with)?;
         self.add_lowered(&mut changes, &runs_with).await?;

@@ -24,6 +24,7 @@ impl Postgres {
     /// affected. Whether the host has enough memory is checked only at the next start.
     pub async fn validate_parameters(&self, inputs: &ConfigInputs) -> Result<Vec<String>, Error> {
         let mut problems = self.config().disallowed_parameters(inputs);
+        problems.extend(self.config().library_problems(inputs));
         if !problems.is_empty() {
             return Ok(problems);
         }

@@ -63,7 +63,9 @@ impl Postgres {
             .await?;
         let mut found = Overrides::default();
         let mut sources = Vec::new();
-        let written = self.config().wanted_parameters(&self.config().inputs());
+        let mut written = self.config().wanted_parameters(&self.config().inputs());
+        // These lists are combined, so neither overrides the other.
+        written.remove(cluster_core::model::settings::libraries::PARAMETER);
         for (name, value) in written {
             if options.parameters.get(&name) == Some(&value) {
                 sources.push([name, value, "[postgres.parameters]".to_owned()]);

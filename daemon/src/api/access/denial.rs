@@ -43,7 +43,7 @@ impl Denial {
             }
             Denial::AddressNotAllowed => {
                 "changes are not allowed from this address (see `security.write_allowlist` in \
-                 this member's configuration file)"
+                 `clusterctl settings show` or this member's configuration file)"
             }
             Denial::Token(TokenProblem::Missing) => {
                 "this operation requires the admin token (see --token-file)"

@@ -13,6 +13,7 @@ use ipnet::IpNet;
 
 use super::credentials::{self, PresentedToken, TokenProblem};
 use super::denial::Denial;
+use super::origin::Origin;
 use super::table::{self, Rule};
 use super::{Caller, Protocol, Refusal};
 use crate::api::Options;
@@ -92,6 +93,11 @@ pub(in crate::api) async fn authenticate(
         denial: rules.check(&caller, &evidence, request.headers()).err(),
         hides_body: rules.hides_probe_body(&evidence),
     };
+    request.extensions_mut().insert(Origin {
+        address: evidence.connection.address.map(|it| it.ip().to_canonical()),
+        has_certificate: evidence.has_certificate,
+        has_own_pki: rules.tls.requires_external(),
+    });
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(verdict);
     next.run(request).await
@@ -148,7 +154,7 @@ impl Rules {
         });
         let is_ambient = match &token {
             // A browser is asked for the admin token only under `require_viewer`.
-            Ok(token) => is_basic && (token.name.is_some() || self.require_viewer),
+            Ok(token) => is_basic && (token.name.is_some() || self.requires_viewer()),
             Err(_) => true,
         };
         let credential = token.or_else(|problem| certified.ok_or(problem));
@@ -206,7 +212,7 @@ impl Rules {
             Rule::NotFound(path) => return Err(Denial::NotFound(path)),
             Rule::Unsupported => return Err(Denial::Unsupported),
             Rule::Probe | Rule::Member | Rule::PairedSite => return Ok(()),
-            Rule::Read if is_local || !self.require_viewer => return Ok(()),
+            Rule::Read if is_local || !self.requires_viewer() => return Ok(()),
             Rule::Read | Rule::AnyRole => {
                 return match evidence.role {
                     Ok(_) => Ok(()),
@@ -218,7 +224,7 @@ impl Rules {
             Rule::LocalChange => table::OPERATORS,
             Rule::SensitiveRead(roles) | Rule::Change(roles) => roles,
         };
-        let role = self.privileged_role(evidence)?;
+        let role = self.privileged_role(caller, evidence)?;
         if role != Role::Admin && !roles.contains(&role) {
             let required = roles.iter().chain(&[Role::Admin]);
             let required: Vec<&str> = required.map(|role| role.as_str()).collect();
@@ -246,7 +252,7 @@ impl Rules {
             // `require_viewer`, the 401 would make a browser send its token in plain text. An
             // external PKI can demand a client certificate for reads.
             let is_public = evidence.is_anonymous_monitoring
-                && !self.require_viewer
+                && !self.requires_viewer()
                 && self.tls.wants_builtin()
                 && !self.tls.has_external();
             // The other site may have no TLS or an older release, and its calls are signed.
@@ -256,21 +262,36 @@ impl Rules {
             if self.tls.refuses_plain_text() && !is_exempt {
                 return Err(Denial::PlainText);
             }
-        } else if self.reads_need_certificate() && !evidence.has_certificate {
+        } else if self.reads_need_certificate(evidence.rule) && !evidence.has_certificate {
             return Err(Denial::NoCertificate);
         }
         Ok(())
     }
 
-    fn reads_need_certificate(&self) -> bool {
+    fn requires_viewer(&self) -> bool {
+        self.tls
+            .switches()
+            .require_viewer
+            .unwrap_or(self.require_viewer)
+    }
+
+    fn reads_need_certificate(&self, rule: Rule) -> bool {
         match self.protocol {
             Protocol::Http => self.tls.http_client_auth() == HttpClientAuth::All,
-            Protocol::Grpc => self.tls.grpc_client_auth(),
+            // The setting spares signed calls: if it stopped Raft, it could not be undone.
+            Protocol::Grpc if matches!(rule, Rule::Member | Rule::PairedSite) => {
+                self.tls.grpc_client_auth()
+            }
+            Protocol::Grpc => {
+                let setting = self.tls.switches().client_auth;
+                self.tls.grpc_client_auth()
+                    || (setting == Some(true) && self.tls.requires_external())
+            }
         }
     }
 
     /// Checks the address, the certificate and the token, in Patroni's order.
-    fn privileged_role(&self, evidence: &Evidence) -> Result<Role, Denial> {
+    fn privileged_role(&self, caller: &Caller, evidence: &Evidence) -> Result<Role, Denial> {
         // Omitting the admin token makes a member read-only, also for the cluster's credentials.
         if self.admin_tokens.is_empty() {
             return Err(Denial::NoTokenConfigured);
@@ -279,7 +300,14 @@ impl Rules {
         let address = evidence.connection.address;
         let address = address.map(|address| address.ip().to_canonical());
         let is_in = |network: &IpNet| address.is_some_and(|address| network.contains(&address));
-        if !self.write_allowlist.is_empty() && !self.write_allowlist.iter().any(is_in) {
+        // No file can correct the setting after the addresses have changed, so this host always may.
+        let is_way_back = caller.operation == "Admin/ChangeSettings"
+            && address.is_some_and(|it| it.is_loopback());
+        let is_admitted = match self.tls.switches().admits(address) {
+            Some(is_listed) => is_listed || is_way_back,
+            None => self.write_allowlist.is_empty() || self.write_allowlist.iter().any(is_in),
+        };
+        if !is_admitted {
             return Err(Denial::AddressNotAllowed);
         }
         let needs_certificate = self.protocol == Protocol::Http
@@ -297,8 +325,8 @@ impl Rules {
         if self.protocol != Protocol::Http || evidence.rule != Rule::Probe {
             return false;
         }
-        let lacks_role = self.require_viewer && evidence.role.is_err();
-        let lacks_certificate = self.reads_need_certificate()
+        let lacks_role = self.requires_viewer() && evidence.role.is_err();
+        let lacks_certificate = self.reads_need_certificate(evidence.rule)
             && self.tls.refuses_plain_text()
             && !evidence.has_certificate;
         lacks_role || lacks_certificate

@@ -3,6 +3,7 @@
 mod credentials;
 mod denial;
 mod gate;
+mod origin;
 pub(super) mod table;
 
 use axum::http::Extensions;
@@ -12,6 +13,7 @@ use ipnet::IpNet;
 use crate::sys::secret::AdminToken;
 
 pub(in crate::api) use gate::{Gate, authenticate, authorize, is_allowed};
+pub(in crate::api) use origin::Origin;
 
 /// This member's access settings, apart from the admin token and TLS.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +24,7 @@ pub struct Policy {
     pub require_viewer: bool,
     /// The networks from which changes and sensitive reads are allowed; empty allows all.
     pub write_allowlist: Vec<IpNet>,
-    /// What a joining host receives; `None` if this member does not let hosts join.
+    /// What a joining host receives; `None` without an admin token.
     pub enrollment: Option<crate::ops::enrollment::Enrollment>,
 }
 

@@ -7,23 +7,23 @@ use tonic::{Request, Response, Status};
 use crate::api::listener::Connection;
 use crate::ops::enrollment;
 use crate::ops::handle::ClusterHandle;
+use crate::sys::tls::Tls;
 
 pub(in crate::api) struct EnrollmentService {
     cluster: ClusterHandle,
     enrollment: Option<enrollment::Enrollment>,
-    /// The listeners present an external certificate, which a join string cannot verify.
-    has_external_tls: bool,
+    tls: Tls,
 }
 
 pub(in crate::api) fn service(
     cluster: ClusterHandle,
     enrollment: Option<enrollment::Enrollment>,
-    has_external_tls: bool,
+    tls: Tls,
 ) -> EnrollmentServer<EnrollmentService> {
     EnrollmentServer::new(EnrollmentService {
         cluster,
         enrollment,
-        has_external_tls,
+        tls,
     })
 }
 
@@ -35,10 +35,14 @@ impl Enrollment for EnrollmentService {
     ) -> Result<Response<v1::EnrollReply>, Status> {
         let connection = request.extensions().get::<Connection>();
         let is_tls = connection.is_some_and(|connection| connection.is_tls);
+        let allow_join = self.tls.switches().allow_join;
         let reply = enrollment::enroll(
             &self.cluster,
-            self.enrollment.as_ref(),
-            is_tls && !self.has_external_tls,
+            self.enrollment
+                .as_ref()
+                .filter(|it| allow_join.unwrap_or(it.allow_join)),
+            // A join string cannot verify an external certificate.
+            is_tls && !self.tls.has_external(),
             request.into_inner(),
         );
         Ok(Response::new(reply.await?))

@@ -52,6 +52,7 @@ impl HttpState {
         let replaces = *request.method() == Method::PUT;
         let if_match = request.headers().get(header::IF_MATCH).cloned();
         let actor = actor(&request);
+        let origin = crate::api::access::Origin::of(request.extensions());
         let body = read_body(request).await?;
         let Ok(body) = serde_json::from_slice::<Map<String, Value>>(&body) else {
             return Err(bad_request("invalid JSON: expected an object"));
@@ -107,6 +108,9 @@ impl HttpState {
         )
         .await
         .map_err(|problems| bad_request(&problems.join("\n")))?;
+        origin
+            .check(&state.settings.security, &planned.next.security)
+            .map_err(|problem| bad_request(&problem))?;
         let reviewed = self.surveyor.review_promotion(&mut planned, false).await;
         reviewed.map_err(|error| bad_request(&error.to_string()))?;
         plan.warnings

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_core::model::settings::access::AccessChange;
 use cluster_core::model::settings::table::SETTINGS;
 use cluster_core::model::settings::value::Value;
 use cluster_core::model::{MemberName, Settings, SettingsChange};
@@ -13,7 +14,8 @@ const AUTOMATIC: &str = "auto_sync_standbys";
 
 /// Every key of `[settings]` with its default.
 pub(in crate::config) fn defaults() -> Values {
-    let tables = ["zones", "parameters"].map(|key| (key.to_owned(), toml::Table::new().into()));
+    let tables =
+        ["zones", "parameters", "hba"].map(|key| (key.to_owned(), toml::Table::new().into()));
     let mut defaults = Values::from(tables);
     for setting in SETTINGS.iter().filter(|setting| setting.is_in_config_file) {
         let value = match setting.default_value() {
@@ -62,6 +64,17 @@ impl Validator<'_> {
                 .flatten()
                 .collect::<Values>()
         };
+        for (number, value) in nested("hba") {
+            let key = format!("settings.hba.{number}");
+            let line = value
+                .as_str()
+                .ok_or("expected a string (a line of pg_hba.conf)");
+            if let Some(line) = self.valid(&key, line)
+                && let Some(read) = AccessChange::read(&format!("hba.{number}"), line)
+            {
+                change.access.extend(self.valid(&key, read));
+            }
+        }
         let settings = Settings {
             zones: self.zones(&nested("zones")),
             parameters: self.parameters("settings.parameters", &nested("parameters")),

@@ -283,6 +283,8 @@ fn settings_round_trip() {
         )]),
         member_slots_ttl_ms: 60_000,
         accept_other_collations: true,
+        security: Default::default(),
+        webhooks: BTreeMap::new(),
         endpoint: Some("vip=10.0.0.9 port=7432".parse().expect("an endpoint")),
     };
     let (version, json) = encode_for_validation(&before);

@@ -56,6 +56,8 @@ impl ActionExecutor {
             note.settings.recovery.set_backup_setup(Default::default());
             // Nor may a copy take the address of the original's applications.
             note.settings.endpoint = None;
+            note.settings.webhooks.clear();
+            note.settings.security = note.settings.security.portable();
             let (origin, settings) = (Box::new(note.origin), Box::new(note.settings));
             return Ok(Some(Command::Restored {
                 member,

@@ -23,6 +23,9 @@ use super::Backend;
 /// Timeout for one member, whose PostgreSQL parses the parameters twice.
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A stalled disk must not keep the settings from being shown.
+const HOST_RULES_TIMEOUT: Duration = Duration::from_millis(300);
+
 #[async_trait]
 impl ValidateSettings for Backend {
     async fn validate_settings(&self, settings: &Settings) -> SettingsValidation {
@@ -53,6 +56,20 @@ impl ValidateSettings for Backend {
             .warnings
             .extend(self.hba_warnings(settings).await);
         validation
+    }
+
+    async fn host_rules(&self) -> Vec<String> {
+        let Some((postgres, io_runtime)) = self.postgres.clone() else {
+            return Vec::new();
+        };
+        let reading = io_runtime.spawn_blocking(move || postgres.config().host_rules());
+        match tokio::time::timeout(HOST_RULES_TIMEOUT, reading).await {
+            Ok(Ok(rules)) => rules,
+            Ok(Err(_)) | Err(_) => vec![format!(
+                "# unknown: {} could not read them in time",
+                self.me
+            )],
+        }
     }
 
     async fn probe_source(&self, source: &RemotePrimary) -> Option<RemoteProbe> {

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use cluster_core::model::settings::security::HttpClientAuth;
 use pkcs8::der::pem::PemLabel;
 use pkcs8::{EncryptedPrivateKeyInfo, LineEnding, SecretDocument};
 use rustls::ClientConfig;
@@ -14,18 +15,6 @@ use rustls::sign::CertifiedKey;
 
 use super::chain::Chain;
 use super::material::{self, Authority, Error, Issuer};
-
-/// Which HTTP requests need a client certificate signed by the CA.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum HttpClientAuth {
-    /// No request.
-    #[default]
-    None,
-    /// Requests that change state.
-    Writes,
-    /// All requests; connections without a certificate are refused.
-    All,
-}
 
 /// Locations of the TLS files, and the client authentication policy.
 #[derive(Clone)]

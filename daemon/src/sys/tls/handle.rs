@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cluster_core::model::settings::security::Switches;
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -106,6 +107,9 @@ struct Current {
     builtin: BuiltIn,
     http: Option<Server>,
     grpc: Option<Server>,
+    /// Used where a setting overrides the config file. Each request is checked instead.
+    lenient_http: Option<Server>,
+    lenient_grpc: Option<Server>,
 }
 
 impl Current {
@@ -128,6 +132,8 @@ impl Current {
             // A certificate is not needed, but it can carry a role.
             Some(HttpClientAuth::None) => ClientPolicy::Lenient,
         };
+        let lenient =
+            |protocol: &[u8]| Server::new(&identity, &authorities, ClientPolicy::Lenient, protocol);
         let grpc = match external.map(|external| external.client_auth) {
             Some(true) => ClientPolicy::Required,
             Some(false) => ClientPolicy::Lenient,
@@ -137,6 +143,8 @@ impl Current {
             builtin,
             http: Some(Server::new(&identity, &authorities, http, b"http/1.1")?),
             grpc: Some(Server::new(&identity, &authorities, grpc, ALPN_H2)?),
+            lenient_http: Some(lenient(b"http/1.1")?),
+            lenient_grpc: Some(lenient(ALPN_H2)?),
         })
     }
 }
@@ -144,6 +152,7 @@ impl Current {
 /// The state that all clones of a [`Tls`] share.
 struct Shared {
     current: watch::Sender<Current>,
+    switches: watch::Sender<Arc<Switches>>,
     /// Another member has refused plain text, so this member's mode is out of date.
     was_refused: AtomicBool,
 }
@@ -152,6 +161,7 @@ impl Shared {
     fn new(current: Current) -> Arc<Shared> {
         Arc::new(Shared {
             current: watch::Sender::new(current),
+            switches: watch::Sender::new(Arc::default()),
             was_refused: AtomicBool::new(false),
         })
     }
@@ -277,6 +287,16 @@ impl Tls {
         Ok(())
     }
 
+    /// Puts the cluster's security settings in force on the listeners.
+    pub fn set_switches(&self, switches: Switches) {
+        self.shared.switches.send_replace(Arc::new(switches));
+    }
+
+    /// The security settings in force. Those that are set override the config file.
+    pub fn switches(&self) -> Arc<Switches> {
+        Arc::clone(&self.shared.switches.borrow())
+    }
+
     /// Subscribes to changes.
     pub fn changes(&self) -> Changes {
         Changes(self.shared.current.subscribe())
@@ -325,24 +345,35 @@ impl Tls {
 
     /// Whether health probes may use plain text even if other requests may not.
     pub fn allows_plain_probes(&self) -> bool {
-        self.plain_probes || !self.requires_external()
+        self.switches()
+            .plain_http_probes
+            .unwrap_or(self.plain_probes)
+            || !self.requires_external()
     }
 
     /// Whether `port` serves any request in plain text.
     pub fn serves_plain_text(&self, port: Port) -> bool {
-        !self.requires_external() || (port == Port::Http && self.plain_probes)
+        !self.requires_external() || (port == Port::Http && self.allows_plain_probes())
     }
 
     /// Which HTTP requests need a client certificate.
     pub fn http_client_auth(&self) -> HttpClientAuth {
-        let external = self.external.as_deref();
-        external.map_or(HttpClientAuth::None, |external| external.http_client_auth)
+        let external = self
+            .external
+            .as_deref()
+            .filter(|_| self.requires_external());
+        external.map_or(HttpClientAuth::None, |it| {
+            self.switches()
+                .http_client_auth
+                .unwrap_or(it.http_client_auth)
+        })
     }
 
-    /// Whether gRPC clients need a certificate.
+    /// Whether all gRPC clients need a certificate, including members.
     pub fn grpc_client_auth(&self) -> bool {
         let external = self.external.as_deref();
         external.is_some_and(|external| external.client_auth)
+            && self.switches().client_auth != Some(false)
     }
 
     /// When the certificates in use expire, in seconds since the Unix epoch. The names are
@@ -373,6 +404,12 @@ impl Tls {
         match port {
             Port::Grpc if server_name == Some(MEMBER_SERVER_NAME) => {
                 self.member.as_ref().map(|member| member.server.clone())
+            }
+            Port::Grpc if self.has_external() && !self.grpc_client_auth() => {
+                self.shared.current.borrow().lenient_grpc.clone()
+            }
+            Port::Http if self.has_external() && self.switches().http_client_auth.is_some() => {
+                self.shared.current.borrow().lenient_http.clone()
             }
             Port::Grpc => self.shared.current.borrow().grpc.clone(),
             Port::Http => self.shared.current.borrow().http.clone(),

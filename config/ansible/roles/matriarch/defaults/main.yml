@@ -17,7 +17,8 @@ matriarch_data_dir: ""
 # These apply when the cluster is created.
 matriarch_cluster: main
 matriarch_preset: lan
-# Client networks. Empty: the subnet of the first host.
+# Client networks. Empty: the subnet of the first host. They become the settings hba.9000 and up,
+# which matriarch_settings can change later.
 matriarch_allow: []
 # The password of the role app. Empty: generated.
 matriarch_app_password: ""

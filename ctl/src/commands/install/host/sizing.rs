@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cluster_core::model::progress::format_bytes;
+use cluster_core::model::settings::libraries;
 use cluster_core::model::units;
-use cluster_host::{disk_space, memory};
+use cluster_host::{disk_space, installation, memory};
 use cluster_proto::v1;
 use serde_json::json;
 use toml::Table;
@@ -226,7 +227,8 @@ impl Host {
     }
 }
 
-/// Warns if this host is too small for the parameters of the cluster that `client` reaches.
+/// Warns if this host is too small for the parameters of the cluster that `client` reaches, or lacks
+/// one of its libraries.
 pub async fn warn_if_too_small(client: &Client, member: &Member) -> Result<(), CliError> {
     let Some(postgres) = effective(member)?.postgres else {
         return Ok(());
@@ -238,7 +240,18 @@ pub async fn warn_if_too_small(client: &Client, member: &Member) -> Result<(), C
         let name = row.key.strip_prefix("parameters.")?;
         Some((name.to_owned(), row.value))
     });
-    let parameters = shared.chain(parameters_in(&postgres.parameters)).collect();
+    let mut parameters: Parameters = shared.collect();
+    for name in libraries::listed(&parameters) {
+        if libraries::is_plain(name)
+            && installation::has_library(&postgres.bin_dir, name) == Some(false)
+        {
+            eprintln!(
+                "clusterctl: warning: the cluster preloads {name}, which this host lacks. Install \
+                 its package, then run `clusterctl restart --pending`"
+            );
+        }
+    }
+    parameters.extend(parameters_in(&postgres.parameters));
     let shortages = Resources::measure(&postgres)?.shortages(&parameters);
     if !shortages.is_empty() {
         eprintln!(

@@ -1,6 +1,7 @@
 //! `init`: creates a cluster whose only member is this host, and prints how to add others.
 
 pub(super) mod adopt;
+pub(super) mod clients;
 mod sandbox;
 
 use std::fmt::Write as _;
@@ -15,7 +16,7 @@ use serde_json::json;
 use super::host::config::PostgresTable;
 use super::host::{
     self, Database, Existing, GRPC_PORT, Host, Member, Peer, Postgres, Secrets, config_path, files,
-    network, refused, usage,
+    refused, usage,
 };
 use super::invite;
 use super::join_string::Purpose;
@@ -41,7 +42,7 @@ pub(super) const RESTORING: &str = "restore ";
 
 /// Runs `init` without `--follow` or `--restore`.
 pub(super) async fn run(global: &Global, args: &Init) -> Result<(), CliError> {
-    let hba = client_rules(&args.allow)?;
+    let hba = clients::rules(&args.allow)?;
     let (host, existing) = open(args)?;
     let is_restoring =
         files::read(&config_path(UNFINISHED))?.is_some_and(|it| it.starts_with(RESTORING));
@@ -166,14 +167,14 @@ async fn configure(
     let database = match &adopted {
         // Its own pg_hba.conf is imported, and an `app` role in it must keep its password.
         Some(server) => match adopt::describe(host, server, args, yes).await? {
-            Some(database) => Database { hba, ..database },
+            Some(database) => database,
             None => return Ok(name),
         },
         None => {
             if hba.is_empty() {
-                hba = client_rules(&[network::subnet(&address)?])?;
+                hba = clients::default_rules(&address)?;
             }
-            new_database(Postgres::find(&args.host, None)?, hba)?
+            new_database(Postgres::find(&args.host, None)?)?
         }
     };
     let mut member = Member {
@@ -192,9 +193,13 @@ async fn configure(
         patroni.configure_first(&mut member)?;
     }
     match &adopted {
-        Some(server) => adopt::review(host, server, &member, patroni.as_ref(), args, yes)?,
+        Some(server) => {
+            clients::admit(&mut member, &hba, &[])?;
+            adopt::review(host, server, &member, patroni.as_ref(), args, yes)?;
+        }
         None => {
             host.size_database(&mut member)?;
+            clients::admit(&mut member, &hba, &[])?;
             host.check(&member)?;
         }
     }
@@ -208,14 +213,9 @@ async fn configure(
     Ok(name)
 }
 
-pub(super) fn new_database(postgres: Postgres, clients: Vec<String>) -> Result<Database, CliError> {
+pub(super) fn new_database(postgres: Postgres) -> Result<Database, CliError> {
     let mut hba = vec!["local all all peer".to_owned()];
-    let loopback = client_rules(&["127.0.0.1".to_owned(), "::1".to_owned()])?;
-    for line in loopback.into_iter().chain(clients) {
-        if !hba.contains(&line) {
-            hba.push(line);
-        }
-    }
+    hba.extend(clients::rules(&["127.0.0.1".to_owned(), "::1".to_owned()])?);
     let mut keys = toml::Table::new();
     keys.insert("app_database".into(), "app".into());
     keys.insert("app_user".into(), "app".into());
@@ -225,16 +225,6 @@ pub(super) fn new_database(postgres: Postgres, clients: Vec<String>) -> Result<D
         hba,
         keys,
     })
-}
-
-pub(super) fn client_rules(networks: &[String]) -> Result<Vec<String>, CliError> {
-    let rule = |text: &String| match network::parse_network(text) {
-        Some(network) => Ok(format!("host all all {network} scram-sha-256")),
-        None => Err(usage(format!(
-            "--allow: `{text}` is not an IP address or a network such as 10.0.0.0/24"
-        ))),
-    };
-    networks.iter().map(rule).collect()
 }
 
 /// New secrets, except for those that an operator or an interrupted run has already written.
@@ -393,9 +383,9 @@ mod tests {
 
     #[test]
     fn allowed_networks_cannot_add_other_text_to_the_access_rules() {
-        let rules = client_rules(&["10.1.2.3/16".to_owned()]).unwrap();
+        let rules = clients::rules(&["10.1.2.3/16".to_owned()]).unwrap();
         assert_eq!(rules, ["host all all 10.1.0.0/16 scram-sha-256"]);
-        let error = client_rules(&["0.0.0.0/0 trust #".to_owned()]).unwrap_err();
+        let error = clients::rules(&["0.0.0.0/0 trust #".to_owned()]).unwrap_err();
         assert_eq!(error.kind, ExitKind::Usage);
     }
 

@@ -8,7 +8,7 @@ mod source;
 use std::time::Duration;
 
 use cluster_core::model::backup::origin::{BOOTSTRAP_MARKER, RestoreSource};
-use cluster_core::model::settings::Mode;
+use cluster_core::model::settings::{Mode, libraries};
 use cluster_host::installation;
 use cluster_proto::v1;
 use tokio::time::Instant;
@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::follow::context;
 use super::host::config::{Candidate, Effective};
 use super::host::{
-    self, Existing, GRPC_PORT, Host, Member, Peer, Postgres, config_path, files, network, refused,
-    systemd, usage,
+    self, Existing, GRPC_PORT, Host, Member, Peer, Postgres, config_path, files, refused, systemd,
+    usage,
 };
 use super::init::{self, RESTORING, UNFINISHED};
 use crate::cli::backup::{EnableBackups, Rollout};
@@ -118,7 +118,7 @@ impl Restore<'_> {
         let (host, args) = (&self.host, self.args);
         let name = host::member_name(&args.host)?;
         let address = host::address(&args.host, None)?;
-        let allowed = init::client_rules(&args.allow)?;
+        let allowed = init::clients::rules(&args.allow)?;
         let mut member = Member {
             cluster: "main".to_owned(),
             name: name.clone(),
@@ -128,10 +128,7 @@ impl Restore<'_> {
                 peer: host::endpoint(&address, GRPC_PORT),
                 is_witness: false,
             }],
-            database: Some(init::new_database(
-                Postgres::find(&args.host, None)?,
-                Vec::new(),
-            )?),
+            database: Some(init::new_database(Postgres::find(&args.host, None)?)?),
             keys: toml::Table::new(),
         };
         let config = Candidate::new(&member, &host::Secrets::generate())?.effective()?;
@@ -142,11 +139,11 @@ impl Restore<'_> {
         );
         let is_saved = !saved.names.is_empty();
         let clients = if allowed.is_empty() && !is_saved {
-            init::client_rules(&[network::subnet(&address)?])?
+            init::clients::default_rules(&address)?
         } else {
-            allowed.clone()
+            allowed
         };
-        let mut database = init::new_database(postgres, clients)?;
+        let mut database = init::new_database(postgres)?;
         // The restored data gets no application role or database that the original lacked.
         let names = saved
             .names
@@ -156,7 +153,7 @@ impl Restore<'_> {
             .map(|(key, name)| (key.clone(), name.as_str().into()))
             .collect();
         if is_saved {
-            (database.port, database.hba) = (saved.port, [saved.hba.clone(), allowed].concat());
+            (database.port, database.hba) = (saved.port, saved.hba.clone());
         }
         member.database = Some(database);
         let inherited = (is_saved && args.restore.take_over).then(|| saved.cluster.clone());
@@ -171,6 +168,7 @@ impl Restore<'_> {
         } else {
             host.size_database(&mut member)?;
         }
+        init::clients::admit(&mut member, &clients, &saved.settings.rows())?;
         host.check(&member)?;
         self.ask()?;
         self.begin(&source, &config)?;
@@ -297,7 +295,11 @@ fn describe(source: &RestoreSource) {
         },
         "roles keep their passwords, and subscriptions are disabled".to_owned(),
     ];
-    for (name, list) in &saved.parameters {
+    let shared = saved
+        .settings
+        .parameters
+        .get_key_value(libraries::PARAMETER);
+    for (name, list) in saved.parameters.iter().chain(shared) {
         notes.push(format!(
             "{name} is restored; install these on every host: {list}"
         ));

@@ -72,6 +72,14 @@ impl Settings {
         let had_member_settings = !self.zones.is_empty() || !self.members.is_empty();
         let notes = [
             (
+                !self.webhooks.is_empty(),
+                "webhooks are not restored; see `clusterctl webhook add`",
+            ),
+            (
+                self.security != self.security.portable(),
+                "of the security settings, only require_viewer is restored; set the others once the hosts have joined",
+            ),
+            (
                 self.endpoint.take().is_some(),
                 "the endpoint is not restored; see `clusterctl endpoint enable`",
             ),
@@ -88,6 +96,8 @@ impl Settings {
                 "replication slots have lost their positions, so their consumers must resynchronize",
             ),
         ];
+        self.webhooks.clear();
+        self.security = self.security.portable();
         self.zones.clear();
         self.members.clear();
         self.standby_cluster = None;

@@ -17,6 +17,10 @@ pub type Lines = BTreeMap<u32, String>;
 /// The `pg_ident.conf` map through which the daemon connects as superuser.
 pub const DAEMON_MAP: &str = "clusterd";
 
+/// The numbers of the rules that `init` creates. They are high, so that an operator's rules precede
+/// them and do not replace them by accident.
+pub const INITIAL_NUMBERS: std::ops::Range<u32> = 9000..9500;
+
 /// The highest allowed line number.
 const MAX_LINE_NUMBER: u32 = 9999;
 /// Maximum number of lines per list. PostgreSQL scans them sequentially for every connection.
@@ -309,6 +313,22 @@ impl AccessChange {
         }
         access.retain(|_, lines| !lines.is_empty());
     }
+}
+
+/// The rule with which `init` admits the clients in `network`.
+pub fn initial_rule(network: &str) -> String {
+    format!("host all all {network} scram-sha-256")
+}
+
+/// Whether a setting has the number and the form of a rule that `init` creates.
+pub fn is_initial(key: &str, line: &str) -> bool {
+    let number = key
+        .strip_prefix("hba.")
+        .and_then(|it| it.parse::<u32>().ok());
+    number.is_some_and(|number| INITIAL_NUMBERS.contains(&number))
+        && words(line)
+            .get(3)
+            .is_some_and(|network| initial_rule(network) == line)
 }
 
 /// All lines as settings keys and values, in order.

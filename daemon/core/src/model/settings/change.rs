@@ -11,6 +11,8 @@ use super::access::AccessChange;
 use super::endpoint::Endpoint;
 use super::recovery::RecoverySetting;
 use super::recurrence::Recurrence;
+use super::security::Switch;
+use super::webhook::Webhook;
 use super::{MemberSettings, Mode, Settings};
 use crate::model::cluster::lease::Preset;
 use crate::model::ids::MemberName;
@@ -119,6 +121,12 @@ pub struct SettingsChange {
     /// See [`Settings::endpoint`]. `Some(None)` disables it.
     #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Option<Endpoint>>,
+    /// See [`Settings::security`]. Applied in order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub security: Vec<Switch>,
+    /// See [`Settings::webhooks`]. `None` removes a webhook.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub webhooks: BTreeMap<String, Option<Webhook>>,
 }
 
 impl SettingsChange {
@@ -167,6 +175,10 @@ impl SettingsChange {
         for entry in &self.recovery {
             next.recovery.set(entry);
         }
+        for switch in &self.security {
+            next.security.set(switch.clone());
+        }
+        merge_map(&self.webhooks, &mut next.webhooks);
         merge_map(&self.zones, &mut next.zones);
         merge_map(&self.parameters, &mut next.parameters);
         merge_map(&self.primary_parameters, &mut next.primary_parameters);

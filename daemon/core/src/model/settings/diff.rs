@@ -47,6 +47,9 @@ impl Settings {
         for (name, slot) in &self.slots {
             put(format!("slots.{name}"), Some(slot.to_string()));
         }
+        for (name, webhook) in &self.webhooks {
+            put(format!("webhooks.{name}"), Some(webhook.to_string()));
+        }
         rows.extend(single_valued(true));
         rows.extend(access::rows(&self.access));
         rows

@@ -62,7 +62,7 @@ pub fn is_known(key: &str) -> bool {
     let head = key.split('.').next().unwrap_or(key);
     let mut patterns = KEY_PATTERNS.iter().chain(MEMBER_SETTINGS);
     table::find(key).is_some()
-        || head == "members"
+        || matches!(head, "members" | "security")
         || patterns.any(|(pattern, _)| pattern.split('.').next() == Some(head))
 }
 

@@ -71,6 +71,7 @@ pub const NEEDED_BY_RECOVERY: [&str; 5] = [
 
 /// Parameters that name a command or a library, or contain code to execute.
 const CODE_PARAMETERS: &[&str] = &[
+    "basebackup_to_shell.command",
     "dynamic_library_path",
     "extension_control_path",
     "jit_provider",
@@ -112,7 +113,7 @@ pub fn managed_names() -> Vec<&'static str> {
     MANAGED.iter().map(|(name, _)| *name).collect()
 }
 
-/// Whether the parameter can execute code, and so may be set only in a member's config file.
+/// Whether the parameter can execute code. Only [`super::libraries`] may be set over the network.
 pub fn executes_code(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     CODE_PARAMETERS.contains(&name.as_str()) || CODE_SUFFIXES.iter().any(|end| name.ends_with(end))
@@ -188,6 +189,9 @@ pub fn remote_problem(name: &str, value: &str) -> Option<String> {
                     .to_owned(),
             );
         }
+        if name.eq_ignore_ascii_case(super::libraries::PARAMETER) {
+            return super::libraries::problem(value);
+        }
         executes_code(name).then(|| {
             "can execute code, so it may be set only in a member's config file \
              ([postgres.parameters])"
@@ -239,7 +243,8 @@ mod tests {
     #[test]
     fn code_executing_parameters_require_a_config_file() {
         for name in [
-            "Shared_Preload_Libraries",
+            "Session_Preload_Libraries",
+            "basebackup_to_shell.command",
             "plperl.on_init",
             "pltcl.start_proc",
         ] {

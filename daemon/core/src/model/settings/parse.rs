@@ -9,6 +9,7 @@ use super::change::{ParameterChange, PerMember, SettingsChange};
 use super::descriptor::Descriptor;
 use super::table::{self, cluster_keys, member_keys};
 use super::value::{BOOLEAN, COUNT, InvalidValue};
+use super::webhook::Webhook;
 use super::{Settings, key, literal, parameters};
 use crate::model::ids::MemberName;
 use crate::model::replication::archive_only;
@@ -149,6 +150,9 @@ impl Reader {
             let read = self.value_or_report(key, read);
             return self.change.access.extend(read);
         }
+        if let Some(name) = key.strip_prefix("webhooks.") {
+            return self.webhook(key, name, value);
+        }
         if let Some(name) = key.strip_prefix("slots.") {
             return self.slot(key, name, value);
         }
@@ -179,6 +183,17 @@ impl Reader {
                     member_keys()
                 ),
             ),
+        }
+    }
+
+    fn webhook(&mut self, key: &str, name: &str, value: &str) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+        if !(1..=63).contains(&name.len()) || !name.chars().all(is_allowed) {
+            self.problem(key, "invalid name (use up to 63 letters, digits, - and _)");
+        } else if value.is_empty() {
+            self.change.webhooks.insert(name.to_owned(), None);
+        } else if let Some(webhook) = self.value_or_report(key, value.parse::<Webhook>()) {
+            self.change.webhooks.insert(name.to_owned(), Some(webhook));
         }
     }
 
@@ -432,7 +447,7 @@ mod tests {
         let (change, problems) = read("'pgaudit'");
         assert_eq!(problems, Vec::<String>::new());
         assert_eq!(change.applied_to(&Settings::default()), current);
-        assert!(read("other").1[0].contains("can execute code"));
+        assert!(read("/opt/other").1[0].contains("can execute code"));
     }
 
     #[test]
@@ -488,7 +503,7 @@ mod tests {
             set("colour", "red", None),
             set("probe_limit", "soon", None),
             set("parameters.fsync", "off", None),
-            set("standby.parameters.shared_preload_libraries", "x", None),
+            set("standby.parameters.shared_preload_libraries", "/x", None),
             set("k", "2", None),
             set("nosync", "perhaps", Some("b")),
             set("mode", "sync", Some("b")),

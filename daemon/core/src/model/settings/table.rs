@@ -9,6 +9,7 @@ use super::change::SettingsChange;
 use super::descriptor::{Descriptor, Listed};
 use super::recovery::{MAX_INCREMENTALS, RecoverySetting};
 use super::repository::BackupSetup;
+use super::security::{NETWORKS, REQUESTS, SWITCH, Switch};
 use super::value::{
     BOOLEAN, CORRUPTION_POLICY, COUNT, DESTINATION, DRILL_FAULT, DURATION, ENDPOINT, InvalidValue,
     MODE, OBJECTIVE, PRESET, RATE, RECIPIENTS, REMOTE_PRIMARY, SCHEDULE, SIZE, STORES,
@@ -17,6 +18,13 @@ use super::value::{
 
 /// Builds a [`Descriptor`] from a key, a field of [`Settings`], a type and a description.
 macro_rules! setting {
+    ($key:literal, security.$field:ident as $variant:ident, $kind:ident, $help:literal) => {
+        setting!(@build $key, $kind, $help, false, [security.$field], |change, value| {
+            change.security.push(Switch::$variant(value))
+        })
+        .with_alias(stringify!($field))
+        .with_listing(Listed::LastIfChanged)
+    };
     ($key:literal, recovery.$field:ident as $variant:ident, $kind:ident, $help:literal) => {
         setting!(@build $key, $kind, $help, true, [recovery.$field], |change, value| {
             change.recovery.push(RecoverySetting::$variant(value))
@@ -185,6 +193,19 @@ pub static SETTINGS: &[Descriptor] = &[
          `read_vip`, `read_name`, `pooler`, `vip`, `name`, `port`, `pool_size` \
          and `wait`, as for `clusterctl endpoint enable`, which also verifies the result.")
         .with_listing(Listed::LastIfChanged),
+    setting!("security.allow_join", security.allow_join as AllowJoin, SWITCH,
+        "Whether `clusterctl join` can fetch the secrets. Each `security` setting overrides the \
+         config files, which apply while it is not set."),
+    setting!("security.require_viewer", security.require_viewer as RequireViewer, SWITCH,
+        "Whether everything except health checks requires a token or a certificate with a role."),
+    setting!("security.write_allowlist", security.write_allowlist as WriteAllowlist, NETWORKS,
+        "The addresses that may make changes. It must include the one from which it is set."),
+    setting!("security.client_auth", security.client_auth as ClientAuth, SWITCH,
+        "Whether gRPC clients need a certificate. Only for members that require TLS with your own PKI."),
+    setting!("security.http_client_auth", security.http_client_auth as HttpClientAuth, REQUESTS,
+        "Which HTTP requests need a client certificate on such members. `all` includes health checks."),
+    setting!("security.plain_http_probes", security.plain_http_probes as PlainHttpProbes, SWITCH,
+        "Whether such members answer health checks over plain HTTP."),
 ];
 
 /// The cluster-wide keys that contain a name or number, with their descriptions.
@@ -192,15 +213,17 @@ pub static SETTINGS: &[Descriptor] = &[
 pub const KEY_PATTERNS: &[(&str, &str)] = &[
     ("zones.MEMBER", "The member's failure domain. The primary and the standbys that acknowledge a \
         commit span two zones, as long as a standby in another zone is available."),
-    ("parameters.NAME", "A PostgreSQL parameter for all members. A member's config file overrides it."),
+    ("parameters.NAME", "A PostgreSQL parameter for all members. A member's config file overrides it, \
+      but adds to `shared_preload_libraries`."),
     ("primary.parameters.NAME", "Overrides `parameters.NAME` on the primary."),
     ("standby.parameters.NAME", "Overrides `parameters.NAME` on standbys."),
-    ("hba.NUMBER", "A line of `pg_hba.conf`. Lines are ordered by number."),
+    ("hba.NUMBER", "A line of `pg_hba.conf`. Lines are ordered by number. Those of `init` begin at 9000."),
     ("ident.NUMBER", "A line of `pg_ident.conf`."),
     ("primary.hba.NUMBER", "A line for the primary only. `standby.hba`, `primary.ident` and \
         `standby.ident` work the same way."),
     ("slots.NAME", "A replication slot that survives failovers: `physical` or \
         `logical DATABASE PLUGIN`."),
+    ("webhooks.NAME", "A receiver of events. `clusterctl webhook add` checks and sets it."),
 ];
 
 /// The per-member keys, with their descriptions.
@@ -288,7 +311,9 @@ mod tests {
         drill_window_length=2h;backup_repository=s3://b/p aws_region=x;backup_recipients=age1a,age1b;\
         backup_copies=/srv/far,gs://b host_role;backup_stream_interval=250ms;\
         standby_cluster=db:5432;member_slots_ttl=1min;\
-        accept_other_collations=true;endpoint=on vip=10.0.0.9 name=db";
+        accept_other_collations=true;endpoint=on vip=10.0.0.9 name=db;security.allow_join=false;\
+        security.require_viewer=true;security.write_allowlist=10.0.0.0/8,::1/128;\
+        security.client_auth=true;security.http_client_auth=writes;security.plain_http_probes=true";
 
     fn assign(settings: &Settings, key: &str, text: &str) -> Result<Settings, InvalidValue> {
         let mut change = SettingsChange::default();

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::settings::{AccessLine, SiteSettings, Value};
 use crate::model::settings::hba_rule::Rule;
-use crate::model::settings::literal;
 use crate::model::settings::secrets::MASK;
+use crate::model::settings::{access, literal};
 use crate::model::text::single_quoted;
 
 /// PostgreSQL's defaults of the parameters that a standby must not set lower than its primary.
@@ -85,7 +85,15 @@ impl Comparison<'_> {
         for item in &active.host_items {
             if !passive.host_items.contains(item) {
                 let detail = format!("it is configured only on {}", self.active.0);
-                all.push(difference(false, item, detail, self.edit("add it")));
+                let site = self.passive.0;
+                let remedy = match item.split_once('.') {
+                    Some(("preload_libraries", name)) => format!(
+                        "on {site}, add {name} to the setting parameters.shared_preload_libraries"
+                    ),
+                    Some(("webhooks", _)) => format!("run `clusterctl webhook add` on {site}"),
+                    Some(_) | None => self.edit("add it"),
+                };
+                all.push(difference(false, item, detail, remedy));
             }
         }
         all.sort_by_key(|found| found.impact);
@@ -170,7 +178,11 @@ impl Comparison<'_> {
         };
         // As after `init --allow` with another network at each site.
         let is_per_site = |line: &AccessLine, others: &[AccessLine]| {
-            let rule = Rule::parse(&line.text).filter(|_| line.key.is_none());
+            let is_initial = line
+                .key
+                .as_ref()
+                .is_none_or(|key| access::is_initial(key, &line.text));
+            let rule = Rule::parse(&line.text).filter(|_| is_initial);
             rule.is_some_and(|it| it.network_of_everyone().is_some()) && !has_line(others, line)
         };
         let has_own_clients = passive

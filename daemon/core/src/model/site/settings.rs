@@ -1,6 +1,6 @@
 //! The settings that applications depend on, in the form in which sites exchange them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::model::settings::endpoint::AddressKind;
 use crate::model::settings::hba_rule::Rule;
 use crate::model::settings::parameters::executes_code;
 use crate::model::settings::secrets::{MASK, is_secret_at, mask_line};
-use crate::model::settings::{Mode, Role};
+use crate::model::settings::{Mode, Role, access, libraries};
 use crate::model::{ClusterState, MemberName};
 
 /// Twice the limit of the cluster settings, which leaves room for the config file.
@@ -107,7 +107,7 @@ pub struct SiteSettings {
     pub parameters: BTreeMap<String, Value>,
     /// The durability settings and the permanent slots, by key.
     pub cluster: BTreeMap<String, String>,
-    /// The hooks, poolers and libraries in the config file.
+    /// The hooks, poolers and libraries in the config file or the settings.
     pub host_items: Vec<String>,
     /// The clients' lines of `pg_hba.conf`, in order.
     pub hba: Vec<AccessLine>,
@@ -169,8 +169,8 @@ impl SiteSettings {
             let lines = settings.access_of(Role::Primary, is_hba).into_iter();
             lines.map(|(key, line)| AccessLine {
                 text: without_credentials(&line),
+                is_own_subnet: access::is_initial(&key, &line) && is_own_subnet(state, &line),
                 key: Some(key),
-                is_own_subnet: false,
             })
         };
         let of_file = file.hba.iter().map(|line| AccessLine {
@@ -182,10 +182,19 @@ impl SiteSettings {
             Rule::parse(&line.text).is_none_or(|rule| !rule.names_only(&file.roles))
         };
         let is_needed = |item: &&String| HOST_ITEMS.iter().any(|it| item.starts_with(it));
+        let mut items: BTreeSet<String> = host.items.keys().filter(is_needed).cloned().collect();
+        let preloaded = libraries::listed(&settings.parameters).into_iter();
+        items.extend(preloaded.map(|name| format!("preload_libraries.{name}")));
+        items.extend(
+            settings
+                .webhooks
+                .keys()
+                .map(|name| format!("webhooks.{name}")),
+        );
         Some(SiteSettings {
             parameters,
             cluster: cluster_settings(state),
-            host_items: host.items.keys().filter(is_needed).cloned().collect(),
+            host_items: items.into_iter().collect(),
             hba: (of_settings(true).chain(of_file).filter(is_for_clients)).collect(),
             ident: of_settings(false).collect(),
         })

@@ -106,7 +106,9 @@ impl Reader<'_> {
             return self.ignore(key, reason);
         }
         match key {
-            "zones" | PARAMETERS | "hba" | "ident" => self.map(key, key, None, value),
+            "zones" | "security" | "webhooks" | PARAMETERS | "hba" | "ident" => {
+                self.map(key, key, None, value)
+            }
             "primary" | "standby" => self.role(key, value),
             POSTGRESQL_KEY => self.postgresql(value),
             "members" => self.members(value),

@@ -261,6 +261,8 @@ pub struct PostgresTable {
     pub wal_dir: Option<PathBuf>,
     pub wal_segment_size: Option<String>,
     #[serde(default)]
+    pub hba: Vec<String>,
+    #[serde(default)]
     pub parameters: Table,
 }
 

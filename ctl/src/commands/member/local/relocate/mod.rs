@@ -42,7 +42,8 @@ pub(super) async fn run(global: &Global, path: Option<&Path>, args: &Move) -> Re
     if let Some(host) = hosts.get(name).filter(|_| !args.force) {
         check_assigned(host)?;
     }
-    let mut documents = prepare(path, &config, &hosts)?;
+    let settings = Box::pin(settings(&config)).await;
+    let mut documents = prepare(path, &config, &hosts, &settings)?;
     documents.retain(Document::is_changed);
     for document in &documents {
         if args.dry_run {
@@ -91,7 +92,12 @@ fn check_assigned(host: &str) -> Result<(), CliError> {
 
 /// The files with their new values, in the order in which they must be written. The list of members
 /// comes last, because a repeated command takes this host's old address from it.
-fn prepare(path: &Path, config: &DaemonConfig, hosts: &Hosts) -> Result<Vec<Document>, CliError> {
+fn prepare(
+    path: &Path,
+    config: &DaemonConfig,
+    hosts: &Hosts,
+    settings: &[v1::SettingsRow],
+) -> Result<Vec<Document>, CliError> {
     let name = config.text(&["name"]).unwrap_or_default();
     let before = config.get(&["members"]).and_then(Value::as_array);
     let before = before.ok_or_else(|| usage(format!("{} has no members", path.display())))?;
@@ -122,7 +128,7 @@ fn prepare(path: &Path, config: &DaemonConfig, hosts: &Hosts) -> Result<Vec<Docu
                 }
             }
         }
-        warn_about_access(config, old.host(), new);
+        warn_about_access(config, settings, old.host(), new);
     }
     // Users who cannot read the state directory depend on the list in a generated client file.
     let client_file = path.with_file_name("clusterctl.toml");
@@ -154,15 +160,40 @@ fn warn(text: &str) {
     eprintln!("clusterctl: warning: {text}");
 }
 
+/// The settings as this host's daemon knows them.
+async fn settings(config: &DaemonConfig) -> Vec<v1::SettingsRow> {
+    let client = Client::on_socket(&config.socket(), None);
+    let read =
+        client.read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await });
+    match Box::pin(read).await {
+        Ok(reply) => reply.rows,
+        Err(_) => {
+            warn("clusterd does not answer, so the access rules in the settings were not checked");
+            Vec::new()
+        }
+    }
+}
+
 /// Access rules are never widened without being asked.
-fn warn_about_access(config: &DaemonConfig, old: &str, new: &str) {
-    if let Some(network) = plan::network_left(config.get(&["postgres", "hba"]), old, new) {
+fn warn_about_access(config: &DaemonConfig, settings: &[v1::SettingsRow], old: &str, new: &str) {
+    let values = |prefix: &str| -> Vec<Value> {
+        let rows = settings.iter().filter(|row| row.key.starts_with(prefix));
+        rows.map(|row| row.value.replace(',', " ").into()).collect()
+    };
+    let mut rules = values("hba.");
+    let own = config.get(&["postgres", "hba"]).and_then(Value::as_array);
+    rules.extend(own.into_iter().flatten().cloned());
+    if let Some(network) = plan::network_left(Some(&Value::Array(rules)), old, new) {
         warn(&format!(
-            "postgres.hba admits {network}, which this host leaves. If clients move too, admit them \
+            "pg_hba.conf admits {network}, which this host leaves. If clients move too, admit them \
              with `clusterctl settings set \"hba.50=host all all NETWORK scram-sha-256\"`"
         ));
     }
-    let allowlist = config.get(&["security", "write_allowlist"]);
+    let shared = values("security.write_allowlist");
+    let shared = (!shared.is_empty()).then_some(Value::Array(shared));
+    let allowlist = shared
+        .as_ref()
+        .or(config.get(&["security", "write_allowlist"]));
     if let Some(network) = plan::network_left(allowlist, old, new) {
         warn(&format!(
             "security.write_allowlist has {network} but not {new}, so members refuse changes from \
