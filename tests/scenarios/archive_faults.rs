@@ -3,6 +3,7 @@
 //! stores and broken connections.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
@@ -61,6 +62,63 @@ fn faulty_store_and_expired_credentials_are_reported_without_loss() -> Result<()
     let found = copy.sql("SELECT count(*) FROM kept")?;
     ensure!(found == ["200"], "{found:?}");
     copy.remove()?;
+    cluster.finish()
+}
+
+#[test]
+fn idle_cluster_makes_few_requests_and_still_notices_an_outage() -> Result<()> {
+    /// Seconds in which an idle cluster archives a segment and copies it.
+    const WINDOW: usize = 70;
+    let cluster = ClusterBuilder::standard("idle-store")
+        .object_store()
+        .start()?;
+    let store = cluster.repository_arguments();
+    let (main, keys, copy) = (store[1].as_str(), store[3].as_str(), "s3://backups/far");
+    cluster.wait_primary(WAIT_TIMEOUT)?;
+    let enable = ["backup", "enable", main, "--credentials", keys];
+    cluster.ctl(
+        &[
+            enable,
+            ["--copy", copy, "--copy-credentials", keys, "--yes"],
+        ]
+        .concat(),
+    )?;
+    cluster.wait_test_restore()?;
+
+    // Copying the first backup is not idle work, so the window slides until that is over.
+    let mut totals = Vec::new();
+    let recent = loop {
+        let total = cluster.store_requests()?;
+        totals.push(total);
+        match totals.iter().nth_back(WINDOW).map(|before| total - before) {
+            Some(recent) if recent < 14 => break recent,
+            _ => ensure!(
+                totals.len() < 300,
+                "the total after each second: {totals:?}"
+            ),
+        }
+        std::thread::sleep(Duration::from_secs(1));
+    };
+    println!("{recent} requests in {WINDOW} s");
+    ensure!(
+        recent >= 7,
+        "{recent} requests cannot have archived and copied a segment"
+    );
+    cluster.wait_healthy()?;
+
+    for (fault, is_failing) in [(StoreFault::Refuses, true), (StoreFault::Healthy, false)] {
+        cluster.set_store_fault(fault)?;
+        wait_until(
+            "the status follows the store",
+            Duration::from_secs(130),
+            || {
+                let status = cluster.status().map_err(|error| format!("{error:#}"))?;
+                let signs = ["copy is failing", "make the store reachable"];
+                let follows = signs.iter().all(|it| status.contains(it) == is_failing);
+                follows.then_some(()).ok_or(status)
+            },
+        )?;
+    }
     cluster.finish()
 }
 

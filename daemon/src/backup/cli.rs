@@ -211,11 +211,16 @@ impl BackupCli {
     }
 
     /// Copies missing objects to another repository. Nothing is decrypted, so no private key is
-    /// needed.
+    /// needed. If only WAL is new, `after` has the last segment copied and this cluster's ID.
     ///
     /// # Errors
     /// The copy failed.
-    pub async fn copy(&self, database: u64, to: &MirrorTarget) -> Result<Copied, CliError> {
+    pub async fn copy(
+        &self,
+        database: u64,
+        to: &MirrorTarget,
+        after: Option<(&str, &str)>,
+    ) -> Result<Copied, CliError> {
         let mut command = Command::new(&self.binary);
         command.args(["copy", "--repository", &self.repository]);
         command.args(&self.limits);
@@ -226,6 +231,9 @@ impl BackupCli {
             .arg(self.scratch.with_file_name(""));
         command.args(file_flag("--credentials", self.read_credentials.as_ref()));
         command.args(file_flag("--to-credentials", to.credentials.as_ref()));
+        if let Some((segment, cluster)) = after {
+            command.args(["--wal-after", segment, "--owned-by", cluster]);
+        }
         run(&mut command, COPY_LIMIT).await
     }
 

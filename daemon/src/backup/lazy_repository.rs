@@ -44,6 +44,11 @@ impl LazyRepository {
         &self.location
     }
 
+    /// When the credentials file was last written, if there is one.
+    pub(super) fn credentials_written(&self) -> Option<SystemTime> {
+        self.options.credentials.as_deref().and_then(written)
+    }
+
     /// Returns the repository, opening it if necessary.
     ///
     /// # Errors
@@ -51,7 +56,7 @@ impl LazyRepository {
     pub(super) async fn repository(&self) -> Result<Repository, BackupError> {
         let cached = || self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         let before = cached().clone();
-        let written = self.options.credentials.as_deref().and_then(written);
+        let written = self.credentials_written();
         // A credentials file that is briefly missing does not count as changed.
         if let Some(opened) = &before
             && (written.is_none() || written == opened.credentials_mtime)

@@ -16,6 +16,7 @@ mod inheritance;
 pub(crate) mod jobs;
 mod lazy_repository;
 mod ownership;
+mod pace;
 mod restore;
 mod restore_worker;
 pub mod snapshot;

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 use std::process::{Child, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -20,6 +21,7 @@ use crate::{programs, wait_until};
 
 /// The ports of the server and of the proxy.
 const PORTS: [u16; 2] = [9000, 9001];
+const METHODS: [&str; 5] = ["GET /", "HEAD /", "PUT /", "POST /", "DELETE /"];
 const BUCKET: &str = "backups";
 /// The number of request bytes that pass before [`StoreFault::Disconnects`] closes the connection.
 const BROKEN_AFTER: usize = 100_000;
@@ -59,6 +61,7 @@ pub struct Store {
     fault: watch::Sender<StoreFault>,
     address: SocketAddr,
     pub(crate) gate: TransferGate,
+    requests: Arc<AtomicU64>,
 }
 
 impl Drop for Store {
@@ -84,6 +87,7 @@ impl Store {
             fault: fault_sender,
             address: proxy_address.parse()?,
             gate: TransferGate::default(),
+            requests: Arc::default(),
         };
         wait_until("the object store answers", WAIT_TIMEOUT, || {
             let (server, limit) = (server.clone(), WAIT_TIMEOUT);
@@ -101,6 +105,7 @@ impl Store {
             server,
             fault_receiver,
             store.gate.clone(),
+            Arc::clone(&store.requests),
         ));
         Ok(store)
     }
@@ -111,10 +116,17 @@ async fn serve(
     server: String,
     fault: watch::Receiver<StoreFault>,
     gate: TransferGate,
+    count: Arc<AtomicU64>,
 ) {
     while let Ok((client, _)) = listener.accept().await {
         if *fault.borrow() != StoreFault::Refuses {
-            tokio::spawn(forward(client, server.clone(), fault.clone(), gate.clone()));
+            tokio::spawn(forward(
+                client,
+                server.clone(),
+                fault.clone(),
+                gate.clone(),
+                Arc::clone(&count),
+            ));
         }
     }
 }
@@ -125,6 +137,7 @@ async fn forward(
     server: String,
     mut fault: watch::Receiver<StoreFault>,
     gate: TransferGate,
+    count: Arc<AtomicU64>,
 ) {
     let Ok(server) = TcpStream::connect(server).await else {
         return;
@@ -165,6 +178,9 @@ async fn forward(
             }
             let now = *fault.borrow();
             let request = &buffer[..read];
+            if METHODS.iter().any(|it| request.starts_with(it.as_bytes())) {
+                count.fetch_add(1, Ordering::Relaxed);
+            }
             match now {
                 StoreFault::Disconnects => since_broken += read,
                 StoreFault::Overloaded => return Some(BUSY),
@@ -268,6 +284,12 @@ impl Cluster {
 
     pub(crate) fn store_credentials(&self) -> std::path::PathBuf {
         self.folder.join("store.toml")
+    }
+
+    /// The number of requests that the object store has received.
+    pub fn store_requests(&self) -> Result<u64> {
+        let store = self.store.as_ref().context("there is no object store")?;
+        Ok(store.requests.load(Ordering::Relaxed))
     }
 
     /// Sets the fault for all requests to the object store from now on.

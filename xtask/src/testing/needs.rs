@@ -14,6 +14,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("_on_15", &[Major(15)]),
     ("_on_18", &[Major(18)]),
     ("archive_faults::faulty_store", &[ObjectStore]),
+    ("archive_faults::idle_cluster", &[ObjectStore]),
     ("backup_enable::credentials", &[ObjectStore]),
     ("bad_input::", &[Python]),
     (

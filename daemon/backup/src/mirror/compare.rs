@@ -6,12 +6,15 @@ use std::path::Path;
 use cluster_host::files;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::format::names;
+use crate::format::names::{self, WalName};
 use crate::{Error, Repository};
 
 /// The number of WAL files at the end of each timeline that are compared again. Segments arrive out
 /// of order, also from the next primary, but by far fewer than this.
 const OVERLAP: usize = 64;
+
+/// With more new WAL files than this, a comparison costs little next to copying them.
+const FEW_FILES: usize = 8;
 
 /// Names and stored sizes, sorted.
 pub(super) type Objects = Vec<(String, u64)>;
@@ -72,6 +75,26 @@ impl Comparison<'_> {
                 },
             )
             .await
+    }
+
+    /// The WAL that follows `last` on its timeline. `None` if that is much, if it needs another data
+    /// key, or if the source has lost `last`.
+    pub async fn wal_after(self, last: &WalName) -> Result<Option<Objects>, Error> {
+        let folder = last.folder(self.database);
+        let Some((timeline, file)) = folder.trim_end_matches('/').rsplit_once('/') else {
+            return Ok(None);
+        };
+        let listed = tail(self.from, timeline, Some(&format!("{timeline}/{file}/"))).await?;
+        let (old, new): (Objects, Objects) = listed
+            .into_iter()
+            .partition(|(name, _)| wal_file(name) <= file);
+        let has_key = |name: &str| {
+            old.iter()
+                .any(|(known, _)| names::data_key(known) == names::data_key(name))
+        };
+        let is_enough =
+            !old.is_empty() && new.len() <= FEW_FILES && new.iter().all(|(name, _)| has_key(name));
+        Ok(is_enough.then_some(new))
     }
 
     async fn timeline(

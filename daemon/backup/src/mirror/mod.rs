@@ -123,6 +123,27 @@ pub async fn copy(
     Ok((run.copied.get(), position))
 }
 
+/// Copies the WAL after the segment `last` to a mirror that has everything else, with one listing.
+/// Returns `None` if [`copy`] is needed instead.
+pub async fn copy_wal_after(
+    from: &Repository,
+    to: &Repository,
+    database: u64,
+    last: &WalName,
+) -> Result<Option<Copied>, Error> {
+    let (compare, meter) = (Comparison { from, to, database }, Meter::default());
+    let Some(objects) = compare.wal_after(last).await? else {
+        return Ok(None);
+    };
+    let run = Run {
+        compare,
+        meter: &meter,
+        copied: Default::default(),
+    };
+    let is_whole = run.transfer(objects).await?;
+    Ok(is_whole.then(|| run.copied.get()))
+}
+
 /// A corrupt database is corrupt in every copy of its backup. Damage to stored bytes reaches only a
 /// copy that is made afterwards, and an earlier one may be the last that is intact.
 fn applies_to_mirror(record: &str, backups: &[(String, Objects)]) -> bool {

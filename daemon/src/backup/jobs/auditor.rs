@@ -28,6 +28,7 @@ use super::catalog::CatalogUpdates;
 use crate::backup::cli::BackupCli;
 use crate::backup::error::BackupError;
 use crate::backup::identity::RepositoryVerifier;
+use crate::backup::pace;
 
 /// Interval for checking whether an audit is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,6 +82,10 @@ impl Auditor {
         let (mut outline, mut next_listing) = (None, Instant::now());
         let (config, interval) = (&self.config, self.config.audit_interval);
         let mut audited = None;
+        // Between audits, an object store is looked at only once the cluster state has changed, as it
+        // does with each backup, verification and prune. These are the log indexes of the last times.
+        let (mut looked_at, mut audited_at) = (None, None);
+        let is_free = !pace::is_metered(&self.cli.repository);
         loop {
             tokio::time::sleep(POLL_INTERVAL.min(interval)).await;
             let status = Arc::clone(&self.status.borrow());
@@ -94,6 +99,8 @@ impl Auditor {
             let Some(database) = database.filter(|_| checker.as_ref() == Some(&self.me)) else {
                 continue;
             };
+            let index = Some(status.applied_index);
+            let may_look = is_free || looked_at != index;
             let key =
                 keys::require_match(config.read.identity.as_deref(), &config.options.recipients);
             if let Err(error) = &key {
@@ -106,7 +113,10 @@ impl Auditor {
                 if is_due {
                     surveyed = Instant::now();
                 }
-                if let Ok(Some(backups)) = changed(is_due).await {
+                looked_at = index;
+                if (is_due || may_look)
+                    && let Ok(Some(backups)) = changed(is_due).await
+                {
                     self.catalog_updates.found(&status.state.catalogue, backups);
                 }
                 continue;
@@ -118,22 +128,25 @@ impl Auditor {
             let newest = status.newest_archived().filter(|name| is_segment(name));
             archived = archived.max(newest.map(str::to_owned));
             let (began, mut has_wal_changed) = (Instant::now(), false);
-            if is_clean && age >= retry && began >= next_listing {
+            if may_look && is_clean && age >= retry && began >= next_listing {
                 let listed = Box::pin(self.list_wal(database, archived.as_deref())).await;
                 if let Ok(listed) = listed {
                     let delay = interval.min(began.elapsed() * LISTING_SHARE);
                     next_listing = began + RETRY_INTERVAL.max(delay);
                     has_wal_changed = listed != outline;
                     outline = listed;
+                    looked_at = index;
                 }
             } else if !is_clean {
                 outline = None;
             }
             if age >= interval
                 || has_wal_changed
-                || has_warning && age >= retry * WARNING_FACTOR
-                || age >= retry && (!is_clean || matches!(changed(false).await, Ok(Some(_))))
+                || has_warning && (is_free || audited_at != index) && age >= retry * WARNING_FACTOR
+                || age >= retry
+                    && (!is_clean || may_look && matches!(changed(false).await, Ok(Some(_))))
             {
+                audited_at = index;
                 let began = Instant::now();
                 let found = self.cli.audit(database, archived.as_deref()).await;
                 let took = if found.is_ok() {

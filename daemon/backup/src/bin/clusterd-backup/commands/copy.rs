@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use cluster_backup::format::names::WalName;
 use cluster_backup::progress::Meter;
 use cluster_backup::storage::owner;
 use cluster_backup::storage::succession::Succession;
@@ -33,6 +34,12 @@ pub struct Flags {
     /// is new, and everything every six hours.
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
+    /// For clusterd: the destination lacks only the WAL after this segment.
+    #[arg(long, hide = true, requires = "owned_by")]
+    wal_after: Option<String>,
+    /// For clusterd: ignore --wal-after unless the cluster with this ID owns the destination.
+    #[arg(long, hide = true)]
+    owned_by: Option<String>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -57,6 +64,9 @@ pub async fn run(flags: &Flags) -> Result<()> {
         "cannot copy a pgBackRest repository; configure a second repository in pgBackRest \
          (repo2-…)"
     );
+    if let Some(copied) = Box::pin(copy_new_wal(flags, &from, &to)).await? {
+        return print(flags, copied);
+    }
     cluster_backup::storage::identity::require_present(&from).await?;
     let database = crate::database_of(&from, flags.database).await?;
     flags.owner.prepare(&flags.to)?;
@@ -76,6 +86,26 @@ pub async fn run(flags: &Flags) -> Result<()> {
         copied.objects += more.objects;
         copied.bytes += more.bytes;
     }
+    print(flags, copied)
+}
+
+/// `None` if the repositories must be compared. An emptied destination has no owner.
+async fn copy_new_wal(
+    flags: &Flags,
+    from: &Repository,
+    to: &Repository,
+) -> Result<Option<mirror::Copied>> {
+    let (Some(last), Some(database)) = (&flags.wal_after, flags.database) else {
+        return Ok(None);
+    };
+    if owner::of(to, database).await?.map(|id| id.0) != flags.owned_by {
+        return Ok(None);
+    }
+    let last = WalName::parse(last)?;
+    Ok(Box::pin(mirror::copy_wal_after(from, to, database, &last)).await?)
+}
+
+fn print(flags: &Flags, copied: mirror::Copied) -> Result<()> {
     if flags.json {
         println!("{}", serde_json::to_string(&copied)?)
     } else {
