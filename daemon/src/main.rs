@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
 use cluster_host::{error_chain, manual};
 use cluster_postgres::datadir::mounts;
@@ -10,7 +11,7 @@ use clusterd::certificates::checks::Review;
 use clusterd::config::loaded::{FixedValues, LoadRecord};
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::runtime;
-use clusterd::runtime::{forget, pid1, signals, startup};
+use clusterd::runtime::{forget, guard_unit, pid1, signals, startup};
 use clusterd::sys::reexec::{Reexec, is_reexecuted};
 use clusterd::sys::telemetry;
 use clusterd::sys::telemetry::{Style, Telemetry};
@@ -45,6 +46,10 @@ struct Flags {
     /// Print a commented sample configuration for the PostgreSQL in this data directory, and exit.
     #[arg(long, value_name = "DATA_DIR")]
     generate_config: Option<PathBuf>,
+    /// Copy the data directory, the state directory and the user to this environment file of
+    /// clusterd-guard.service, and exit. That unit does so at each start.
+    #[arg(long, value_name = "FILE")]
+    write_guard_env: Option<PathBuf>,
     /// Accept a group of two voters without a witness, which cannot fail over.
     #[arg(long)]
     accept_no_failover: bool,
@@ -104,6 +109,13 @@ fn main() -> ExitCode {
             telemetry::print_error(format_args!("{error:#}"));
             ExitCode::FAILURE
         });
+    }
+    pid1::unblock_signals();
+    if let Some(target) = &flags.write_guard_env {
+        let written = guard_unit::write_environment(&flags.config, target);
+        return exit_code(
+            written.with_context(|| format!("could not update {}", target.display())),
+        );
     }
     if let Some(data_dir) = &flags.generate_config {
         return exit_code(takeover::sample(data_dir).map(|text| print!("{text}")));

@@ -5,7 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::cluster::host::Host;
+use cluster_tests::cluster::member::signal;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
+use nix::sys::signal::Signal;
 
 #[test]
 fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
@@ -76,7 +79,9 @@ step!(second_start_keeps_cluster_and_data);
 fn member_in_its_own_pid_namespace_joins() -> Result<()> {
     let mut cluster = ClusterBuilder::new("process-namespace").make()?;
     let words = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"];
-    cluster.members[2].wrapper = words.map(str::to_owned).to_vec();
+    for member in &mut cluster.members {
+        member.wrapper = words.map(str::to_owned).to_vec();
+    }
     cluster.start_all()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     // The daemon is PID 1 there, so it inherits orphans and must reap them.
@@ -101,7 +106,35 @@ fn member_in_its_own_pid_namespace_joins() -> Result<()> {
             found => Err(format!("{found}, not {wanted}")),
         })?;
     }
+
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    stop_containers(&mut cluster, &[primary])?;
+    let history = cluster.ctl(&["history", "-o", "json"])?;
+    ensure!(history.contains("switchover"), "{history}");
+    cluster.members[primary].start()?;
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? != primary);
+    stop_containers(&mut cluster, &[0, 1, 2])?;
+    cluster.start_all()?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
+}
+
+/// Sends SIGTERM to PID 1 of these members at once, and checks that their servers shut down.
+fn stop_containers(cluster: &mut Cluster, members: &[usize]) -> Result<()> {
+    for &index in members {
+        let outside = cluster.members[index].daemon_pid()?;
+        let first = fs::read_to_string(format!("/proc/{outside}/task/{outside}/children"))?;
+        signal(first.trim().parse()?, Signal::SIGTERM)?;
+    }
+    for &index in members {
+        let member = &mut cluster.members[index];
+        ensure!(member.wait_for_exit(WAIT_TIMEOUT)? == 0);
+        let mut tool = std::process::Command::new(member.bin.join("pg_controldata"));
+        tool.env("LC_ALL", "C").arg(member.data_dir());
+        let control = Host::run(tool)?;
+        ensure!(control.contains(" shut down"), "{}: {control}", member.name);
+    }
+    Ok(())
 }
 
 /// Inserts a row through the given connection, then waits while the file `hold` exists.

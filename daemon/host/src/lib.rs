@@ -11,6 +11,7 @@ mod error;
 pub mod executable;
 pub mod files;
 pub mod formats;
+pub mod guard_env;
 pub mod installation;
 pub mod manual;
 pub mod memory;

@@ -27,6 +27,15 @@ pub fn bin_dir(pid: i32) -> Option<PathBuf> {
     program.parent().map(Path::to_owned)
 }
 
+/// The children of a single-threaded process, in the order in which it started or inherited them.
+pub fn children(pid: i32) -> io::Result<Vec<i32>> {
+    let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    Ok(text
+        .split_whitespace()
+        .filter_map(|word| word.parse().ok())
+        .collect())
+}
+
 /// The systemd service whose control group directly contains a process.
 pub fn service(pid: i32) -> io::Result<Option<String>> {
     let groups = files::read_lossy(Path::new(&format!("/proc/{pid}/cgroup")));

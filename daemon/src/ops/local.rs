@@ -188,30 +188,36 @@ impl LocalControl for LocalOperations {
             // A server running here is not managed yet: it may be waiting to be taken over.
             return Ok("the cluster has not been bootstrapped yet".to_owned());
         }
-        let summary = if is_primary(&state, &self.me) {
+        let summary = if !is_primary(&state, &self.me) {
+            "not the primary".to_owned()
+        } else if *self.leaving.borrow() {
+            // The member loop would not recover the server that a switchover kills.
+            "no switchover was attempted".to_owned()
+        } else {
             // A failed switchover must not block the host's shutdown. The stop below releases the
             // epoch, and the remaining members fail over.
             self.coordinator
                 .set_deadline(Some(tokio::time::Instant::now() + limit / 2));
             let switched = self.switch_over(by, limit).await;
             self.coordinator.set_deadline(None);
+            let mut status = self.status.clone();
             if switched.is_ok() {
                 // This host's poolers pass their held transactions to the new primary first.
-                let mut status = self.status.clone();
                 let is_open = status.wait_for(|it| it.has_open_primary(it.refreshed_at));
                 let _ = tokio::time::timeout(OPEN_TIMEOUT, is_open).await;
-                // The switchover has killed the server, and only a running one shuts down cleanly.
-                let is_recovered = status.wait_for(|it| {
-                    matches!(it.own.postgres, PostgresStatus::Standby(_)) && it.own.busy.is_none()
-                });
-                let _ = tokio::time::timeout(RECOVERY_TIMEOUT, is_recovered).await;
             }
+            // Even a failed switchover may have killed the server, and only a running one shuts down
+            // cleanly.
+            let is_recovered = status.wait_for(|it| match it.own.postgres {
+                PostgresStatus::Standby(_) => it.own.busy.is_none(),
+                PostgresStatus::Primary(_) => is_primary(&it.state, &self.me),
+                _ => false,
+            });
+            let _ = tokio::time::timeout(RECOVERY_TIMEOUT, is_recovered).await;
             match switched {
                 Ok(text) => text,
                 Err(why) => format!("switchover failed ({why})"),
             }
-        } else {
-            "not the primary".to_owned()
         };
         self.leaving.send_replace(true);
         let Some(postgres) = self.postgres.clone() else {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 use super::components::Components;
+use super::container::Departure;
 use super::from_config::backup_recipients;
 use super::{from_config, quorum_recovery};
 use crate::api;
@@ -26,6 +27,7 @@ pub(super) struct Apis {
     pub(super) serving: JoinHandle<Result<(), api::Error>>,
     pub(super) recoverer: Arc<Recoverer>,
     pub(super) audit_log: AuditLog,
+    pub(super) departure: Departure,
 }
 
 /// Starts the audit log and begins to serve requests.
@@ -65,8 +67,14 @@ pub(super) async fn start(parts: &Components<'_>, inbox: &Inbox) -> anyhow::Resu
         backups.runtime.spawn(copying);
     }
     let dependencies = dependencies(parts, inbox, &recoverer, &audit_log);
+    let departure = Departure {
+        local: Arc::clone(&dependencies.local),
+        status: parts.status.subscribe(),
+        leaving: parts.leaving.clone(),
+    };
     let serving = tokio::spawn(listeners.serve(options, dependencies, parts.shutdown.clone()));
     Ok(Apis {
+        departure,
         serving,
         recoverer,
         audit_log,

@@ -1,15 +1,17 @@
 //! Builds the daemon's components and starts its tasks.
 //!
 //! The startup order is disk, listeners, Raft, PostgreSQL, control loops. Shutdown runs in reverse
-//! and leaves PostgreSQL running.
+//! and leaves PostgreSQL running, except in a container.
 
 mod backup_tasks;
 pub mod client_file;
 mod components;
 mod config_check;
+mod container;
 pub mod deferred;
 pub mod forget;
 mod from_config;
+pub mod guard_unit;
 mod hold;
 mod host;
 mod listeners;
@@ -158,8 +160,15 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     hold.release.send_replace(true);
 
     // Run until a stop signal arrives or a component fails.
+    let ends_container = pid1::ends_container();
+    let stopped = async {
+        signals.stop_or_reload().await;
+        if ends_container {
+            Box::pin(apis.departure.run()).await;
+        }
+    };
     let ended = tokio::select! {
-        () = signals.stop_or_reload() => Ok(()),
+        () = stopped => Ok(()),
         served = apis.serving => match served {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(error.into()),
@@ -169,8 +178,12 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         why = tasks::fatal() => Err(anyhow::anyhow!(why)),
     };
     reexec.announce().await;
-    // The guard and PostgreSQL keep running under the last lease deadline.
-    tracing::info!("clusterd is stopping; PostgreSQL keeps running under the guard");
+    if ends_container {
+        tracing::info!("clusterd is stopping");
+    } else {
+        // The guard and PostgreSQL keep running under the last lease deadline.
+        tracing::info!("clusterd is stopping; PostgreSQL keeps running under the guard");
+    }
     let _ = stop.send(true);
     running.lease.stop();
     tokio::join!(store.shutdown(), callbacks.join(), apis.audit_log.close());

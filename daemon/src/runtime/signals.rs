@@ -37,8 +37,7 @@ pub async fn reload(config: &Config, pid: i32) -> anyhow::Result<String> {
         .map_err(anyhow::Error::msg)
 }
 
-/// SIGTERM and SIGINT stop the daemon but not PostgreSQL. SIGHUP re-executes it to reload the
-/// configuration.
+/// SIGTERM and SIGINT stop the daemon. SIGHUP re-executes it to reload the configuration.
 pub(super) struct Signals {
     terminate: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,

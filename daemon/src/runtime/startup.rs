@@ -167,7 +167,13 @@ fn connect_guard_blocking(config: &Config) -> anyhow::Result<Hello> {
         .enable_all()
         .build()
         .context("could not start an async runtime")?;
-    runtime.block_on(connect_guard(config))
+    runtime.block_on(async {
+        let hello = connect_guard(config).await?;
+        if super::guard_unit::stop_if_outdated(config, &hello).await {
+            return connect_guard(config).await;
+        }
+        Ok(hello)
+    })
 }
 
 /// Starts the guard or waits for it. Also works after privileges were dropped, because root remains

@@ -124,14 +124,15 @@ impl Guard {
         let wrong = |message| refuse(RefusalCode::WrongDataDirectory, message);
         let found = match (DirectoryId::of(&request.data_dir), DirectoryId::of(own)) {
             (Ok(requested), Ok(configured)) if requested == configured => configured,
-            (Ok(_), Ok(_)) => {
+            (Ok(_), _) => {
                 return wrong(format!(
-                    "{} is not this guard's data directory {}",
+                    "{} is not this guard's data directory {}; restart clusterd-guard, and correct \
+                     guard.env if that does not help",
                     request.data_dir.display(),
                     own.display()
                 ));
             }
-            (Err(error), _) | (_, Err(error)) => {
+            (Err(error), _) => {
                 return wrong(format!(
                     "could not stat {}: {error}",
                     request.data_dir.display()
