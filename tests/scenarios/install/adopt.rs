@@ -44,6 +44,7 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     let string = result["join_string"].as_str().context("no join string")?;
     assert_eq!(result["parameters"], serde_json::json!({}));
     assert_eq!(sql(&db1, "SHOW shared_buffers")?, "128MB");
+    db1.sh("pg_lsclusters | grep ' online '; (pg_ctlcluster $(ls /etc/postgresql) main start 2>&1 || true) | grep disabled")?;
     // In `sync` mode, a member without standbys accepts writes.
     sql(&db1, "INSERT INTO orders VALUES (0)")?;
     db1.sh("PGPASSWORD=old-password psql -h 127.0.0.1 -U app postgres -c 'SELECT 1'")?;
@@ -67,6 +68,25 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
             other => Err(format!("{other:?}")),
         }
     })?;
+
+    for host in [&db1, &db2] {
+        sql(host, "DO 'BEGIN RAISE LOG ''a marker''; END'")?;
+        host.sh("grep 'a marker' /var/log/postgresql/postgresql-*-main.log")?;
+    }
+
+    // Moving the data directory takes one edit, even if the guard keeps running.
+    db2.sh(
+        "systemctl stop clusterd; old=$(echo /var/lib/postgresql/*/main); mv $old $old-moved
+         sed -i \"s|$old|&-moved|\" /etc/clusterd/clusterd.toml; systemctl start clusterd",
+    )?;
+    wait_until("db2 runs in the new directory", WAIT_TIMEOUT, || match sql(
+        &db2,
+        "SHOW data_directory",
+    ) {
+        Ok(path) if path.ends_with("-moved") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })?;
+    db1.sh(WAIT_HEALTHY)?;
 
     // The first host's clusterctl follows the new CA, and reaches members that joined later.
     for stage in ["", "--sign", "--finish"] {
@@ -103,6 +123,7 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     })?;
     sql(&db2, "INSERT INTO orders VALUES (0)")?;
     assert_eq!(sql(&db2, ORDERS)?, "1002|500500");
+    db2.sh("pg_lsclusters | grep 'standalone .* online '")?;
     machines.finish()
 }
 

@@ -6,6 +6,7 @@
 mod checks;
 pub mod config;
 mod debian;
+pub mod debian_tools;
 mod failures;
 pub mod files;
 pub mod layout;
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_core::model::settings::repository::SECRETS_FILE;
+use cluster_host::guard_env;
 use cluster_pooler::services::SOCKET_UNIT;
 use cluster_proto::v1;
 use clusterd_guard::links;
@@ -230,6 +232,7 @@ impl Host {
             unused::make_room(self, config.postgres.as_ref())?;
         }
         self.install_services(config)?;
+        debian_tools::show_member(self, config);
         let units: &[&str] = if existing.is_witness {
             &[systemd::DAEMON]
         } else {
@@ -256,7 +259,10 @@ impl Host {
         let guard_file = config_path("guard.env");
         if let Some(postgres) = &config.postgres {
             if is_first_start || !guard_file.exists() {
-                self.write(&guard_file, &guard_environment(postgres, &config.state_dir))?;
+                let old = files::read(&guard_file)?.unwrap_or_default();
+                let text =
+                    guard_env::update(&old, &postgres.data_dir, &config.state_dir, postgres.user());
+                self.write(&guard_file, &text)?;
             }
             if let Some((path, text)) = debian::missing_apt_protection() {
                 self.write(path, text)?;
@@ -437,26 +443,6 @@ fn with_journal(error: CliError) -> CliError {
     CliError::new(error.kind, text)
 }
 
-/// The text of `guard.env`, quoted for systemd's `EnvironmentFile=`.
-fn guard_environment(postgres: &PostgresTable, state_dir: &Path) -> String {
-    let line = |name: &str, value: &str| {
-        if value
-            .chars()
-            .all(|c| c.is_alphanumeric() || "/._-".contains(c))
-        {
-            return format!("{name}={value}\n");
-        }
-        let value = value.replace('\\', "\\\\").replace('"', "\\\"");
-        format!("{name}=\"{value}\"\n")
-    };
-    [
-        line("CLUSTERD_DATA_DIR", &postgres.data_dir.to_string_lossy()),
-        line("CLUSTERD_STATE_DIR", &state_dir.to_string_lossy()),
-        line("CLUSTERD_OS_USER", postgres.user()),
-    ]
-    .concat()
-}
-
 fn client_config(endpoints: &[String], paths: &[(&str, Option<&Path>)]) -> String {
     let mut file = Table::new();
     file.insert("endpoints".to_owned(), Value::from(endpoints.to_vec()));
@@ -466,20 +452,4 @@ fn client_config(endpoints: &[String], paths: &[(&str, Option<&Path>)]) -> Strin
         }
     }
     format!("{CLIENT_HEADER}{file}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn guard_environment_quotes_unusual_paths() {
-        let table = "replication_user = 'r'\nrewind_user = 'w'\nbin_dir = '/bin'\nport = 5432\ndata_dir = '/srv/my \"pg\"'";
-        let postgres: PostgresTable = toml::from_str(table).unwrap();
-        assert_eq!(
-            guard_environment(&postgres, Path::new("/var/lib/clusterd")),
-            "CLUSTERD_DATA_DIR=\"/srv/my \\\"pg\\\"\"\nCLUSTERD_STATE_DIR=/var/lib/clusterd\n\
-             CLUSTERD_OS_USER=postgres\n"
-        );
-    }
 }

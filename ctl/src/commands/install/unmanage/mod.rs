@@ -104,6 +104,7 @@ async fn carry_out(plan: &mut Plan, args: &Unmanage) -> Result<(), CliError> {
         plan.advance(Stage::Prepared)?;
     }
     member::retire(plan)?;
+    server::release(plan)?;
     Box::pin(server::start(plan, args.timeout)).await?;
     if plan.has_units {
         Migration::remove()?;

@@ -10,7 +10,7 @@ use super::plan::{Database, Plan, SAVED, Standing, Successor};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::import_patroni::normalize_name;
 use crate::commands::install::host::server::Server;
-use crate::commands::install::host::{files, process, refused, systemd};
+use crate::commands::install::host::{debian_tools, files, process, refused, systemd};
 use crate::commands::install::patroni::Service;
 use crate::exit::{CliError, ExitKind};
 
@@ -134,6 +134,15 @@ pub fn prepare(plan: &Plan) -> Result<(), CliError> {
     process::run(shell.arg(saved).args([more, role])).map(drop)
 }
 
+/// Gives Debian's tools their cluster and their log file back.
+pub fn release(plan: &Plan) -> Result<(), CliError> {
+    if !plan.has_units {
+        return Ok(());
+    }
+    let standalone = plan.database.as_ref().filter(|_| plan.unit() == Some(UNIT));
+    debian_tools::release(&plan.state_dir, standalone.map(|it| it.data_dir.as_path()))
+}
+
 /// Starts the server under its successor, and waits until it serves in its role.
 pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
     let Some(database) = &plan.database else {
@@ -174,6 +183,9 @@ pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
     }
     wait_for_role(plan, database, &server, deadline).await?;
     query(database, &server, DROP_SLOTS)?;
+    if plan.unit() == Some(UNIT) {
+        debian_tools::register(&server, bin_dir, UNIT);
+    }
     if let Some(service) = service.filter(|_| plan.is_primary) {
         eprintln!("- start {}, and resume Patroni once it leads", service.unit);
         service.restore()?;

@@ -17,13 +17,12 @@ use serde_json::json;
 
 use crate::cli::Format;
 use crate::cli::logs::Logs;
+use crate::commands::install::host::debian_tools::STDERR_FILE;
 use crate::commands::local_daemon::{CONFIG, DaemonConfig};
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Report, write_chunk};
 use file::LogFile;
 
-/// The file in `state_dir` that receives the server's stderr. It must match clusterd's.
-const STDERR_FILE: &str = "postgres/postgresql.log";
 /// The file in the data directory that lists the files of the logging collector.
 const CURRENT_LOGFILES: &str = "current_logfiles";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
