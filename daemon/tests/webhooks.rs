@@ -94,8 +94,7 @@ fn start_in(
     let (stats, receiver) = watch::channel(Vec::new());
     let proposer = Arc::clone(world) as Arc<dyn Propose>;
     let status = world.board.subscribe();
-    webhooks::start(
-        hooks,
+    webhooks::start( hooks, &clusterd::config::shared::SharedSecrets::default(),
         state_dir,
         &status,
         proposer,

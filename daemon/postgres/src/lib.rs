@@ -67,7 +67,7 @@ pub use dependencies::Dependencies;
 pub use error::Error;
 pub use logging::ServerLog;
 pub use marker::Marker;
-pub use options::{
+pub use options::{RotatedPasswords, 
     AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate,
     MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, SourceAuthority, StopMode,
     Upstream,

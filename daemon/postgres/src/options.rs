@@ -28,6 +28,22 @@ pub struct Role {
     pub password: Secret,
 }
 
+/// The passwords that were rotated while this process runs. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct RotatedPasswords {
+    pub(crate) by_role: Arc<Mutex<BTreeMap<String, Secret>>>,
+    /// Held while the passfile is generated and written.
+    pub(crate) writing: Arc<Mutex<()>>,
+}
+
+impl RotatedPasswords {
+    /// The current password of `role`.
+    pub fn of(&self, role: &Role) -> Secret {
+        let by_role = crate::lock(&self.by_role);
+        by_role.get(&role.name).unwrap_or(&role.password).clone()
+    }
+}
+
 /// An application's database and its owner, created at bootstrap.
 #[derive(Clone, Debug)]
 pub struct AppDatabase {
@@ -124,7 +140,9 @@ pub struct PostgresOptions {
     pub superuser: String,
     /// The superuser's password, for connections over TCP; set at initdb.
     pub superuser_password: Option<Secret>,
-    /// The role standbys stream with.
+    /// Overrides the passwords of the roles.
+pub rotated: RotatedPasswords,
+/// The role standbys stream with.
     pub replication: Role,
     /// The role `pg_rewind` connects with.
     pub rewind: Role,
@@ -190,6 +208,7 @@ impl PostgresOptions {
             os_user: "postgres".to_owned(),
             superuser: "postgres".to_owned(),
             superuser_password: None,
+rotated: RotatedPasswords::default(),
             replication,
             rewind,
             app: None,

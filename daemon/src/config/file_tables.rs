@@ -190,7 +190,7 @@ tables! {
     pub struct WebhookTable {
         /// The name used in the log.
         pub name: String,
-        /// `json`, `pagerduty`, `opsgenie` or `jsm`.
+        /// `json`, `slack`, `pagerduty`, `opsgenie` or `jsm`.
         pub format: String,
         /// The endpoint URL; required only for `json`.
         pub url: Option<String>,

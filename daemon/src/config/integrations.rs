@@ -4,32 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_core::model::settings::webhook::Service;
+pub use cluster_core::model::settings::webhook::Severity;
 use cluster_host::Secret;
-
-/// The severity of an event.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
-)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// A routine event.
-    Info,
-    /// An operation failed or something needs attention.
-    Warning,
-    /// The cluster does not accept writes.
-    Critical,
-}
-
-impl Severity {
-    /// Returns the name used in the configuration and in payloads.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Severity::Info => "info",
-            Severity::Warning => "warning",
-            Severity::Critical => "critical",
-        }
-    }
-}
 
 /// The payload format of a webhook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +16,24 @@ pub enum WebhookFormat {
     /// PagerDuty Events API v2.
     Pagerduty,
     /// Opsgenie Alert API, which Jira Service Management also serves.
-    Opsgenie,
+Opsgenie,
+/// A message for Slack, or for a chat that accepts the same.
+Slack,
+}
+
+impl From<Service> for WebhookFormat {
+fn from(service: Service) -> Self {
+match service {
+Service::Json => Self::Json,
+Service::Slack => Self::Slack,
+Service::Pagerduty => Self::Pagerduty,
+Service::Opsgenie | Service::Jsm => Self::Opsgenie,
+}
+}
 }
 
 /// An HTTP endpoint that receives events.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebhookConfig {
     /// The name used in the log.
     pub name: String,
@@ -55,6 +45,16 @@ pub struct WebhookConfig {
     pub key: Option<Secret>,
     /// The minimum severity of the events to send.
     pub min_severity: Severity,
+}
+
+impl WebhookConfig {
+/// The error does not quote the URL, which may be a secret.
+pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
+match reqwest::Url::parse(url) {
+Ok(url) if ["http", "https"].contains(&url.scheme()) && url.has_host() => Ok(()),
+Ok(_) | Err(_) => Err("not a valid URL (example: https://host/path)"),
+}
+}
 }
 
 /// The PgBouncer instances that are paused during a switchover or restart.

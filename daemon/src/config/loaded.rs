@@ -99,10 +99,10 @@ impl FixedValues {
             salt: previous.map_or_else(rand::random, |previous| previous.salt),
             ..LoadRecord::default()
         };
-        let salt = hmac::Key::new(hmac::HMAC_SHA256, &record.salt.to_be_bytes());
+        
         let ReloadOutcome { unapplied, notes } = &mut record.outcome;
         for (key, value, needs) in self.0 {
-            let mut digest = hex::encode(hmac::sign(&salt, value.as_bytes()));
+            let mut digest = salted(record.salt, &value);
             let before = previous.map(|it| it.digests.get(&key).cloned().unwrap_or_default());
             if let Some(before) = before.filter(|before| *before != digest) {
                 match needs {
@@ -123,6 +123,11 @@ impl FixedValues {
     }
 }
 
+fn salted(salt: u64, value: &str) -> String {
+let key = hmac::Key::new(hmac::HMAC_SHA256, &salt.to_be_bytes());
+hex::encode(hmac::sign(&key, value.as_bytes()))
+}
+
 /// What a daemon process has loaded.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -141,7 +146,15 @@ impl LoadRecord {
         serde_json::from_slice(&std::fs::read(state_dir.join(FILE)).ok()?).ok()
     }
 
-    /// Stores the record. A full volume must not prevent a start, so a failure is only logged.
+    /// Records that a rotation has applied `value`, so that the next reload does not report it.
+pub(super) fn accept(state_dir: &Path, key: &str, value: &str) {
+if let Some(mut record) = Self::read(state_dir) && let Some(digest) = record.digests.get_mut(key) {
+*digest = salted(record.salt, value);
+record.store(state_dir);
+}
+}
+
+/// Stores the record. A full volume must not prevent a start, so a failure is only logged.
     pub fn store(&self, state_dir: &Path) {
         let options = Options {
             is_durable: false,

@@ -15,10 +15,12 @@ pub mod file;
 mod file_tables;
 pub mod inherited;
 mod integrations;
+mod key_copies;
 pub mod loaded;
 pub mod masked;
 mod read;
 mod schema;
+pub mod shared;
 mod validate;
 
 #[cfg(test)]
@@ -111,7 +113,11 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// The file with every default filled in, for `--dump-config`.
     effective: ConfigFile,
-    /// The values to redact.
+    /// The secrets that change while the daemon runs. The other fields have them as they were at its start.
+pub shared: shared::SharedSecrets,
+/// The files of root that PostgreSQL's user needs.
+key_copies: key_copies::KeyCopies,
+/// The values to redact.
     secrets: Vec<Secret>,
     /// The files from which secrets and certificates were read.
     credential_files: Vec<PathBuf>,

@@ -627,12 +627,16 @@ fn all_repository_errors_are_reported_at_once() {
     assert_eq!(backup.options.recipients[0].as_str(), key);
     assert_eq!(backup.options.max_rate, Some(50 << 20));
     assert_eq!(backup.audit_interval, Duration::from_secs(600));
+config.store_secrets();
     for file in [
         &backup.read.credentials,
         &backup.prune_credentials,
         &backup.read.identity,
     ] {
-        assert_eq!(file.as_deref(), Some(fixture.path("store").as_path()));
+        // Root's file is copied for PostgreSQL's user.
+let file = file.as_ref().expect("a path");
+assert_eq!(file.starts_with(&config.state_dir), nix::unistd::Uid::effective().is_root());
+assert!(fs::read_to_string(file).expect("read").contains("hush"));
     }
     assert!(!format!("{config:?} {}", config.dump()).contains("hush"));
 }
@@ -724,7 +728,7 @@ fn all_webhook_errors_are_reported_at_once() {
     ));
     assert_has(&problems, "webhooks[0].name", "missing");
     assert_has(&problems, "webhooks[0].format", "expected json");
-    assert_has(&problems, "webhooks[0].url", "ftp://a");
+    assert_has(&problems, "webhooks[0].url", "not a valid URL");
     assert_has(&problems, "webhooks[0].least", "expected info");
     assert_has(&problems, "webhooks[1].key", "CLUSTERD_WEBHOOK_1_KEY");
     assert_has(&problems, "webhooks[2].name", "another webhook");

@@ -15,6 +15,7 @@ use cluster_core::model::cluster::check::{BACKUP_CONFIGURATION, REPOSITORY};
 use cluster_core::model::cluster::member::RepositoryIdentity;
 use cluster_core::model::settings::repository::{BackupSetup, Destination};
 use cluster_core::model::{Settings, SettingsChange};
+use cluster_host::shared_secrets::IDENTITY_FILE;
 use cluster_postgres::Postgres;
 use cluster_proto::v1;
 use tokio::runtime::Handle;
@@ -23,7 +24,7 @@ use tokio::sync::watch;
 use super::OpError;
 use crate::backup::{FOREIGN_REMEDY, access_remedy, entitlement, require_not_source};
 use crate::config::BackupConfig;
-use crate::config::inherited::BackupSources;
+use crate::config::inherited::{BackupSources, validate};
 use crate::status::model::LocalStatus;
 
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
@@ -64,9 +65,20 @@ impl RepositorySetup {
         // Untested secrets must not replace those that work.
         let scratch = tempfile::tempdir_in(&self.sources.directory)?;
         let mut sources = self.sources.clone();
-        if request.dry_run {
-            sources.directory = scratch.path().to_owned();
-        }
+sources.directory = scratch.path().to_owned();
+if !request.identity.is_empty() {
+let recipients = validate(&setup)?;
+ensure!(!recipients.is_empty(), "a private key needs a recipient");
+sources.add_identity(&request.identity)?;
+keys::require_match(Some(&scratch.path().join(IDENTITY_FILE)), &recipients)
+.map_err(|_| anyhow!("--identity is not the private key of a recipient; see --recipient"))?;
+}
+if request.dry_run {
+sources.add_identity(&self.sources.identity()?)?;
+} else {
+sources.directory.clone_from(&self.sources.directory);
+sources.add_identity(&request.identity)?;
+}
         let config = sources
             .resolve(&setup)?
             .context("no repository was given")?;
@@ -116,7 +128,8 @@ impl RepositorySetup {
         let reply = Box::pin(self.initialize(&config, request, &status)).await?;
         Ok(v1::PrepareRepositoryReply {
             is_transfer,
-            ..reply
+            accepts_identity: true,
+..reply
         })
     }
 
@@ -170,6 +183,7 @@ impl RepositorySetup {
         }
         Ok(v1::PrepareRepositoryReply {
             is_transfer: false,
+accepts_identity: true,
             can_read: config.is_readable(),
             has_content: status
                 .state
@@ -215,7 +229,7 @@ impl RepositorySetup {
         let settings = status.state.settings.recovery.backup_setup();
         ensure!(
             status.state.settings_revision() >= request.revision
-                && settings.or(&running) == running,
+                && settings.or(&running) == running && !self.sources.has_unused_identity(),
             "it has not applied the settings yet"
         );
         ensure!(

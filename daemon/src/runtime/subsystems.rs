@@ -112,6 +112,7 @@ impl Subsystems<'_> {
         self.poolers.start(self.status.subscribe(), now);
         webhooks::start(
             &self.config.webhooks,
+&self.config.shared,
             &self.config.state_dir,
             &self.status.subscribe(),
             self.proposer(),
@@ -126,6 +127,7 @@ impl Subsystems<'_> {
             let declare = || self.findings.job_store.declare(JobKind::ArchiveCommand, "");
             let archive_command = self.config.has_external_archiver.then(declare);
             let tasks = BackgroundTasks {
+secrets: self.config.shared.clone(),
                 durable: self.durable.clone(),
                 me: self.config.name.clone(),
                 postgres: postgres.clone(),

@@ -4,8 +4,9 @@
 //! other keys are derived from it.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
+use cluster_host::shared_secrets::digest;
 use ring::{hkdf, hmac};
 
 use super::replay::ReplayGuard;
@@ -140,13 +141,10 @@ impl ClusterSecret {
     }
 }
 
-/// The token that authorizes administrative requests. Both sides are hashed before the comparison,
-/// so that it takes constant time for any length.
-#[derive(Clone)]
-pub struct AdminToken {
-    key: hmac::Key,
-    expected: Vec<u8>,
-}
+/// The token that authorizes administrative requests, and during a rotation the others that do.
+/// Clones share them. Only digests are compared, so the time that it takes reveals no token.
+#[derive(Clone, Default)]
+pub struct AdminToken(Arc<RwLock<Vec<String>>>);
 
 impl fmt::Debug for AdminToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -157,15 +155,19 @@ impl fmt::Debug for AdminToken {
 impl AdminToken {
     /// Creates a token; surrounding whitespace is ignored.
     pub fn new(text: &str) -> AdminToken {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, b"clusterd admin token");
-        let expected = hmac::sign(&key, text.trim().as_bytes()).as_ref().to_vec();
-        AdminToken { key, expected }
-    }
+AdminToken(Arc::new(RwLock::new(vec![digest(text)])))
+}
 
-    /// Whether `given` is the token.
-    pub fn matches(&self, given: &str) -> bool {
-        hmac::verify(&self.key, given.trim().as_bytes(), &self.expected).is_ok()
-    }
+/// Accepts exactly the tokens with these digests from now on.
+pub fn replace(&self, digests: Vec<String>) {
+*self.0.write().unwrap_or_else(PoisonError::into_inner) = digests;
+}
+
+/// Whether `given` is the token.
+pub fn matches(&self, given: &str) -> bool {
+let accepted = self.0.read().unwrap_or_else(PoisonError::into_inner);
+accepted.contains(&digest(given))
+}
 }
 
 /// Replacement text for a secret.

@@ -84,6 +84,7 @@ const EXPECTED: &[(&str, &str)] = &[
          Access/ListCredentials Certificates/SetTlsMode Certificates/IssueCertificate \
          Certificates/RotateAuthority SiteRoles/DemoteSite Sites/DescribeSite Sites/PairSite \
          Sites/UnpairSite Enrollment/Enroll Repository/PruneBackups \
+         Secrets/RotateSecret Secrets/StoreWebhook Secrets/TestWebhook \
          Repository/PrepareRepository Repository/ConfirmArchiving PATCH:/config PUT:/config",
     ),
 ];

@@ -241,7 +241,7 @@ pub fn follows(conninfo: &str) -> Option<Follows> {
 }
 
 /// One line of a passfile, for any host and database.
-fn passfile_line(user: &str, password: &str) -> String {
+pub fn passfile_line(user: &str, password: &str) -> String {
     let escape = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
     format!("*:*:*:{}:{}\n", escape(user), escape(password))
 }
@@ -250,7 +250,7 @@ fn passfile_line(user: &str, password: &str) -> String {
 pub fn passfile(options: &PostgresOptions) -> String {
     [&options.replication, &options.rewind]
         .iter()
-        .map(|role| passfile_line(&role.name, role.password.expose()))
+        .map(|role| passfile_line(&role.name, options.rotated.of(role).expose()))
         .collect()
 }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use postgres_protocol::password::scram_sha_256;
 
-use crate::conf::conninfo::{quote_identifier, quote_literal};
+use crate::conf::conninfo::{PASSFILE, passfile, quote_identifier, quote_literal};
 use crate::databases::MAINTENANCE;
 use crate::options::Role;
 use crate::session::Session;
-use crate::{Binaries, Error, PostgresOptions, Sessions, StateDir, limits};
+use crate::{Binaries, Error, PostgresOptions, Secret, Sessions, StateDir, limits};
 
 /// Settings that the members' roles copy from the daemon's session. A role's default overrides
 /// those of the database and the cluster, even for superuser-only settings.
@@ -122,7 +122,33 @@ impl Roles {
         session.batch(limits::STATEMENT, &statements).await
     }
 
-    /// Restores the privileges and settings of both roles if any is missing.
+    /// Makes this member use `password` for a role. It does not alter the role.
+///
+/// # Errors
+/// The passfile cannot be written.
+pub fn use_password(&self, role: &str, password: &Secret) -> Result<(), Error> {
+    let rotated = &self.options.rotated;
+    let _passfile = crate::lock(&rotated.writing);
+    crate::lock(&rotated.by_role).insert(role.to_owned(), password.clone());
+    self.state_dir.replace(PASSFILE, passfile(&self.options).as_bytes())
+}
+
+/// Changes the password of a role. Established connections are not affected.
+///
+/// # Errors
+/// The role does not exist, or the server is not a working primary.
+pub async fn set_password(&self, role: &str, password: &Secret) -> Result<(), Error> {
+    let _lock = self.lock.lock().await;
+    let session = self.sessions.new_or_shared().await?;
+    let verifier = quote_literal(&scram_sha_256(password.expose().as_bytes()));
+    let statement = format!(
+        "SET LOCAL log_min_error_statement = panic; ALTER ROLE {} PASSWORD {verifier};",
+        quote_identifier(role)
+    );
+    session.batch(limits::STATEMENT, &statement).await
+}
+
+/// Restores the privileges and settings of both roles if any is missing.
     ///
     /// # Errors
     /// The server refused; nothing was changed.
@@ -235,7 +261,8 @@ impl Roles {
         let exists = role_exists(session, role).await?;
         let verb = if exists { "ALTER" } else { "CREATE" };
         let name = quote_identifier(&role.name);
-        let verifier = quote_literal(&scram_sha_256(role.password.expose().as_bytes()));
+        let password = self.options.rotated.of(role);
+let verifier = quote_literal(&scram_sha_256(password.expose().as_bytes()));
         Ok(format!(
             "SET LOCAL log_min_error_statement = panic; \
              {verb} ROLE {name} {attributes} PASSWORD {verifier};"

@@ -116,7 +116,8 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Repository", "PruneBackups" | "PrepareRepository" | "ConfirmArchiving")
         | ("Upgrades", "CheckUpgrade" | "StartUpgrade" | "ConfirmUpgrade")
         | ("Upgrades", "UndoUpgrade" | "RedoUpgrade")
-        | ("SiteRoles", "DemoteSite")
+        | ("Secrets", "RotateSecret" | "StoreWebhook" | "TestWebhook")
+| ("SiteRoles", "DemoteSite")
         | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
         ("Access", "ListCredentials") | ("Enrollment", "Enroll") | ("Sites", "DescribeSite") => {
             Rule::SensitiveRead(&[])

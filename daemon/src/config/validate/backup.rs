@@ -25,6 +25,7 @@ impl Validator<'_> {
             own: self.backup(&file.backup.clone().unwrap_or_default(), &file.state_dir),
             directory: file.state_dir.clone(),
             inherited: Inherited::default(),
+had_identity: false,
         };
         let backup = sources.load().unwrap_or_else(|error| {
             self.warnings.push(format!(
@@ -110,21 +111,18 @@ impl Validator<'_> {
             );
             self.problem("backup.stream_interval", text);
         }
-        BackupConfig {
-            stream_interval,
+        let credentials = self.for_postgres_user(&table.credentials);
+BackupConfig { stream_interval,
             audit_interval,
             read: ReadRepository {
                 repository: location.clone(),
-                credentials: table.read_credentials.clone().or(table.credentials.clone()),
-                identity: table.identity.clone(),
+                credentials: self.for_postgres_user(&table.read_credentials).or(credentials.clone()),
+                identity: self.for_postgres_user(&table.identity),
             },
-            prune_credentials: table
-                .prune_credentials
-                .clone()
-                .or(table.credentials.clone()),
+            prune_credentials: self.for_postgres_user(&table.prune_credentials).or(credentials.clone()),
             repository: location.clone(),
             options: Options {
-                credentials: table.credentials.clone(),
+                credentials,
                 recipients,
                 identity: None,
                 max_rate: max_rate.filter(|rate| *rate > 0),
@@ -163,8 +161,8 @@ impl Validator<'_> {
         }
         Some(ReadRepository {
             repository: location.clone(),
-            credentials: table.credentials.clone(),
-            identity: table.identity.clone(),
+            credentials: self.for_postgres_user(&table.credentials),
+            identity: self.for_postgres_user(&table.identity),
         })
     }
 
@@ -232,7 +230,7 @@ impl Validator<'_> {
         }
         MirrorTarget {
             repository: copy.repository.clone(),
-            credentials: copy.credentials.clone(),
+            credentials: self.for_postgres_user(&copy.credentials),
             interval,
         }
     }

@@ -61,7 +61,8 @@ impl Validator<'_> {
             self.shadowed_secrets
                 .insert(format!("{key} ({variable})"), Secret::new(ignored));
         }
-        let text = overriding.or(configured);
+        let origin = file.clone().filter(|_| overriding.is_none());
+let text = overriding.or(configured).map(|text| self.rotated(key, text, origin));
         if text.as_ref().is_some_and(String::is_empty) {
             self.problem(key, "empty (remove the key or set a value)");
         }

@@ -1,14 +1,11 @@
 //! Validates `[[webhooks]]`.
 
+use cluster_core::model::settings::webhook::Service;
+
 use super::super::file::WebhookTable;
-use super::super::{Severity, WebhookConfig, WebhookFormat};
+use super::super::{Severity, WebhookConfig};
 use super::Validator;
 use super::security::SecretSource;
-
-const PAGERDUTY_URL: &str = "https://events.pagerduty.com/v2/enqueue";
-const OPSGENIE_URL: &str = "https://api.opsgenie.com/v2/alerts";
-/// Jira Service Management, the successor of Opsgenie, serves the same API here.
-const JSM_URL: &str = "https://api.atlassian.com/jsm/ops/integration/v2/alerts";
 
 impl Validator<'_> {
     pub(super) fn webhooks(&mut self, tables: &mut [WebhookTable]) -> Vec<WebhookConfig> {
@@ -30,26 +27,16 @@ impl Validator<'_> {
         if table.name.is_empty() {
             self.problem(&key_of("name"), "missing (the name used in the log)");
         }
-        let formats = [
-            ("json", (WebhookFormat::Json, None)),
-            ("pagerduty", (WebhookFormat::Pagerduty, Some(PAGERDUTY_URL))),
-            ("opsgenie", (WebhookFormat::Opsgenie, Some(OPSGENIE_URL))),
-            ("jsm", (WebhookFormat::Opsgenie, Some(JSM_URL))),
-        ];
-        let (format, default_url) = match table.format.as_str() {
-            "" => (WebhookFormat::Json, None),
-            text => self.keyword(&key_of("format"), text, &formats),
-        };
-        let url = table.url.clone().or(default_url.map(str::to_owned));
+        let formats = Service::ALL.map(|service| (service.as_str(), service));
+let service = match table.format.as_str() {
+"" => Service::Json,
+text => self.keyword(&key_of("format"), text, &formats),
+};
+let (format, default_url) = (service.into(), service.default_url());
+let url = table.url.clone().or(default_url.map(str::to_owned));
         let url = url.unwrap_or_default();
-        match reqwest::Url::parse(&url) {
-            Ok(parsed) if ["http", "https"].contains(&parsed.scheme()) && parsed.has_host() => {}
-            Ok(_) | Err(_) => {
-                let text = format!("`{url}` is not a valid URL (example: https://host/path)");
-                self.problem(&key_of("url"), text);
-            }
-        }
-        let variable = format!("CLUSTERD_WEBHOOK_{index}_KEY");
+        self.valid(&key_of("url"), WebhookConfig::check_url(&url));
+let variable = format!("CLUSTERD_WEBHOOK_{index}_KEY");
         let key = self.secret(SecretSource {
             key: &key_of("key"),
             variable: &variable,
@@ -61,7 +48,7 @@ impl Validator<'_> {
                 format!("missing (set the service's API key here, in key_file or in {variable})");
             self.problem(&key_of("key"), text);
         }
-        let severities = [Severity::Info, Severity::Warning, Severity::Critical]
+        let severities = Severity::ALL
             .map(|severity| (severity.as_str(), severity));
         let text = table.least.as_deref().unwrap_or("warning");
         let min_severity = self.keyword(&key_of("least"), text, &severities);

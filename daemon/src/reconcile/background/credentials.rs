@@ -14,6 +14,7 @@ use cluster_host::error_chain;
 use cluster_postgres::{Error, Upstream};
 use tokio::time::Instant;
 
+use crate::reconcile::passwords;
 use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
@@ -142,6 +143,10 @@ impl BackgroundTasks {
             results.push((REWIND_LOGIN, "pg_rewind", rewind.map(drop)));
         }
         let has_failed = results.iter().any(|(_, _, result)| result.is_err());
+if has_failed && Box::pin(passwords::follow(&self.secrets, &self.postgres, upstream)).await {
+(logins.due, logins.rewind_due) = (Instant::now(), Instant::now());
+return;
+}
         for (name, purpose, result) in results {
             let cause = match result {
                 Ok(()) => {
