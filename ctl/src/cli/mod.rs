@@ -15,6 +15,7 @@ pub mod join;
 pub mod logs;
 pub mod recover;
 pub mod relocate;
+pub mod secrets;
 pub mod site;
 pub mod site_role;
 pub mod tls;
@@ -183,6 +184,10 @@ pub enum Command {
     Members(Members),
     /// Create, list and revoke named tokens, each with a role
     Token(access::Token),
+/// Rotate the admin token or a database password on all members
+Secret(secrets::Secret),
+/// Send problems and events to a chat or a paging service
+Webhook(secrets::Webhook),
     /// Give roles to client certificates, and show who has access
     Access(access::Access),
     /// Rebuild the cluster from its survivors after a majority is permanently lost

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::cluster::address::Address;
+use cluster_host::shared_secrets::{self, Kind};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::Global;
@@ -11,6 +12,9 @@ use crate::exit::{CliError, ExitKind};
 
 /// Default address of the member on this host.
 pub const DEFAULT_ENDPOINT: &str = "localhost:8009";
+
+/// The default `state_dir` of the member on this host.
+pub(crate) const STATE_DIR: &str = "/var/lib/clusterd";
 
 /// The contents of `clusterctl.toml`.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -138,7 +142,10 @@ impl ClientConfig {
             (Some(path), _, _) => Some(read_token(path)?),
             (None, Some(token), _) => Some(token),
             // Most reads need no token, so a token file that only root can read is not an error.
-            (None, None, Some(path)) => read_token(path).ok(),
+            (None, None, Some(path)) => read_token(path).ok().map(|token| {
+let state_dir = file.state_dir.as_deref().unwrap_or(Path::new(STATE_DIR));
+shared_secrets::current(state_dir, Kind::AdminToken, token)
+}),
             (None, None, None) => None,
         };
         let authority = match (&global.tls_ca, published, &file.tls_ca) {

@@ -12,16 +12,16 @@ use std::path::{Path, PathBuf};
 
 use cluster_core::model::cluster::address::Address;
 use cluster_host::config_files;
+use cluster_host::shared_secrets::{self, Kind};
 use toml::{Table, Value};
 
 use crate::cli::Global;
 use crate::client::Client;
-use crate::client::config::{ClientConfig, Published, Tls, read, read_token};
+use crate::client::config::{ClientConfig, Published, STATE_DIR, Tls, read, read_token};
 use crate::exit::{CliError, ExitKind};
 
 // These defaults must match those of clusterd.
 pub(crate) const CONFIG: &str = "/etc/clusterd/clusterd.toml";
-const STATE_DIR: &str = "/var/lib/clusterd";
 const SOCKET: &str = "admin.sock";
 const LISTEN: &str = "0.0.0.0:8009";
 
@@ -147,7 +147,7 @@ impl DaemonConfig {
         std::env::var("CLUSTERD_ADMIN_TOKEN")
             .ok()
             .or_else(file)
-            .or_else(inline)
+            .or_else(inline).map(|token| shared_secrets::current(self.state_dir(), Kind::AdminToken, token))
     }
 
     /// The operator's own certificates take precedence over the daemon's.

@@ -17,6 +17,7 @@ mod local_daemon;
 pub mod member;
 pub mod recover;
 pub mod request;
+mod secrets;
 pub mod settings;
 pub mod site;
 pub mod tls;
@@ -227,7 +228,9 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
             MembersCommand::Remove(args) => member::membership::remove(&context, &args).await,
             MembersCommand::Replace(args) => member::membership::replace(&context, &args).await,
         },
-        Command::Token(args) => Box::pin(access::token(&context, &args.command)).await,
+        Command::Secret(args) => Box::pin(secrets::rotate::run(&context, &args.command)).await,
+Command::Webhook(args) => Box::pin(secrets::webhook::run(&context, &args.command)).await,
+Command::Token(args) => Box::pin(access::token(&context, &args.command)).await,
         Command::Access(args) => Box::pin(access::access(&context, &args.command)).await,
         Command::Backup(args) => backup::run(&context, &args.command).await,
         Command::Restore(args) => backup::restore::run(&context, &args).await,

@@ -9,3 +9,4 @@ mod members;
 mod operator;
 mod privileges;
 pub mod roles;
+mod secrets;

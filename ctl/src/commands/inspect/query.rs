@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use cluster_core::model::cluster::address::Address;
+use cluster_host::shared_secrets::{self, Kind};
 
 use super::info;
 use crate::cli::{DsnRole, Format, Query};
@@ -153,7 +154,7 @@ async fn root_login(context: &Context, args: &Query) -> Result<Option<Login>, Cl
     match (postgres.app_user, postgres.app_password_file) {
         (Some(user), Some(file)) if may_be(&user) => {
             eprintln!("clusterctl: logging in as {user}");
-            let password = read_token(&file)?;
+            let password = shared_secrets::current(&config.state_dir, Kind::AppPassword, read_token(&file)?);
             Ok(Some(Login::Password { user, password }))
         }
         _ => Ok(None),

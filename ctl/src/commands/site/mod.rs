@@ -1,6 +1,6 @@
 //! `site`: pairs two clusters, shows their state and changes their roles.
 
-mod pair;
+pub(super) mod pair;
 mod status;
 
 use super::Context;

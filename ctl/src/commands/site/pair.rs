@@ -105,7 +105,7 @@ pub(super) async fn unpair(context: &Context, change: &ChangeArgs) -> Result<(),
 }
 
 /// The context of the other cluster. It never uses this cluster's token.
-fn other_context(context: &Context, args: &SitePair) -> Result<Context, CliError> {
+pub(crate) fn other_context(context: &Context, args: &SitePair) -> Result<Context, CliError> {
     let global = Global {
         endpoints: args.other_endpoints.clone(),
         token_file: Some(args.other_token_file.clone()),

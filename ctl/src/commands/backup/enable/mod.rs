@@ -42,9 +42,11 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
     let members = members::databases(&status);
     let before = settings::settings(context).await?;
     let current = current_setup(context, &before, &members, rollout).await?;
-    let (setup, secrets) = input::read(args, &current)?;
+    let (mut setup, secrets) = input::read(args, &current)?;
+let identity = input::identity(args, &mut setup)?;
     let location = setup.store().map_or("", |store| &store.location);
-    if !secrets.is_empty() && !context.client.uses_tls() {
+    let has_secrets = !secrets.is_empty() || !identity.is_empty();
+if has_secrets && !context.client.uses_tls() {
         let text =
             "the credentials are sent to the members unencrypted (see `clusterctl tls enable`)";
         ask(context, &[text.to_owned()])?;
@@ -53,7 +55,8 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
         by: requester(rollout.change.reason.as_deref()),
         settings: setup.rows().into_iter().collect(),
         secrets,
-        token: rand::random(),
+        identity,
+token: rand::random(),
         takes_over: args.take_over,
         ..v1::PrepareRepositoryRequest::default()
     };
@@ -241,8 +244,8 @@ fn schedules(settings: &v1::SettingsReply, access: &Access, is_first: bool) -> (
             }
             notes.push(format!(
                 "{key} cannot run, because no member has the private key or the permission for it; \
-                 set identity, read_credentials or prune_credentials in [backup] on one member, \
-                 reload, and repeat this command"
+                 repeat this command with --identity, or after setting read_credentials or \
+                 prune_credentials in [backup] on one member and reloading"
             ));
         } else if is_off {
             rows.push((key.to_owned(), default.to_owned()));

@@ -111,7 +111,7 @@ async fn set_up(
         member::secrets(reply.clone())
     };
     host.configure(&configuration, &secrets)?;
-    host.store_backup_secrets(&reply.backup_secrets)?;
+    host.store_secrets(&reply)?;
     Box::pin(adopt::start(host, &args.host)).await?;
     if !dry_run {
         eprintln!("Adding {} to cluster {}", own.name, status.cluster);
@@ -172,7 +172,7 @@ async fn resume(
         );
     }
     host.mark_changed();
-    host.store_backup_secrets(&reply.backup_secrets)?;
+    host.store_secrets(&reply)?;
     Box::pin(adopt::start(host, &args.host)).await?;
     if listed.is_none() && !dry_run {
         Box::pin(enroll::add(&client, &own)).await?;
