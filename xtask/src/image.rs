@@ -4,10 +4,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::run::{find_program, run};
+use crate::run::{capture_stdout, find_program, run};
 use crate::{apt, cache, root};
 
 const BASE: &str = "systemd,systemd-sysv,dbus,python3,sudo,iproute2,procps,curl";
@@ -51,6 +52,14 @@ pub const DEBIAN_13: Image = Image {
     ],
 };
 
+/// pg_cron, nftables, and those of their dependencies that [`DEBIAN_13`] lacks.
+pub const DEBIAN_13_EXTRAS: [&str; 4] = [
+    "postgresql-17-cron",
+    "nftables",
+    "libnftables1",
+    "libjansson4",
+];
+
 /// Debian 13 with application frameworks. It is separate so that CI need not install them.
 pub const FRAMEWORKS: Image = Image {
     folder: "image-frameworks",
@@ -71,6 +80,36 @@ impl Image {
         let contents = format!("{release} {installed} {}\n", self.cached.join(" "));
         let create = |image: &Path| self.bootstrap(&release, &installed, image);
         cache::entry(self.folder, &contents, create).map(drop)
+    }
+
+    /// Builds the image, and downloads `packages` next to it, in the versions that its apt expects.
+    pub fn fetch_extras(&self, packages: &[&str]) -> Result<()> {
+        self.build()?;
+        let image = cache::folder().join(self.folder).display().to_string();
+        let download = || {
+            let mut get = Command::new("apt-get");
+            get.args(["-qq", "-o", &format!("Dir={image}"), "-o"])
+                .arg(format!("Dir::State::status={image}/var/lib/dpkg/status"))
+                .args([
+                    "-o",
+                    "Dir::Cache::pkgcache=",
+                    "-o",
+                    "Dir::Cache::srcpkgcache=",
+                    "download",
+                ])
+                .args(packages);
+            get
+        };
+        let mut list = download();
+        list.arg("--print-uris");
+        let create = |folder: &Path| -> Result<()> {
+            fs::create_dir(folder)?;
+            let mut get = download();
+            get.current_dir(folder);
+            run(get)
+        };
+        let name = format!("{}-extras", self.folder);
+        cache::entry(&name, &capture_stdout(list)?, create).map(drop)
     }
 
     fn bootstrap(&self, release: &str, installed: &str, image: &Path) -> Result<()> {

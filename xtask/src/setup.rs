@@ -42,6 +42,8 @@ pub enum Need {
     Image,
     /// The Debian 13 image of the endpoint's tests.
     Debian13Image,
+    /// That image, and the packages that "Everyday tasks" installs on it.
+    Debian13Extras,
     /// The Debian 13 image with application frameworks, and knex.
     Frameworks,
     /// The linter for shell scripts.
@@ -78,7 +80,7 @@ impl Need {
             | Need::CheckPatroni
             | Need::LibpqHeaders
             | Need::Python => &[],
-            Need::Image | Need::Debian13Image | Need::Frameworks => {
+            Need::Image | Need::Debian13Image | Need::Debian13Extras | Need::Frameworks => {
                 &[("systemd-nspawn", "systemd-container")]
             }
             Need::Hosts => &[
@@ -163,6 +165,7 @@ impl Need {
             Need::RecentPatroni => fetch_python("/usr/bin/python3", "patroni", &PATRONI),
             Need::Image => image::NATIVE.build(),
             Need::Debian13Image => image::DEBIAN_13.build(),
+            Need::Debian13Extras => image::DEBIAN_13.fetch_extras(&image::DEBIAN_13_EXTRAS),
             Need::Frameworks => {
                 image::FRAMEWORKS.build()?;
                 // That provides npm.

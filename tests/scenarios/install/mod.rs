@@ -4,6 +4,7 @@ mod addresses;
 mod adopt;
 mod ansible;
 mod endpoint;
+mod everyday;
 mod health;
 mod journals;
 mod package;
