@@ -61,6 +61,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("HistoryEntry", NULLABLE, "member"),
     ("HistoryEntry", OPTIONAL, "drill change"),
     ("Job", NULLABLE, "target"),
+    ("PrimaryChange", SKIP, "title why"),
     ("Maintenance", SKIP, "since_unix_ms"),
     (
         "MemberScrub",
@@ -95,6 +96,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("Status", NULLABLE, "system_identifier"),
     ("Status", OPTIONAL, "site operations last_change"),
     ("Status", SKIP, "members security_advice"),
+    ("Summary", OPTIONAL, "expected"),
     ("SurvivingMember", LSN, "lsn"),
     ("TlsStatus", SKIP, "bundle other_site_bundle"),
     ("Verification", NULLABLE, "backup postgres"),

@@ -18,7 +18,12 @@ groups:
     rules:
       # One missed scrape may be a busy network; six mean that the member is unmonitored.
       - alert: MatriarchScrapeDown
-        expr: up{job="clusterd"} == 0
+        expr: >-
+          up{job="clusterd"} == 0
+          unless on (instance) (
+            count_over_time(clusterd_epoch[10m]) and on (scope, name)
+            label_replace(max by (scope, member) (clusterd_routine_work{kind="maintenance"}) == 1, "name", "$1", "member", "(.+)")
+          )
         for: 1m
         labels:
           severity: warning
@@ -97,6 +102,7 @@ groups:
           min_over_time(clusterd_lease_remaining_seconds[2m])
           < 0.5 * max_over_time(clusterd_lease_remaining_seconds[10m])
           and on (scope, name) min_over_time(clusterd_serves_as_primary[2m]) == 1
+          unless on (scope) max_over_time(clusterd_routine_work{kind=~"reload|settings"}[3m]) == 1
         labels:
           severity: warning
         annotations:
@@ -122,17 +128,19 @@ groups:
             leader.
           runbook_url: lease-not-renewed.md
 
-      # A failover, a switchover or a restart of the primary starts a new epoch. Ten minutes is long
+      # A new epoch is reported unless all recent changes were planned. Ten minutes is long
       # enough to be noticed. The epoch is replicated, whereas the failover counters are per
       # process.
       - alert: MatriarchPrimaryChanged
-        expr: max by (scope) (clusterd_epoch) > max by (scope) (clusterd_epoch offset 10m)
+        expr: >-
+          max by (scope) (clusterd_epoch) > max by (scope) (clusterd_epoch offset 10m)
+          unless max by (scope) (clusterd_recent_primary_losses) == 0
         labels:
           severity: info
         annotations:
           summary: 'Cluster {{ $labels.scope }} started epoch {{ $value }}'
           description: >-
-            A failover, a switchover or a restart of the primary started epoch {{ $value }} of
+            A failover or an unplanned restart of the primary started epoch {{ $value }} of
             {{ $labels.scope }} in the last ten minutes.
           runbook_url: primary-changed.md
 
@@ -148,9 +156,11 @@ groups:
             minutes.
           runbook_url: primary-changed.md
 
-      # Three epochs in 15 minutes are unlikely to be planned. A rolling restart starts only one.
+      # Switchovers and requested restarts do not count.
       - alert: MatriarchPrimaryFlaps
-        expr: max by (scope) (clusterd_epoch) - max by (scope) (clusterd_epoch offset 15m) >= 3
+        expr: >-
+          max by (scope) (clusterd_epoch) - max by (scope) (clusterd_epoch offset 15m) >= 3
+          unless max by (scope) (clusterd_recent_primary_losses) < 3
         labels:
           severity: critical
         annotations:
@@ -176,10 +186,15 @@ groups:
             majority of voters there is no primary and no failover.
           runbook_url: lost-quorum.md
 
-      # A member counts as down only after one lease. A daemon restart takes seconds. A host reboot
-      # takes minutes, so silence this alert for planned reboots.
+      # A member counts as down only after one lease. A member in maintenance may be down for ten
+      # minutes, which covers a reboot.
       - alert: MatriarchMemberNotHeard
-        expr: clusterd_member_up == 0 and on (scope, name) clusterd_raft_is_leader == 1
+        expr: >-
+          clusterd_member_up == 0 and on (scope, name) clusterd_raft_is_leader == 1
+          unless on (scope, member) (
+            clusterd_routine_work{kind="maintenance"} == 1
+            and on (scope, member) max_over_time(clusterd_member_up[10m]) == 1
+          )
         for: 1m
         labels:
           severity: warning
@@ -223,6 +238,10 @@ groups:
           clusterd_raft_voters_up <= floor(clusterd_raft_voters / 2) + 1
           and clusterd_raft_voters_up < clusterd_raft_voters
           and on (scope, name) clusterd_raft_is_leader == 1
+          unless on (scope) (
+            clusterd_routine_work{kind="maintenance"} == 1
+            and on (scope, member) max_over_time(clusterd_member_up[10m]) == 1
+          )
         for: 1m
         labels:
           severity: critical
@@ -236,7 +255,9 @@ groups:
       # Leadership moves off the primary once after a failover. Five elections in 15 minutes
       # indicate a network or disk that is too slow for the preset.
       - alert: MatriarchManyElections
-        expr: sum by (scope) (increase(clusterd_raft_elections_won_total[15m])) > 5
+        expr: >-
+          sum by (scope) (increase(clusterd_raft_elections_won_total[15m])) > 5
+          unless on (scope) max_over_time(clusterd_routine_work[15m]) == 1
         labels:
           severity: warning
         annotations:
@@ -254,6 +275,8 @@ groups:
         expr: >-
           patroni_postgres_running == 0
           and on (scope, name) clusterd_probe_age_seconds{probe="data"}
+          unless on (scope, name)
+          label_replace(max by (scope, member) (clusterd_routine_work{kind="clone"}) == 1, "name", "$1", "member", "(.+)")
         for: 5m
         labels:
           severity: warning
@@ -700,7 +723,7 @@ groups:
           summary: '{{ $labels.name }} has only {{ $value | humanize1024 }}B of free disk space'
           description: >-
             The data volume of {{ $labels.name }} ({{ $labels.scope }}) has {{ $value | humanize1024 }}B
-            free. A primary steps down when its volume is full.
+            free. PostgreSQL cannot write to a full volume.
           runbook_url: disk-slow-or-full.md
 
   - name: matriarch-sites

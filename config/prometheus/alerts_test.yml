@@ -1094,7 +1094,7 @@ tests:
               scope: main
               severity: warning
             exp_annotations:
-              description: "The data volume of m2 (main) has 1GiB free. A primary steps down when its volume is full."
+              description: "The data volume of m2 (main) has 1GiB free. PostgreSQL cannot write to a full volume."
               runbook_url: disk-slow-or-full.md
               summary: "m2 has only 1GiB of free disk space"
   # The last member has lost its upstream cluster; MatriarchNoPrimary must not fire.
@@ -1303,3 +1303,57 @@ tests:
       - expr: 'ALERTS{alertname="MatriarchPrimaryLost"}'
         eval_time: 12m
         exp_samples: []
+
+  # Planned changes of primary raise no alert, and failures do.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="clusterd"}'
+        values: '1x40'
+      - series: 'clusterd_epoch{scope="main",name="a"}'
+        values: '1+1x40'
+      - series: 'clusterd_recent_primary_losses{scope="main",name="a"}'
+        values: '0x25 3x15'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="MatriarchPrimaryChanged"}'
+            value: 1
+          - labels: '{alertname="MatriarchPrimaryFlaps"}'
+            value: 1
+
+  # A member in maintenance may be down for ten minutes.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="clusterd",instance="a"}'
+        values: '1x30'
+      - series: 'up{job="clusterd",instance="b"}'
+        values: '1x5 0x25'
+      - series: 'clusterd_epoch{scope="main",name="b",instance="b"}'
+        values: '1x5 stale'
+      - series: 'clusterd_raft_is_leader{scope="main",name="a"}'
+        values: '1x30'
+      - series: 'clusterd_raft_voters{scope="main",name="a"}'
+        values: '3x30'
+      - series: 'clusterd_raft_voters_up{scope="main",name="a"}'
+        values: '3x5 2x25'
+      - series: 'clusterd_member_up{scope="main",name="a",member="b"}'
+        values: '1x5 0x25'
+      - series: 'clusterd_routine_work{scope="main",name="a",member="b",kind="maintenance"}'
+        values: '1x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="MatriarchScrapeDown"}'
+            value: 1
+          - labels: '{alertname="MatriarchMemberNotHeard"}'
+            value: 1
+          - labels: '{alertname="MatriarchQuorumAtRisk"}'
+            value: 1

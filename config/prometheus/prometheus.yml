@@ -18,12 +18,16 @@ rule_files:
 scrape_configs:
   # alerts.yml refers to this job name.
   - job_name: clusterd
-    # The metrics path is the default, /metrics, and needs no token. Plain HTTP works after
-    # `clusterctl init`. With security.tls_cert, or to send a token, uncomment these lines. The
-    # built-in CA is in /etc/clusterd/ca.crt.
+    # The metrics path is the default, /metrics, and plain HTTP works after `clusterctl init`. With
+    # security.tls_cert, or to send a token, uncomment these lines. `clusterctl tls ca` prints the
+    # built-in CA.
     #scheme: https
     #tls_config:
     #  ca_file: /etc/prometheus/clusterd-ca.pem
+    # With security.require_viewer, also send the output of
+    # `clusterctl token create prometheus --role viewer`.
+    #authorization:
+    #  credentials_file: /etc/prometheus/clusterd-token
     static_configs:
       - targets:
           - db1.example:8008

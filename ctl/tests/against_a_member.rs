@@ -131,6 +131,7 @@ impl Admin for Fake {
             .push((what, bearer));
         Ok(Response::new(v1::ChangeSettingsReply {
             changes: vec!["mode changes".to_owned()],
+            weakens: vec!["fewer backups".to_owned()],
             lowers: is_lower
                 .then(|| "mode async: commits do not wait for any standby".to_owned())
                 .into_iter()
@@ -534,7 +535,7 @@ async fn switchover_reports_progress_until_completion() {
     ]));
     let address = serve(fake.clone()).await;
     let output = clusterctl(&[address], Some("right"), &["switchover", "--yes"]).await;
-    assert_exit(&output, 0, "drain: waiting for n2");
+    assert_exit(&output, 0, "pausing writes: waiting for n2");
     assert_eq!(stdout(&output), "Done: n2 is primary in epoch 5\n");
     assert_eq!(fake.asked()[0].1, "Bearer right");
 }
@@ -855,7 +856,7 @@ async fn settings_that_lower_durability_need_a_yes_and_others_do_not() {
     assert_eq!(token, "Bearer right");
 
     let higher = set(&["mode=sync"]).await;
-    assert_eq!(higher.status.code(), Some(0));
+    assert_exit(&higher, 0, "warning: fewer backups");
     let out = String::from_utf8_lossy(&higher.stdout).into_owned();
     assert!(out.starts_with("Changed:\n  mode changes\n"), "{out}");
     let wrong = set(&["mode"]).await;

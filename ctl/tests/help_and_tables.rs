@@ -852,7 +852,7 @@ fn with_summary(verdict: &str, problems: Vec<v1::Problem>) -> v1::Status {
             verdict: verdict.to_owned(),
             headline: "primary n1 accepts writes".to_owned(),
             problems,
-            warnings: Vec::new(),
+            ..v1::Summary::default()
         }),
         ..healthy_cluster()
     }
@@ -945,6 +945,7 @@ fn settings_in_every_format() {
         is_set,
     };
     let reply = v1::SettingsReply {
+        host_rules: Vec::new(),
         settings: Some(v1::Settings {
             preset: "lan".to_owned(),
             mode: "sync".to_owned(),
@@ -1223,7 +1224,7 @@ fn doctor_shows_every_check_and_status_only_the_failed_ones() {
     };
     assert_golden(
         "doctor.txt",
-        &in_every_format(&doctor::render(&view, Paint::plain())),
+        &in_every_format(&doctor::render(&view, false, Paint::plain())),
     );
     let screen = status::render(&view, None, NOW, Paint::plain()).human;
     assert!(

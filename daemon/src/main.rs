@@ -223,8 +223,7 @@ fn check_config(config: &Config, path: &Path) -> ExitCode {
         ),
     }
     if !problems.is_empty() {
-        let path = path.to_owned();
-        telemetry::print_error(config::Error::Invalid { path, problems });
+        telemetry::print_error(config::Error::invalid(path, problems));
         return ExitCode::from(2);
     }
     println!("{} is valid", path.display());
@@ -298,6 +297,7 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
     claim_fresh_mounts(&config);
     let (sources, fixed) = (config.sources(path), FixedValues::read(&config, path));
     let prepared = startup::prepare(&config, mode)?;
+    config.store_secrets();
     takeover::remove_rollback_note(&config);
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;

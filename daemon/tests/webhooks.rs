@@ -94,7 +94,9 @@ fn start_in(
     let (stats, receiver) = watch::channel(Vec::new());
     let proposer = Arc::clone(world) as Arc<dyn Propose>;
     let status = world.board.subscribe();
-    webhooks::start( hooks, &clusterd::config::shared::SharedSecrets::default(),
+    webhooks::start(
+        hooks,
+        &clusterd::config::shared::SharedSecrets::default(),
         state_dir,
         &status,
         proposer,

@@ -386,7 +386,7 @@ paths:
                 leader: {type: string, description: "The current primary"}
                 candidate: {type: string, description: "The new primary"}
                 member: {type: string, description: "Alias of candidate"}
-                scheduled_at: {type: string, description: "ISO 8601 with a UTC offset; replaces an existing schedule"}
+                scheduled_at: {type: string, description: "A time with a zone, such as ISO 8601; replaces an existing schedule"}
       responses:
         "200": {description: "Done"}
         "202": {description: "Scheduled"}
@@ -481,7 +481,7 @@ paths:
             schema:
               type: object
               properties:
-                schedule: {type: string, description: "ISO 8601 with a UTC offset"}
+                schedule: {type: string, description: "A time with a zone, such as ISO 8601"}
                 role: {type: string, description: "Only in this role"}
                 postgres_version: {type: string, description: "Only if older than this version"}
                 restart_pending: {type: boolean, description: "Only if a restart is pending"}

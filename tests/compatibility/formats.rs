@@ -206,6 +206,12 @@ fn feature_version_14() -> Result<()> {
 }
 
 #[test]
+fn cluster_wide_settings_of_feature_version_16() -> Result<()> {
+    check::<change::StampedCommand>("feature-16/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-16/cluster_state", Policy::Exact)
+}
+
+#[test]
 fn direct_addresses_of_feature_version_15() -> Result<()> {
     check::<change::StampedCommand>("feature-15/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-15/cluster_state", Policy::Exact)?;

@@ -34,6 +34,11 @@ impl Status {
         self.0["summary"]["verdict"] == "healthy"
     }
 
+    /// Whether routine work has no effects left.
+    pub fn is_settled(&self) -> bool {
+        items(&self.0["summary"]["expected"]).next().is_none()
+    }
+
     /// The position of the primary in `members`.
     pub fn primary(&self, members: &[&str]) -> Result<usize> {
         let found = members.iter().position(|name| self.0["primary"] == *name);

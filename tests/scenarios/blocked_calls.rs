@@ -116,7 +116,7 @@ fn member_with_a_closed_port_is_reported_and_not_relied_on() -> Result<()> {
     ];
     for member in [follower, primary] {
         close_port(&cluster, member, "drop")?;
-        wait_status(&cluster, "inbound-calls check failed", true)?;
+        wait_status(&cluster, "The Raft leader cannot connect", true)?;
         if member == follower {
             eventually("it is no longer synchronous", || {
                 ensure!(

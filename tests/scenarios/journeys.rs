@@ -118,6 +118,7 @@ journeys! {
 
     /// Requests of an operator.
     operations {
+        readiness::verdict::routine_work_is_no_problem,
         planned::a_scheduled_switchover_survives_the_loss_of_the_raft_leader,
         requests::paused_cluster_does_not_fail_over_until_resumed,
         runbooks::corrupt_member_is_recloned_after_switchover_if_primary,

@@ -54,6 +54,7 @@ mod lowering;
 mod major_upgrade;
 mod major_upgrade_hazards;
 mod majors;
+mod member_down;
 mod membership;
 mod monitoring;
 mod operations;

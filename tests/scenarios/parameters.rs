@@ -87,6 +87,20 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing(cluster: &mut Clus
     std::fs::write(&file, cluster.ctl(&["settings", "show", "-o", "yaml"])?)?;
     let output = cluster.ctl(&["settings", "apply", &file])?;
     ensure!(output.contains("already have these values"), "{output}");
+    std::fs::write(&file, "keep_window = 1m\n")?;
+    for (flag, resets) in [("--merge", false), ("--replace", true)] {
+        let output = cluster.ctl(&["settings", "apply", &file, flag, "--dry-run"])?;
+        ensure!(output.contains("WARNING: keep_window 1min"), "{output}");
+        ensure!(output.contains("work_mem 8MB ->") == resets, "{output}");
+    }
+    std::fs::write(&file, "# tuning\nwork_mem = lots\n")?;
+    let refusal = cluster
+        .ctl(&["settings", "apply", &file])
+        .expect_err("invalid");
+    ensure!(
+        format!("{refusal:#}").contains("pasted: line 2: "),
+        "{refusal:#}"
+    );
     let before = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let output = refused(
         cluster,

@@ -22,10 +22,10 @@ pub struct EnableBackups {
     /// Encrypt for this public key; repeatable (default: keep the current ones)
     #[arg(long, value_name = "KEY")]
     pub recipient: Vec<String>,
-/// Encrypt for the private key in this file, and give it to every database member, so that the
-/// cluster can verify, prune and restore
-#[arg(long, value_name = "FILE")]
-pub identity: Option<PathBuf>,
+    /// Encrypt for the private key in this file, and give it to every database member, so that the
+    /// cluster can verify, prune and restore
+    #[arg(long, value_name = "FILE")]
+    pub identity: Option<PathBuf>,
     /// Add an off-site copy in this directory or object store
     #[arg(long, value_name = "REPOSITORY")]
     pub copy: Option<String>,

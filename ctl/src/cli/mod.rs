@@ -68,7 +68,7 @@ pub struct Arguments {
 /// Options shared by all commands.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// Connect to these members (gRPC addresses); the first one with a quorum is used
+    /// Connect to the first of these members that has a quorum
     #[arg(
         long,
         global = true,
@@ -131,12 +131,16 @@ pub enum Command {
     /// Show the health of the cluster, each problem with its remedy, and the members
     Status(StatusArgs),
     /// Check that the cluster is ready for a failover, and show how to fix each problem
-    Doctor,
+    Doctor {
+        /// Also list the checks that pass, and the jobs
+        #[arg(short, long)]
+        verbose: bool,
+    },
     /// Check every member's data for corruption (page checksums, amcheck)
     Scrub(Scrub),
     /// Explain what a failover would do now, or why a member is not eligible
     Explain(Explain),
-    /// Show or follow the cluster history: epochs, requests and their reasons
+    /// Show or follow what happened: changes of primary, problems and operations
     History(History),
     /// Show or follow cluster events, including who caused them
     Events(Events),
@@ -184,10 +188,10 @@ pub enum Command {
     Members(Members),
     /// Create, list and revoke named tokens, each with a role
     Token(access::Token),
-/// Rotate the admin token or a database password on all members
-Secret(secrets::Secret),
-/// Send problems and events to a chat or a paging service
-Webhook(secrets::Webhook),
+    /// Rotate the admin token or a database password on all members
+    Secret(secrets::Secret),
+    /// Send problems and events to a chat or a paging service
+    Webhook(secrets::Webhook),
     /// Give roles to client certificates, and show who has access
     Access(access::Access),
     /// Rebuild the cluster from its survivors after a majority is permanently lost
@@ -238,7 +242,7 @@ pub struct WatchArgs {
         value_name = "SECONDS",
         num_args = 0..=1,
         default_missing_value = "2",
-        value_parser = clap::value_parser!(u32).range(1..=3600)
+        value_parser = crate::units::parse_interval
     )]
     pub watch: Option<u32>,
 }
@@ -246,7 +250,7 @@ pub struct WatchArgs {
 /// Arguments of `status`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct StatusArgs {
-    /// Also show the epoch, lease, sync quorums, failover candidates and latest decisions
+    /// Also show the lease, synchronous replication, failover candidates and latest decisions
     #[arg(short, long)]
     pub verbose: bool,
     /// Refresh interval.
@@ -327,6 +331,9 @@ pub struct Explain {
 /// Arguments of `events`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Events {
+    /// Show every entry, including the internal steps of each change
+    #[arg(short, long)]
+    pub verbose: bool,
     /// Stream new events until interrupted, reconnecting to another member if necessary
     #[arg(short, long)]
     pub follow: bool,
@@ -349,6 +356,9 @@ pub struct Bundle {
 /// Arguments of `history`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct History {
+    /// Show every entry, including the internal steps of each change
+    #[arg(short, long)]
+    pub verbose: bool,
     /// Stream entries with their actors until interrupted, reconnecting if necessary
     #[arg(short, long, conflicts_with = "watch")]
     pub follow: bool,
@@ -397,7 +407,7 @@ pub struct Switchover {
     /// Proceed only if this member is the primary when the switchover starts
     #[arg(long, value_name = "MEMBER", aliases = ["leader", "primary"])]
     pub from: Option<String>,
-    /// Schedule for this time, in ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
+    /// Schedule for this time: "2026-11-24 03:00 UTC", "tomorrow 03:00 Europe/Berlin", "in 2 hours"
     #[arg(long, value_name = "TIME")]
     pub scheduled: Option<String>,
     /// Dry run and reason.
@@ -571,7 +581,7 @@ pub struct Restart {
     /// while others acknowledge commits, then the primary through a switchover
     #[arg(long)]
     pub pending: bool,
-    /// Schedule for this time, in ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
+    /// Schedule for this time: "2026-11-24 03:00 UTC", "tomorrow 03:00 Europe/Berlin", "in 2 hours"
     #[arg(long, value_name = "TIME", conflicts_with = "pending")]
     pub scheduled: Option<String>,
     /// Conditions, evaluated when the restart is due.
@@ -647,7 +657,7 @@ pub enum SettingsCommand {
     /// Edit all settings in an editor (VISUAL or EDITOR)
     #[command(after_help = help::settings_keys())]
     Edit(ChangeArgs),
-    /// Replace all settings with the contents of a file
+    /// Merge a file into the settings, or replace them with it
     Apply(ApplySettings),
     /// Show the latest 20 revisions: who changed what, when and why
     History,
@@ -672,9 +682,15 @@ pub struct Diff {
 #[derive(Clone, Debug, Args)]
 pub struct ApplySettings {
     /// Read KEY = VALUE lines, or the JSON, YAML or TSV of `settings show`, from this file (`-`:
-    /// standard input). Omitted settings are reset to their defaults, unless the file is in
-    /// PostgreSQL's own form (postgresql.conf, ALTER SYSTEM, pgtune)
+    /// standard input). By default, a file in PostgreSQL's own form (postgresql.conf, ALTER SYSTEM,
+    /// pgtune) is merged, and any other replaces all settings
     pub file: PathBuf,
+    /// Keep the settings that the file omits
+    #[arg(long, conflicts_with = "replace")]
+    pub merge: bool,
+    /// Reset the settings that the file omits to their defaults
+    #[arg(long)]
+    pub replace: bool,
     /// Dry run and reason.
     #[command(flatten)]
     pub change: ChangeArgs,
@@ -719,7 +735,7 @@ pub struct Members {
 /// Subcommands of `members`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MembersCommand {
-    /// List members with their Raft IDs, addresses, versions and incarnations
+    /// List members with their Raft IDs, addresses and versions
     List,
     /// Add a new host, which catches up with Raft, becomes a voter and starts a standby
     Add(Add),
@@ -785,7 +801,7 @@ pub struct Wait {
     /// Wait until this member is the primary and accepts writes
     #[arg(long, value_name = "NAME")]
     pub primary: Option<String>,
-    /// Wait until every standby streams in the current epoch
+    /// Wait until every standby streams from the current primary
     #[arg(long)]
     pub streaming: bool,
     /// Wait until any member is the primary and accepts writes

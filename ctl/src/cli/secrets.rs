@@ -33,7 +33,12 @@ pub struct Rotate {
     #[arg(long, value_name = "FILE")]
     pub from_file: Option<PathBuf>,
     /// Give new passwords to the other site too, through these members (gRPC addresses)
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "other_token_file")]
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        requires = "other_token_file"
+    )]
     pub other_endpoints: Vec<String>,
     /// Read the other site's admin token from this file
     #[arg(long, value_name = "PATH", requires = "other_endpoints")]

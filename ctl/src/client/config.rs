@@ -143,9 +143,9 @@ impl ClientConfig {
             (None, Some(token), _) => Some(token),
             // Most reads need no token, so a token file that only root can read is not an error.
             (None, None, Some(path)) => read_token(path).ok().map(|token| {
-let state_dir = file.state_dir.as_deref().unwrap_or(Path::new(STATE_DIR));
-shared_secrets::current(state_dir, Kind::AdminToken, token)
-}),
+                let state_dir = file.state_dir.as_deref().unwrap_or(Path::new(STATE_DIR));
+                shared_secrets::current(state_dir, Kind::AdminToken, token)
+            }),
             (None, None, None) => None,
         };
         let authority = match (&global.tls_ca, published, &file.tls_ca) {

@@ -103,9 +103,7 @@ impl DaemonConfig {
         let mut merged = Table::new();
         for file in &files {
             let text = std::fs::read_to_string(file);
-            // The full error quotes the line, which may contain a secret.
-            let parse_error = |error: toml::de::Error| io::Error::other(error.message().to_owned());
-            let table = text.and_then(|text| toml::from_str(&text).map_err(parse_error));
+            let table = text.and_then(|text| config_files::parse(&text).map_err(io::Error::other));
             config_files::merge(&mut merged, table.map_err(|error| naming(file, error))?);
         }
         Ok(Self(Value::Table(merged)))
@@ -147,7 +145,8 @@ impl DaemonConfig {
         std::env::var("CLUSTERD_ADMIN_TOKEN")
             .ok()
             .or_else(file)
-            .or_else(inline).map(|token| shared_secrets::current(self.state_dir(), Kind::AdminToken, token))
+            .or_else(inline)
+            .map(|token| shared_secrets::current(self.state_dir(), Kind::AdminToken, token))
     }
 
     /// The operator's own certificates take precedence over the daemon's.

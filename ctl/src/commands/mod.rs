@@ -101,7 +101,7 @@ fn shows_current_state(command: &Command) -> bool {
         | Command::Topology(_)
         | Command::Status(_)
         | Command::Overview(_)
-        | Command::Doctor
+        | Command::Doctor { .. }
         | Command::Explain(_)
         | Command::Dsn(_)
         | Command::Query(_) => true,
@@ -173,7 +173,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 .await
         }
         Command::Recover(args) => Box::pin(recover::run(&context, &args)).await,
-        Command::Doctor => inspect::doctor::run(&context).await,
+        Command::Doctor { verbose } => inspect::doctor::run(&context, verbose).await,
         Command::Scrub(args) => cluster::scrub::run(&context, &args).await,
         Command::Explain(args) => {
             let member = args.member.unwrap_or_default();
@@ -187,6 +187,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Audit(args) => Box::pin(audit::run(&context, &args.command)).await,
         Command::History(args) if args.follow => {
             let events = Events {
+                verbose: args.verbose,
                 follow: true,
                 limit: args.limit,
                 after: None,
@@ -196,7 +197,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::History(history) => {
             context
                 .show(history.watch, async |context| {
-                    inspect::history::report(context, history.limit).await
+                    inspect::history::report(context, history).await
                 })
                 .await
         }
@@ -229,8 +230,8 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
             MembersCommand::Replace(args) => member::membership::replace(&context, &args).await,
         },
         Command::Secret(args) => Box::pin(secrets::rotate::run(&context, &args.command)).await,
-Command::Webhook(args) => Box::pin(secrets::webhook::run(&context, &args.command)).await,
-Command::Token(args) => Box::pin(access::token(&context, &args.command)).await,
+        Command::Webhook(args) => Box::pin(secrets::webhook::run(&context, &args.command)).await,
+        Command::Token(args) => Box::pin(access::token(&context, &args.command)).await,
         Command::Access(args) => Box::pin(access::access(&context, &args.command)).await,
         Command::Backup(args) => backup::run(&context, &args.command).await,
         Command::Restore(args) => backup::restore::run(&context, &args).await,

@@ -207,6 +207,10 @@ impl Submission<'_> {
                     self.was_sent = true;
                     return Ok(None);
                 }
+                // With a member down, a reload interrupts the quorum, so a resent request can time out.
+                Err(status) if self.was_sent && status.code() == tonic::Code::DeadlineExceeded => {
+                    return Ok(None);
+                }
                 // A reload may have replaced the token, which another member may still accept.
                 Err(status)
                     if CliError::from_status(&status).kind == ExitKind::NotAllowed

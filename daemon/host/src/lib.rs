@@ -18,8 +18,10 @@ pub mod memory;
 pub mod pid_file;
 pub mod process;
 mod secret;
+pub mod shared_secrets;
 pub mod shell;
 pub mod system;
+pub mod time;
 pub mod user;
 pub mod wal;
 

@@ -31,7 +31,13 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 5] = [Self::ReplicationPassword, Self::RewindPassword, Self::SuperuserPassword, Self::AppPassword, Self::AdminToken];
+    pub const ALL: [Kind; 5] = [
+        Self::ReplicationPassword,
+        Self::RewindPassword,
+        Self::SuperuserPassword,
+        Self::AppPassword,
+        Self::AdminToken,
+    ];
 
     /// Its name on the command line.
     pub fn as_str(self) -> &'static str {
@@ -69,8 +75,12 @@ impl Kind {
         let least = if is_token { MIN_TOKEN_BYTES } else { 1 };
         if !(least..=MAX_BYTES).contains(&value.len()) {
             Err(format!("the {self} must have {least} to {MAX_BYTES} bytes"))
-        } else if value.trim() != value || value.contains(|c: char| c.is_control() || c == '\u{feff}') {
-            Err(format!("the {self} must be one line, without spaces at its ends"))
+        } else if value.trim() != value
+            || value.contains(|c: char| c.is_control() || c == '\u{feff}')
+        {
+            Err(format!(
+                "the {self} must be one line, without spaces at its ends"
+            ))
         } else if is_token && !value.is_ascii() {
             Err(format!("the {self} must be ASCII"))
         } else {
@@ -195,5 +205,8 @@ pub fn current(state_dir: &Path, kind: Kind, configured: String) -> String {
 
 /// The SHA-256 of a secret without its surrounding whitespace, in hex.
 pub fn digest(secret: &str) -> String {
-    hex::encode(ring::digest::digest(&ring::digest::SHA256, secret.trim().as_bytes()))
+    hex::encode(ring::digest::digest(
+        &ring::digest::SHA256,
+        secret.trim().as_bytes(),
+    ))
 }

@@ -67,10 +67,10 @@ pub use dependencies::Dependencies;
 pub use error::Error;
 pub use logging::ServerLog;
 pub use marker::Marker;
-pub use options::{RotatedPasswords, 
+pub use options::{
     AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate,
-    MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, SourceAuthority, StopMode,
-    Upstream,
+    MemberAddress, PostgresOptions, Progress, ReplicationTls, Role, RotatedPasswords,
+    SourceAuthority, StopMode, Upstream,
 };
 pub use poolers::{ENDPOINT_GROUP, OpenTransaction};
 pub use postmaster::Postmaster;

@@ -141,8 +141,8 @@ pub struct PostgresOptions {
     /// The superuser's password, for connections over TCP; set at initdb.
     pub superuser_password: Option<Secret>,
     /// Overrides the passwords of the roles.
-pub rotated: RotatedPasswords,
-/// The role standbys stream with.
+    pub rotated: RotatedPasswords,
+    /// The role standbys stream with.
     pub replication: Role,
     /// The role `pg_rewind` connects with.
     pub rewind: Role,
@@ -208,7 +208,7 @@ impl PostgresOptions {
             os_user: "postgres".to_owned(),
             superuser: "postgres".to_owned(),
             superuser_password: None,
-rotated: RotatedPasswords::default(),
+            rotated: RotatedPasswords::default(),
             replication,
             rewind,
             app: None,

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::MemberName;
-use cluster_core::model::cluster::check::{BACKUP_CONFIGURATION, CheckResult};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::member::Health;
 use cluster_core::model::operations::open::{OperationKind, RestorePhase};
 use cluster_core::model::settings::repository::{BackupSetup, BackupSetupReport, Destination};
@@ -48,7 +49,8 @@ pub struct Inheritance {
 impl Inheritance {
     /// Runs until the runtime ends.
     pub async fn run(mut self) {
-        self.findings.require_check(BACKUP_CONFIGURATION, INTERVAL);
+        self.findings
+            .require_check(Code::BackupConfiguration, INTERVAL);
         self.report(false);
         // A state that is still being replayed could name an earlier repository.
         let is_current = |status: &Arc<LocalStatus>| {
@@ -71,7 +73,8 @@ impl Inheritance {
                 settings: status.state.settings.recovery.backup_setup(),
                 members: self.of_members(&status, &saved.members, has_joined),
             };
-            let is_outdated = self.sources.setup(&wanted) != running;
+            let is_outdated =
+                self.sources.setup(&wanted) != running || self.sources.has_unused_identity();
 
             let has_primary = status.has_open_primary(status.refreshed_at);
             had_primary_at = has_primary.then(Instant::now).or(had_primary_at);
@@ -188,7 +191,7 @@ impl Inheritance {
     }
 
     fn set_check(&self, result: Option<CheckResult>) {
-        self.findings.set_check(BACKUP_CONFIGURATION, result);
+        self.findings.set_check(Code::BackupConfiguration, result);
     }
 }
 

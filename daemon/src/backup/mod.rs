@@ -106,7 +106,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         .context("could not create the backup runtime")?;
     let verifier = Arc::new(identity::RepositoryVerifier {
         reader: LazyRepository::new(context.repository.clone(), context.read_options),
-        writer: LazyRepository::new(context.repository, context.options),
+        writer: LazyRepository::new(context.repository.clone(), context.options),
         postgres: context.postgres.clone(),
         status: context.status.clone(),
         upstream: context.upstream,
@@ -122,6 +122,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         published: report,
         state: Mutex::default(),
     });
+    progress.carry_over(&context.state_dir, &context.repository);
     runtime.spawn(auxiliary(
         "final WAL",
         (Arc::clone(&verifier), context.durable.clone()),

@@ -14,7 +14,8 @@ use cluster_backup::format::restore_messages::{
 };
 use cluster_core::change::Command;
 use cluster_core::model::backup::restore::{Restore, RestoreStage, RestoreTarget, RestoredCopy};
-use cluster_core::model::cluster::check::{CheckResult, DATA_LAYOUT};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::view::InsufficientSpace;
 use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberName, MemberReport, PostgresStatus, TimelineId,
@@ -75,7 +76,9 @@ impl RestorePlanner {
             .iter()
             .filter(|(name, _)| **name != status.me)
         {
-            if let Some(CheckResult::Failed(problem)) = seen.report.health.checks.get(DATA_LAYOUT) {
+            if let Some(CheckResult::Failed(problem)) =
+                seen.report.health.checks.get(Code::DataLayout.name())
+            {
                 return Err(RestoreError::Layout(name.clone(), problem.message.clone()));
             }
         }

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use cluster_core::model::MemberKind;
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::check::{CERTIFICATE_CHAIN, CERTIFICATE_EXPIRY, CheckResult};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_host::clock::now_unix_ms;
 use futures_util::future::join_all;
 use rustls::pki_types::pem;
@@ -24,7 +25,6 @@ use crate::reconcile::background::Findings;
 use crate::sys::timers::interval;
 use crate::sys::tls::{Chain, Defect, Offer, Tls, Usage, refused_certificates};
 
-const CERTIFICATES: &str = "certificates";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REMEDY: &str = "correct the file, then run `systemctl reload clusterd` on its host";
 const ROTATION: &str =
@@ -230,7 +230,7 @@ impl Review {
     }
 
     /// The checks, which exist only while they have a finding.
-    fn into_checks(mut self, tls: &Tls) -> [(&'static str, Option<CheckResult>); 3] {
+    fn into_checks(mut self, tls: &Tls) -> [(Code, Option<CheckResult>); 3] {
         let failed = |lines: &[String]| {
             (!lines.is_empty()).then(|| CheckResult::failed(lines.join("; "), REMEDY))
         };
@@ -238,9 +238,9 @@ impl Review {
         self.expiries.sort_by_key(|(_, end)| *end);
         let earliest = expiring(&self.expiries, now_unix_ms()).into_iter().next();
         [
-            (CERTIFICATES, failed(&self.problems)),
-            (CERTIFICATE_CHAIN, failed(&self.warnings)),
-            (CERTIFICATE_EXPIRY, earliest.map(CheckResult::Failed)),
+            (Code::Certificates, failed(&self.problems)),
+            (Code::CertificateChain, failed(&self.warnings)),
+            (Code::CertificateExpiry, earliest.map(CheckResult::Failed)),
         ]
     }
 }
@@ -268,7 +268,7 @@ fn member_defect(config: &Config, tls: &Tls, chain: &Chain, members: usize) -> O
 
 /// Maintains the certificate checks until the runtime ends.
 pub async fn watch(config: Arc<Config>, tls: Tls, store: ClusterStore, findings: Arc<Findings>) {
-    findings.require_check(CERTIFICATES, CHECK_INTERVAL);
+    findings.require_check(Code::Certificates, CHECK_INTERVAL);
     let mut tick = interval(CHECK_INTERVAL);
     loop {
         tick.tick().await;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::change::feature::SITE_CONTINUITY;
-use cluster_core::model::cluster::check::{CheckResult, SITE_TLS};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_postgres::PostgresOptions;
 use tokio::sync::watch;
 
@@ -32,7 +33,7 @@ pub async fn watch(
         let problems = problems(&status, postgres.as_ref(), tls.is_enabled());
         let is_reported = !problems.is_empty() && !has_older_member(&status);
         let result = is_reported.then(|| CheckResult::of(&problems, REMEDY));
-        findings.set_check(SITE_TLS, result);
+        findings.set_check(Code::SiteTls, result);
     }
 }
 

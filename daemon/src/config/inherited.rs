@@ -97,8 +97,8 @@ pub struct BackupSources {
     pub directory: PathBuf,
     /// What this process was started with.
     pub inherited: Inherited,
-/// Whether this process was started with a key from `backup enable --identity`.
-pub(super) had_identity: bool,
+    /// Whether this process was started with a key from `backup enable --identity`.
+    pub(super) had_identity: bool,
 }
 
 impl BackupSources {
@@ -110,7 +110,7 @@ impl BackupSources {
     /// Reads the inherited configuration, and returns the result.
     pub(super) fn load(&mut self) -> anyhow::Result<Option<BackupConfig>> {
         self.had_identity = self.identity_file().is_some();
-let Some(text) = if_exists(fs::read(self.directory.join(FILE)))? else {
+        let Some(text) = if_exists(fs::read(self.directory.join(FILE)))? else {
             return Ok(self.file_only());
         };
         let inherited = serde_json::from_slice(&text)?;
@@ -190,7 +190,7 @@ let Some(text) = if_exists(fs::read(self.directory.join(FILE)))? else {
         config.repository.clone_from(&store.location);
         config.read.repository.clone_from(&store.location);
         config.read.identity = config.read.identity.take().or_else(|| self.identity_file());
-config.options.recipients = validate(setup)?;
+        config.options.recipients = validate(setup)?;
         config.stream_interval = Duration::from_millis(setup.stream_interval_ms);
         let copy = |store: &Store| {
             let own = self
@@ -223,32 +223,38 @@ config.options.recipients = validate(setup)?;
     }
 
     fn identity_file(&self) -> Option<PathBuf> {
-Some(self.directory.join(IDENTITY_FILE)).filter(|path| path.exists())
-}
+        Some(self.directory.join(IDENTITY_FILE)).filter(|path| path.exists())
+    }
 
-/// Whether this process must be re-executed to use the private key that it was given.
-pub(crate) fn has_unused_identity(&self) -> bool {
-!self.had_identity && self.own.read.identity.is_none() && !self.running().recipients.is_empty() && self.identity_file().is_some()
-}
+    /// Whether this process must be re-executed to use the private key that it was given.
+    pub(crate) fn has_unused_identity(&self) -> bool {
+        !self.had_identity
+            && self.own.read.identity.is_none()
+            && !self.running().recipients.is_empty()
+            && self.identity_file().is_some()
+    }
 
-/// The private keys that `backup enable` or `join` gave to this member.
-pub(crate) fn identity(&self) -> io::Result<String> {
-let text = if_exists(fs::read_to_string(self.directory.join(IDENTITY_FILE)))?;
-Ok(text.unwrap_or_default())
-}
+    /// The private keys that `backup enable` or `join` gave to this member.
+    pub(crate) fn identity(&self) -> io::Result<String> {
+        let text = if_exists(fs::read_to_string(self.directory.join(IDENTITY_FILE)))?;
+        Ok(text.unwrap_or_default())
+    }
 
-/// Adds the keys in `text`. The earlier ones stay, because older backups need them.
-pub(crate) fn add_identity(&self, text: &str) -> io::Result<()> {
-let known = self.identity()?;
-let lines = text.lines().map(str::trim);
-let added: String = lines.filter(|line| !known.contains(*line)).flat_map(|line| [line, "\n"]).collect();
-if added.is_empty() {
-return Ok(());
-}
-write(&self.directory.join(IDENTITY_FILE), &(added + &known))
-}
+    /// Adds the keys in `text`. The earlier ones stay, because older backups need them.
+    pub(crate) fn add_identity(&self, text: &str) -> io::Result<()> {
+        let known = self.identity()?;
+        let lines = text.lines().map(str::trim);
+        let added: String = lines
+            .filter(|line| !known.contains(*line))
+            .flat_map(|line| [line, "\n"])
+            .collect();
+        if added.is_empty() {
+            return Ok(());
+        }
+        write(&self.directory.join(IDENTITY_FILE), &(added + &known))
+    }
 
-/// The secrets that `backup enable` or `join` gave to this member.
+    /// The secrets that `backup enable` or `join` gave to this member.
     pub(crate) fn secrets(&self) -> io::Result<Secrets> {
         let text = if_exists(fs::read_to_string(self.directory.join(SECRETS_FILE)))?;
         // The parser's message would quote a secret.

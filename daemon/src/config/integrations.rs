@@ -16,20 +16,20 @@ pub enum WebhookFormat {
     /// PagerDuty Events API v2.
     Pagerduty,
     /// Opsgenie Alert API, which Jira Service Management also serves.
-Opsgenie,
-/// A message for Slack, or for a chat that accepts the same.
-Slack,
+    Opsgenie,
+    /// A message for Slack, or for a chat that accepts the same.
+    Slack,
 }
 
 impl From<Service> for WebhookFormat {
-fn from(service: Service) -> Self {
-match service {
-Service::Json => Self::Json,
-Service::Slack => Self::Slack,
-Service::Pagerduty => Self::Pagerduty,
-Service::Opsgenie | Service::Jsm => Self::Opsgenie,
-}
-}
+    fn from(service: Service) -> Self {
+        match service {
+            Service::Json => Self::Json,
+            Service::Slack => Self::Slack,
+            Service::Pagerduty => Self::Pagerduty,
+            Service::Opsgenie | Service::Jsm => Self::Opsgenie,
+        }
+    }
 }
 
 /// An HTTP endpoint that receives events.
@@ -48,13 +48,13 @@ pub struct WebhookConfig {
 }
 
 impl WebhookConfig {
-/// The error does not quote the URL, which may be a secret.
-pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
-match reqwest::Url::parse(url) {
-Ok(url) if ["http", "https"].contains(&url.scheme()) && url.has_host() => Ok(()),
-Ok(_) | Err(_) => Err("not a valid URL (example: https://host/path)"),
-}
-}
+    /// The error does not quote the URL, which may be a secret.
+    pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
+        match reqwest::Url::parse(url) {
+            Ok(url) if ["http", "https"].contains(&url.scheme()) && url.has_host() => Ok(()),
+            Ok(_) | Err(_) => Err("not a valid URL (example: https://host/path)"),
+        }
+    }
 }
 
 /// The PgBouncer instances that are paused during a switchover or restart.

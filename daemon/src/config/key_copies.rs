@@ -29,7 +29,9 @@ impl KeyCopies {
         }
         // With a link, another user could choose which of root's files is copied.
         let text = io::read_to_string(links::open(path, OpenOptions::new().read(true), None)?)?;
-        let copy = state_dir.join(DIRECTORY).join(&digest(&path.to_string_lossy())[..16]);
+        let copy = state_dir
+            .join(DIRECTORY)
+            .join(&digest(&path.to_string_lossy())[..16]);
         self.0.insert(copy.clone(), Secret::new(text));
         Ok(Some(copy))
     }

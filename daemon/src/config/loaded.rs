@@ -1,21 +1,13 @@
 //! Finds the changed keys that a reload cannot apply, by comparing with the previous process.
-//!
-//! Each process leaves a record in the state directory, which also gives `clusterd --reload` its
-//! result.
 
-use std::collections::BTreeMap;
-use std::io;
 use std::path::Path;
 
-use cluster_host::atomic_file::{self, Options};
-use ring::hmac;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+pub use super::load_record::LoadRecord;
+use super::load_record::salted;
 use super::{Config, read};
 use crate::sys::reexec::ReloadOutcome;
-
-const FILE: &str = "loaded-config.json";
 
 /// The keys that are read only at certain times, and how to apply a change.
 const FIXED_KEYS: &[(&[&str], &str)] = &[
@@ -99,7 +91,7 @@ impl FixedValues {
             salt: previous.map_or_else(rand::random, |previous| previous.salt),
             ..LoadRecord::default()
         };
-        
+
         let ReloadOutcome { unapplied, notes } = &mut record.outcome;
         for (key, value, needs) in self.0 {
             let mut digest = salted(record.salt, &value);
@@ -120,52 +112,6 @@ impl FixedValues {
             record.digests.insert(key, digest);
         }
         record
-    }
-}
-
-fn salted(salt: u64, value: &str) -> String {
-let key = hmac::Key::new(hmac::HMAC_SHA256, &salt.to_be_bytes());
-hex::encode(hmac::sign(&key, value.as_bytes()))
-}
-
-/// What a daemon process has loaded.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LoadRecord {
-    /// Differs for each process.
-    pub id: u64,
-    /// What it could not apply.
-    pub outcome: ReloadOutcome,
-    salt: u64,
-    digests: BTreeMap<String, String>,
-}
-
-impl LoadRecord {
-    /// The latest record. Older versions leave none.
-    pub fn read(state_dir: &Path) -> Option<LoadRecord> {
-        serde_json::from_slice(&std::fs::read(state_dir.join(FILE)).ok()?).ok()
-    }
-
-    /// Records that a rotation has applied `value`, so that the next reload does not report it.
-pub(super) fn accept(state_dir: &Path, key: &str, value: &str) {
-if let Some(mut record) = Self::read(state_dir) && let Some(digest) = record.digests.get_mut(key) {
-*digest = salted(record.salt, value);
-record.store(state_dir);
-}
-}
-
-/// Stores the record. A full volume must not prevent a start, so a failure is only logged.
-    pub fn store(&self, state_dir: &Path) {
-        let options = Options {
-            is_durable: false,
-            ..Options::private()
-        };
-        let json = serde_json::to_vec(self).map_err(io::Error::from);
-        if let Err(error) =
-            json.and_then(|json| atomic_file::replace(&state_dir.join(FILE), &json, options))
-        {
-            tracing::warn!(%error, "could not record the loaded configuration");
-        }
     }
 }
 

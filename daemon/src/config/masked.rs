@@ -11,8 +11,8 @@ pub struct MaskedConfig {
     pub text: String,
     /// The member's passwords, tokens and keys.
     pub secrets: Vec<String>,
-/// Those that it has received since it started.
-pub shared: super::shared::SharedSecrets,
+    /// Those that it has received since it started.
+    pub shared: super::shared::SharedSecrets,
     /// The other values that were masked.
     pub suspected: Vec<String>,
 }
@@ -29,7 +29,7 @@ impl Config {
         MaskedConfig {
             text: text.unwrap_or_else(|error| format!("# could not serialize it: {error}\n")),
             secrets: self.secrets(),
-shared: self.shared.clone(),
+            shared: self.shared.clone(),
             suspected,
         }
     }

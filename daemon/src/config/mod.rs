@@ -16,6 +16,7 @@ mod file_tables;
 pub mod inherited;
 mod integrations;
 mod key_copies;
+mod load_record;
 pub mod loaded;
 pub mod masked;
 mod read;
@@ -114,10 +115,10 @@ pub struct Config {
     /// The file with every default filled in, for `--dump-config`.
     effective: ConfigFile,
     /// The secrets that change while the daemon runs. The other fields have them as they were at its start.
-pub shared: shared::SharedSecrets,
-/// The files of root that PostgreSQL's user needs.
-key_copies: key_copies::KeyCopies,
-/// The values to redact.
+    pub shared: shared::SharedSecrets,
+    /// The files of root that PostgreSQL's user needs.
+    key_copies: key_copies::KeyCopies,
+    /// The values to redact.
     secrets: Vec<Secret>,
     /// The files from which secrets and certificates were read.
     credential_files: Vec<PathBuf>,
@@ -275,10 +276,10 @@ pub enum Error {
         message: String,
     },
     /// The file was parsed but failed validation.
-    #[error("invalid configuration in {path}:\n  {}", problems.join("\n  "))]
+    #[error("invalid configuration in {place}:\n  {}", problems.join("\n  "))]
     Invalid {
-        /// The path of the file.
-        path: PathBuf,
+        /// The files, each with the line of its first problem. `status` shows only this part.
+        place: String,
         /// All problems, each as `key: problem (hint)`.
         problems: Vec<String>,
     },
@@ -303,17 +304,11 @@ impl Config {
                 config.warnings.extend(warnings);
                 Ok(config)
             }
-            Ok(_) => Err(Error::Invalid {
-                path: path.to_owned(),
-                problems,
-            }),
+            Ok(_) => Err(Error::invalid(path, problems)),
             Err(more) => {
                 problems.extend(more);
-                problems.extend(read::drop_in_note(path));
-                Err(Error::Invalid {
-                    path: path.to_owned(),
-                    problems,
-                })
+
+                Err(Error::invalid(path, problems))
             }
         }
     }

@@ -16,7 +16,7 @@ use cluster_host::shared_secrets::{FILE, Kind, Override, Stored, WebhookSecret, 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::loaded::LoadRecord;
+use super::load_record::LoadRecord;
 use crate::sys::root_files;
 use crate::sys::secret::AdminToken;
 
@@ -41,12 +41,18 @@ struct State {
 impl State {
     fn current(&self, kind: Kind) -> Option<&str> {
         let configured = self.configured.get(&kind)?.value.as_str();
-        Some(self.stored.overriding(kind, configured).unwrap_or(configured))
+        Some(
+            self.stored
+                .overriding(kind, configured)
+                .unwrap_or(configured),
+        )
     }
 
     fn token_digests(&self) -> Vec<String> {
         let others = self.stored.accepted_tokens.iter().cloned();
-        others.chain(self.current(Kind::AdminToken).map(digest)).collect()
+        others
+            .chain(self.current(Kind::AdminToken).map(digest))
+            .collect()
     }
 }
 
@@ -72,8 +78,16 @@ impl fmt::Debug for SharedSecrets {
 }
 
 impl SharedSecrets {
-    pub(super) fn new(directory: &Path, stored: Stored, configured: BTreeMap<Kind, Configured>) -> Self {
-        let state = State { stored, configured, replaced_token: None };
+    pub(super) fn new(
+        directory: &Path,
+        stored: Stored,
+        configured: BTreeMap<Kind, Configured>,
+    ) -> Self {
+        let state = State {
+            stored,
+            configured,
+            replaced_token: None,
+        };
         let token = AdminToken::default();
         token.replace(state.token_digests());
         Self(Arc::new(Inner {
@@ -91,19 +105,29 @@ impl SharedSecrets {
 
     /// The other value of an unfinished rotation.
     pub(crate) fn staged(&self, kind: Kind) -> Option<Secret> {
-        self.0.state.borrow().stored.staged.get(kind.as_str()).map(Secret::new)
+        self.0
+            .state
+            .borrow()
+            .stored
+            .staged
+            .get(kind.as_str())
+            .map(Secret::new)
     }
 
     /// A secret whose rotation has begun and not finished.
     pub(crate) fn unfinished(&self) -> Option<Kind> {
-        Kind::ALL.into_iter().find(|kind| self.staged(*kind).is_some())
+        Kind::ALL
+            .into_iter()
+            .find(|kind| self.staged(*kind).is_some())
     }
 
     /// The file with the value in use, and whether it overrides the configuration.
     pub(crate) fn location(&self, kind: Kind) -> (Option<PathBuf>, bool) {
         let state = self.0.state.borrow();
         match state.configured.get(&kind) {
-            Some(own) if state.stored.overriding(kind, &own.value).is_some() => (Some(self.0.directory.join(FILE)), true),
+            Some(own) if state.stored.overriding(kind, &own.value).is_some() => {
+                (Some(self.0.directory.join(FILE)), true)
+            }
             own => (own.and_then(|own| own.file.clone()), false),
         }
     }
@@ -117,7 +141,11 @@ impl SharedSecrets {
     pub(crate) fn comparable_tokens(&self) -> Vec<Secret> {
         let replaced = self.0.state.borrow().replaced_token.clone();
         let recent = replaced.filter(|(_, at)| at.elapsed() < REPORT_DELAY);
-        let all = [self.current(Kind::AdminToken), self.staged(Kind::AdminToken), recent.map(|(token, _)| Secret::new(token))];
+        let all = [
+            self.current(Kind::AdminToken),
+            self.staged(Kind::AdminToken),
+            recent.map(|(token, _)| Secret::new(token)),
+        ];
         all.into_iter().flatten().collect()
     }
 
@@ -131,12 +159,18 @@ impl SharedSecrets {
         if webhooks.is_empty() {
             return Ok(String::new());
         }
-        Stored { webhooks, ..Stored::default() }.text()
+        Stored {
+            webhooks,
+            ..Stored::default()
+        }
+        .text()
     }
 
     /// Every value, for redaction.
     pub(crate) fn values(&self) -> Vec<String> {
-        let State { stored, configured, .. } = self.0.state.borrow().clone();
+        let State {
+            stored, configured, ..
+        } = self.0.state.borrow().clone();
         let mut all = Vec::from_iter(stored.staged.into_values());
         all.extend(configured.into_values().map(|it| it.value));
         all.extend(stored.overrides.into_values().map(|it| it.value));
@@ -161,7 +195,10 @@ impl SharedSecrets {
     /// or client may use any of them.
     pub(crate) fn stage(&self, kind: Kind, value: &Secret) -> io::Result<()> {
         self.edit(|state| {
-            state.stored.staged.insert(kind.to_string(), value.expose().to_owned());
+            state
+                .stored
+                .staged
+                .insert(kind.to_string(), value.expose().to_owned());
             if kind == Kind::AdminToken {
                 state.stored.accepted_tokens.insert(digest(value.expose()));
             }
@@ -175,7 +212,11 @@ impl SharedSecrets {
         let own = self.0.state.borrow().configured.get(&kind).cloned();
         let own = own.ok_or(io::ErrorKind::NotFound)?;
         self.edit(|state| {
-            match state.current(kind).filter(|old| *old != value).map(str::to_owned) {
+            match state
+                .current(kind)
+                .filter(|old| *old != value)
+                .map(str::to_owned)
+            {
                 Some(old) if kind == Kind::AdminToken => {
                     state.stored.accepted_tokens.insert(digest(&old));
                     state.replaced_token = Some((old, Instant::now()));
@@ -183,7 +224,10 @@ impl SharedSecrets {
                 Some(old) => drop(state.stored.staged.insert(kind.to_string(), old)),
                 None => {}
             }
-            let entry = Override { value: value.to_owned(), replaces: digest(&own.value) };
+            let entry = Override {
+                value: value.to_owned(),
+                replaces: digest(&own.value),
+            };
             state.stored.overrides.insert(kind.to_string(), entry);
         })?;
         LoadRecord::accept(&self.0.directory, kind.key(), value);
@@ -195,7 +239,13 @@ impl SharedSecrets {
             return Ok(());
         }
         self.edit(|state| {
-            state.configured.insert(kind, Configured { value: value.to_owned(), ..own });
+            state.configured.insert(
+                kind,
+                Configured {
+                    value: value.to_owned(),
+                    ..own
+                },
+            );
         })
     }
 
@@ -213,7 +263,10 @@ impl SharedSecrets {
     pub(crate) fn set_webhook(&self, id: &str, secret: Option<WebhookSecret>) -> io::Result<()> {
         self.edit(|state| {
             state.stored.webhooks.remove(id);
-            state.stored.webhooks.extend(secret.map(|secret| (id.to_owned(), secret)));
+            state
+                .stored
+                .webhooks
+                .extend(secret.map(|secret| (id.to_owned(), secret)));
         })
     }
 
@@ -235,7 +288,11 @@ impl SharedSecrets {
         }
         if next.stored != before {
             let text = next.stored.text()?;
-            atomic_file::replace(&inner.directory.join(FILE), text.as_bytes(), Options::private())?;
+            atomic_file::replace(
+                &inner.directory.join(FILE),
+                text.as_bytes(),
+                Options::private(),
+            )?;
         }
         inner.token.replace(next.token_digests());
         inner.state.send_replace(next);
@@ -251,8 +308,15 @@ mod tests {
     const KIND: Kind = Kind::AdminToken;
 
     fn start(directory: &Path, value: &str, file: Option<PathBuf>) -> SharedSecrets {
-        let own = Configured { value: value.to_owned(), file };
-        let secrets = SharedSecrets::new(directory, Stored::read(directory).unwrap(), [(KIND, own)].into());
+        let own = Configured {
+            value: value.to_owned(),
+            file,
+        };
+        let secrets = SharedSecrets::new(
+            directory,
+            Stored::read(directory).unwrap(),
+            [(KIND, own)].into(),
+        );
         secrets.forget_obsolete().unwrap();
         secrets
     }
@@ -264,7 +328,10 @@ mod tests {
 
     fn accepted(secrets: &SharedSecrets) -> String {
         let token = secrets.admin_token().unwrap();
-        ["a", "b", "c", "d"].into_iter().filter(|it| token.matches(it)).collect()
+        ["a", "b", "c", "d"]
+            .into_iter()
+            .filter(|it| token.matches(it))
+            .collect()
     }
 
     #[test]

@@ -627,16 +627,19 @@ fn all_repository_errors_are_reported_at_once() {
     assert_eq!(backup.options.recipients[0].as_str(), key);
     assert_eq!(backup.options.max_rate, Some(50 << 20));
     assert_eq!(backup.audit_interval, Duration::from_secs(600));
-config.store_secrets();
+    config.store_secrets();
     for file in [
         &backup.read.credentials,
         &backup.prune_credentials,
         &backup.read.identity,
     ] {
         // Root's file is copied for PostgreSQL's user.
-let file = file.as_ref().expect("a path");
-assert_eq!(file.starts_with(&config.state_dir), nix::unistd::Uid::effective().is_root());
-assert!(fs::read_to_string(file).expect("read").contains("hush"));
+        let file = file.as_ref().expect("a path");
+        assert_eq!(
+            file.starts_with(&config.state_dir),
+            nix::unistd::Uid::effective().is_root()
+        );
+        assert!(fs::read_to_string(file).expect("read").contains("hush"));
     }
     assert!(!format!("{config:?} {}", config.dump()).contains("hush"));
 }
@@ -918,7 +921,19 @@ fn drop_ins_are_merged_after_the_config_file() {
 
     for (text, expected) in [
         ("colour = \"red\"\n", "30-wrong.toml"),
-        ("preset = \"slow\"\n", "clusterd.toml.d)"),
+        ("preset = \"slow\"\n", "30-wrong.toml, line 1:"),
+        (
+            "[settings]\r\n\r\nseal_timeout = \"x\"",
+            "30-wrong.toml, line 3]",
+        ),
+        (
+            "\n[[members]]\nname = \"n1\"\npeer = \"\"",
+            "30-wrong.toml, line 4]",
+        ),
+        (
+            "[postgres.parameters]\na.b = 1\n\"a.b\" = 2",
+            "a.b: given twice",
+        ),
     ] {
         fixture.write_private("clusterd.toml.d/30-wrong.toml", text);
         let error = fixture.load(&good, NO_ENVIRONMENT).expect_err("refused");
@@ -928,6 +943,20 @@ fn drop_ins_are_merged_after_the_config_file() {
     std::os::unix::fs::symlink("not-mounted", &directory).expect("linked");
     let error = fixture.load(&good, NO_ENVIRONMENT).expect_err("refused");
     assert!(matches!(error, Error::Read { .. }), "{error}");
+}
+
+#[test]
+fn a_dotted_parameter_needs_no_quotes() {
+    let fixture = Fixture::new();
+    let good = as_this_user(fixture.good()).replace("jit = false", "a.b.c = 1, \"a.d\" = 2");
+    let value = |name: &str| {
+        let config = fixture.load(&good, NO_ENVIRONMENT).expect("loads");
+        config.postgres.expect("a database").parameters[name].clone()
+    };
+    assert_eq!(value("a.b.c"), "1");
+    fs::create_dir(fixture.path("clusterd.toml.d")).expect("created");
+    fixture.write_private("clusterd.toml.d/a.toml", "[postgres.parameters]\na.d = 3");
+    assert_eq!(value("a.d"), "3");
 }
 
 #[test]

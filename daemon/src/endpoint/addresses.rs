@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::endpoint::{AddressesReport, ClientPorts, ENDPOINT_ADDRESSES};
+use cluster_core::model::cluster::endpoint::{AddressesReport, ClientPorts};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::settings::endpoint::{AddressKind, Endpoint};
 use cluster_pooler::services::{self, Request, claim_file, runs_keepalived};
 use tokio::sync::watch;
@@ -161,8 +162,8 @@ impl EndpointTasks {
                 endpoint.iter().any(Endpoint::has_direct_address),
             );
             match (was_checked, is_checked) {
-                (false, true) => self.findings.require_check(ENDPOINT_ADDRESSES, GRACE),
-                (true, false) => self.findings.withdraw_check(ENDPOINT_ADDRESSES),
+                (false, true) => self.findings.require_check(Code::EndpointAddresses, GRACE),
+                (true, false) => self.findings.withdraw_check(Code::EndpointAddresses),
                 _ => {}
             }
             let Some(endpoint) = endpoint else {
@@ -228,7 +229,8 @@ impl EndpointTasks {
             }
             Some(Err(_)) | None => return,
         };
-        self.findings.set_check(ENDPOINT_ADDRESSES, Some(check));
+        self.findings
+            .set_check(Code::EndpointAddresses, Some(check));
     }
 
     async fn maintain_units(&self, units: &watch::Sender<Units>) {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::endpoint::{ENDPOINT, ENDPOINT_ADDRESSES};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::settings::endpoint::Endpoint;
 use cluster_pooler::console::Console;
@@ -76,9 +76,13 @@ impl EndpointTasks {
             Arc::clone(&tasks),
             Self::maintain_profile,
         ));
-        runtime.spawn(auxiliary(ENDPOINT, Arc::clone(&tasks), Self::supervise));
         runtime.spawn(auxiliary(
-            ENDPOINT_ADDRESSES,
+            Code::Endpoint.name(),
+            Arc::clone(&tasks),
+            Self::supervise,
+        ));
+        runtime.spawn(auxiliary(
+            Code::EndpointAddresses.name(),
             Arc::clone(&tasks),
             Self::maintain_addresses,
         ));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::endpoint::ENDPOINT_ACCESS;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::settings::pooler_hba::REMEDY;
 use cluster_proto::v1::PoolerProfile;
 use tokio::time::{Instant, timeout};
@@ -34,7 +34,7 @@ impl EndpointTasks {
             if !is_primary {
                 if handled.take().is_some() {
                     self.coordinator.set_profile(None);
-                    self.findings.set_check(ENDPOINT_ACCESS, None);
+                    self.findings.set_check(Code::EndpointAccess, None);
                 }
                 continue;
             }
@@ -61,8 +61,10 @@ impl EndpointTasks {
                     "could not maintain the roles of the endpoint: {}",
                     cluster_host::error_chain(error)
                 );
-                self.findings
-                    .set_check(ENDPOINT_ACCESS, Some(CheckResult::failed(text, remedy)));
+                self.findings.set_check(
+                    Code::EndpointAccess,
+                    Some(CheckResult::failed(text, remedy)),
+                );
             }
             (handled, due, has_failed) = (
                 key,
@@ -77,7 +79,7 @@ impl EndpointTasks {
         let settings = &status.state.settings;
         if settings.pooler().is_none() {
             self.coordinator.set_profile(None);
-            self.findings.set_check(ENDPOINT_ACCESS, None);
+            self.findings.set_check(Code::EndpointAccess, None);
             return Ok(self
                 .postgres
                 .roles()
@@ -104,7 +106,7 @@ impl EndpointTasks {
             defaults_hash: self.postgres.sessions().defaults_hash().await?,
         }));
         self.findings.set_check(
-            ENDPOINT_ACCESS,
+            Code::EndpointAccess,
             Some(CheckResult::of(&rules.problems, REMEDY)),
         );
         self.coordinator.set_notes(rules.notes);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::endpoint::{ENDPOINT, EndpointReport};
+use cluster_core::model::cluster::endpoint::EndpointReport;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::settings::endpoint::{AddressKind, Endpoint};
 use cluster_pooler::config::{AUTH_DATABASE, AUTH_QUERY, MAIN_FILE, PASSIVE_FILE, PoolerConfig};
 use cluster_pooler::console::Console;
@@ -94,7 +95,7 @@ impl EndpointTasks {
                 .filter(|it| it.has_pooler)
                 .map(|endpoint| endpoint.port)
             {
-                self.findings.require_check(ENDPOINT, TICK);
+                self.findings.require_check(Code::Endpoint, TICK);
                 if !Box::pin(self.run_pooler(port, &mut services)).await {
                     return;
                 }
@@ -105,7 +106,7 @@ impl EndpointTasks {
                 is_clean = !is_started();
             }
             if is_clean {
-                self.findings.withdraw_check(ENDPOINT);
+                self.findings.withdraw_check(Code::Endpoint);
                 self.findings.set_endpoint(None);
             }
         }
@@ -264,10 +265,12 @@ impl EndpointTasks {
             .is_err()
             .then(|| failing_since.unwrap_or_else(Instant::now));
         match &result {
-            Ok(true) => self.findings.set_check(ENDPOINT, Some(CheckResult::Passed)),
+            Ok(true) => self
+                .findings
+                .set_check(Code::Endpoint, Some(CheckResult::Passed)),
             Err(text) if failing_since.is_some_and(|since| since.elapsed() > GRACE) => {
                 self.findings
-                    .set_check(ENDPOINT, Some(CheckResult::failed(text, REMEDY)));
+                    .set_check(Code::Endpoint, Some(CheckResult::failed(text, REMEDY)));
             }
             Ok(false) | Err(_) => {}
         }

@@ -28,6 +28,7 @@ struct Configured {
 
 /// Finds one member's weak security settings.
 pub struct Advisor {
+    secrets: crate::config::shared::SharedSecrets,
     configured: Configured,
     tls: Tls,
 }
@@ -46,7 +47,11 @@ impl Advisor {
                 !matches!(sslmode, Some("verify-ca" | "verify-full"))
             }),
         };
-        Advisor { configured, tls }
+        Advisor {
+            secrets: config.shared.clone(),
+            configured,
+            tls,
+        }
     }
 
     /// The current findings.
@@ -54,6 +59,15 @@ impl Advisor {
         let now_ms = now_unix_ms();
         let mut advisories = Vec::new();
         advisories.extend(transport(&self.tls));
+        advisories.extend(self.secrets.unfinished().map(|kind| {
+            advisory(
+                "unfinished-rotation",
+                &format!(
+                    "the rotation of the {kind} is unfinished, so the old one may still be valid"
+                ),
+                &format!("repeat `clusterctl secret rotate {kind}`"),
+            )
+        }));
         let mut configured = self.configured;
         if let Some(is_required) = state.settings.security.require_viewer {
             configured.allows_anonymous_reads = !is_required;

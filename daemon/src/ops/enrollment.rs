@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
+use cluster_host::shared_secrets::Kind;
 use cluster_postgres::{PostgresOptions, Role};
 use cluster_proto::v1;
 use tokio::net::TcpStream;
@@ -10,6 +11,7 @@ use tokio::net::TcpStream;
 use super::OpError;
 use super::handle::ClusterHandle;
 use crate::config::inherited::BackupSources;
+use crate::config::shared::SharedSecrets;
 use crate::config::{Config, Secret};
 
 /// Timeout for connecting back to the new host.
@@ -34,6 +36,8 @@ pub struct Enrollment {
     pub postgres: Option<PostgresOptions>,
     /// Has the keys of the object stores.
     pub backup: Option<Box<BackupSources>>,
+    /// Has the rotated secrets, and those of the webhooks.
+    pub shared: SharedSecrets,
 }
 
 impl Enrollment {
@@ -52,6 +56,7 @@ impl Enrollment {
             write_allowlist: networks.map(ToString::to_string).collect(),
             postgres: config.postgres.clone(),
             backup: Some(config.backup_sources.clone()),
+            shared: config.shared.clone(),
         })
     }
 }
@@ -77,6 +82,12 @@ pub(crate) async fn enroll(
              and --tls-ca), and not if security.tls_cert is set"
         )));
     };
+    let shared = &enrollment.shared;
+    if let Some(kind) = shared.unfinished() {
+        return Err(OpError::Refused(format!(
+            "the rotation of the {kind} is unfinished; first repeat `clusterctl secret rotate {kind}`"
+        )));
+    }
     if enrollment.is_rotating {
         return Err(OpError::Refused(format!(
             "{me} has an alternate cluster secret or admin token; finish the rotation first"
@@ -100,6 +111,17 @@ pub(crate) async fn enroll(
             })?,
         Some(_) | None => String::new(),
     };
+    let unreadable = |error: std::io::Error| {
+        OpError::Unavailable(format!("{me} could not read its secrets: {error}"))
+    };
+    let (mut webhook_secrets, mut backup_identity) = (String::new(), String::new());
+    if !is_withheld {
+        webhook_secrets = shared.export_webhooks().map_err(unreadable)?;
+        if let Some(sources) = enrollment.backup.as_ref().filter(|_| !request.is_witness) {
+            backup_identity = sources.identity().map_err(unreadable)?;
+        }
+    }
+    let rotated_token = shared.current(Kind::AdminToken);
     let mut peer_problem = String::new();
     if !request.peer.is_empty() {
         if request.peer.parse::<Address>().is_err() {
@@ -120,7 +142,10 @@ pub(crate) async fn enroll(
     };
     Ok(v1::EnrollReply {
         cluster_secret: reveal(&enrollment.cluster_secret, is_withheld),
-        admin_token: reveal(&enrollment.admin_token, is_withheld),
+        admin_token: reveal(
+            rotated_token.as_ref().unwrap_or(&enrollment.admin_token),
+            is_withheld,
+        ),
         database,
         require_viewer: switches.require_viewer.unwrap_or(enrollment.require_viewer),
         write_allowlist: switches
@@ -129,6 +154,8 @@ pub(crate) async fn enroll(
         authority: authority.certificate.clone(),
         peer_problem,
         backup_secrets,
+        webhook_secrets,
+        backup_identity,
     })
 }
 
@@ -144,14 +171,20 @@ fn reveal(secret: &Secret, is_withheld: bool) -> String {
 fn describe_database(postgres: &PostgresOptions, dry_run: bool) -> v1::EnrollmentDatabase {
     let role = |role: &Role| v1::EnrollmentRole {
         name: role.name.clone(),
-        password: reveal(&role.password, dry_run),
+        password: reveal(&postgres.rotated.of(role), dry_run),
     };
     let app = postgres.app.as_ref();
     let superuser_password = postgres.superuser_password.as_ref();
     v1::EnrollmentDatabase {
         port: postgres.port.into(),
         superuser: postgres.superuser.clone(),
-        superuser_password: superuser_password.map(|password| reveal(password, dry_run)),
+        superuser_password: superuser_password.map(|password| {
+            let superuser = Role {
+                name: postgres.superuser.clone(),
+                password: password.clone(),
+            };
+            role(&superuser).password
+        }),
         replication: Some(role(&postgres.replication)),
         rewind: Some(role(&postgres.rewind)),
         app_database: app.map(|app| app.database.clone()).unwrap_or_default(),

@@ -110,7 +110,12 @@ impl LocalOperations {
             .map(|(_, value)| value)
             .chain(self.config.suspected.clone())
             .filter(|value| value.len() >= MIN_SUSPECTED_LEN);
-        Redactor::new(suspected.chain(self.config.secrets.clone()).collect())
+        Redactor::new(
+            suspected
+                .chain(self.config.secrets.clone())
+                .chain(self.config.shared.values())
+                .collect(),
+        )
     }
 
     /// Requests a switchover, waits for it to finish and returns its result message.

@@ -11,7 +11,7 @@ use cluster_backup::storage::identity;
 use cluster_backup::storage::owner::{self, Entitlement};
 use cluster_backup::storage::probe::{self, SharedToken};
 use cluster_backup::{Error, Options, Put, Repository};
-use cluster_core::model::cluster::check::{BACKUP_CONFIGURATION, REPOSITORY};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::member::RepositoryIdentity;
 use cluster_core::model::settings::repository::{BackupSetup, Destination};
 use cluster_core::model::{Settings, SettingsChange};
@@ -65,20 +65,21 @@ impl RepositorySetup {
         // Untested secrets must not replace those that work.
         let scratch = tempfile::tempdir_in(&self.sources.directory)?;
         let mut sources = self.sources.clone();
-sources.directory = scratch.path().to_owned();
-if !request.identity.is_empty() {
-let recipients = validate(&setup)?;
-ensure!(!recipients.is_empty(), "a private key needs a recipient");
-sources.add_identity(&request.identity)?;
-keys::require_match(Some(&scratch.path().join(IDENTITY_FILE)), &recipients)
-.map_err(|_| anyhow!("--identity is not the private key of a recipient; see --recipient"))?;
-}
-if request.dry_run {
-sources.add_identity(&self.sources.identity()?)?;
-} else {
-sources.directory.clone_from(&self.sources.directory);
-sources.add_identity(&request.identity)?;
-}
+        sources.directory = scratch.path().to_owned();
+        if !request.identity.is_empty() {
+            let recipients = validate(&setup)?;
+            ensure!(!recipients.is_empty(), "a private key needs a recipient");
+            sources.add_identity(&request.identity)?;
+            keys::require_match(Some(&scratch.path().join(IDENTITY_FILE)), &recipients).map_err(
+                |_| anyhow!("--identity is not the private key of a recipient; see --recipient"),
+            )?;
+        }
+        if request.dry_run {
+            sources.add_identity(&self.sources.identity()?)?;
+        } else {
+            sources.directory.clone_from(&self.sources.directory);
+            sources.add_identity(&request.identity)?;
+        }
         let config = sources
             .resolve(&setup)?
             .context("no repository was given")?;
@@ -129,7 +130,7 @@ sources.add_identity(&request.identity)?;
         Ok(v1::PrepareRepositoryReply {
             is_transfer,
             accepts_identity: true,
-..reply
+            ..reply
         })
     }
 
@@ -183,7 +184,7 @@ sources.add_identity(&request.identity)?;
         }
         Ok(v1::PrepareRepositoryReply {
             is_transfer: false,
-accepts_identity: true,
+            accepts_identity: true,
             can_read: config.is_readable(),
             has_content: status
                 .state
@@ -221,7 +222,7 @@ accepts_identity: true,
     async fn confirm_here(&self, request: &v1::ConfirmArchivingRequest) -> Result<Option<String>> {
         let (status, running) = (Arc::clone(&self.status.borrow()), self.sources.running());
         let checks = &status.own.health.checks;
-        for name in [BACKUP_CONFIGURATION, REPOSITORY] {
+        for name in [Code::BackupConfiguration.name(), Code::Repository.name()] {
             if let Some(problem) = checks.get(name).and_then(|result| result.problem()) {
                 anyhow::bail!("{}; {}", problem.message, problem.remedy);
             }
@@ -229,11 +230,18 @@ accepts_identity: true,
         let settings = status.state.settings.recovery.backup_setup();
         ensure!(
             status.state.settings_revision() >= request.revision
-                && settings.or(&running) == running && !self.sources.has_unused_identity(),
+                && settings.or(&running) == running
+                && !self.sources.has_unused_identity(),
             "it has not applied the settings yet"
         );
         ensure!(
-            running.store().is_none() || checks.contains_key(REPOSITORY),
+            running.store().is_none()
+                || checks.contains_key(Code::Repository.name())
+                    && !status
+                        .own
+                        .health
+                        .unknown_checks
+                        .contains(Code::Rechecks.name()),
             "it has not checked the repository yet"
         );
         if request.dry_run {

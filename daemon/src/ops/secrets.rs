@@ -40,17 +40,26 @@ pub(crate) struct SecretOperations {
 }
 
 impl SecretOperations {
-    pub async fn rotate(&self, request: v1::RotateSecretRequest) -> Result<v1::RotateSecretReply, OpError> {
+    pub async fn rotate(
+        &self,
+        request: v1::RotateSecretRequest,
+    ) -> Result<v1::RotateSecretReply, OpError> {
         let kind = Kind::ALL.into_iter().find(|it| it.as_str() == request.kind);
         let step = Step::ALL.into_iter().find(|it| it.as_str() == request.step);
-        let (kind, step) = kind.zip(step).ok_or_else(|| OpError::invalid("unknown kind or step"))?;
+        let (kind, step) = kind
+            .zip(step)
+            .ok_or_else(|| OpError::invalid("unknown kind or step"))?;
         kind.check(&request.value).map_err(OpError::invalid)?;
         let (this, dry_run, value) = (self.clone(), request.dry_run, Secret::new(request.value));
         let work = self.io_runtime.spawn(async move {
             let _step = this.secrets.exclusive().await;
             this.check(kind, step)?;
             if step == Step::Activate {
-                let limit = if dry_run { Duration::ZERO } else { REPLAY_LIMIT };
+                let limit = if dry_run {
+                    Duration::ZERO
+                } else {
+                    REPLAY_LIMIT
+                };
                 Box::pin(this.log_in(kind, &value, limit)).await?;
             }
             if !dry_run {
@@ -72,10 +81,17 @@ impl SecretOperations {
     }
 
     fn check(&self, kind: Kind, step: Step) -> Result<()> {
-        ensure!(self.secrets.current(kind).is_some(), "{} is not configured", kind.key());
+        ensure!(
+            self.secrets.current(kind).is_some(),
+            "{} is not configured",
+            kind.key()
+        );
         let Some((postgres, role)) = self.role(kind) else {
             ensure!(step != Step::AlterRole, "the {kind} belongs to no role");
-            ensure!(!self.has_alternate_token, "a manual rotation is unfinished; remove security.alternate_admin_token and reload");
+            ensure!(
+                !self.has_alternate_token,
+                "a manual rotation is unfinished; remove security.alternate_admin_token and reload"
+            );
             return Ok(());
         };
         let mut earlier = Kind::ALL.into_iter().take_while(|other| *other != kind);
@@ -86,7 +102,11 @@ impl SecretOperations {
         let is_primary = matches!(status.own.postgres, PostgresStatus::Primary(_));
         let is_settled = match step {
             // A primary that is being drained must not write WAL.
-            Step::AlterRole => is_primary && status.state.moving_request().is_none() && !status.state.site.stops_primary(),
+            Step::AlterRole => {
+                is_primary
+                    && status.state.moving_request().is_none()
+                    && !status.state.site.stops_primary()
+            }
             Step::Activate => !is_primary,
             Step::Stage | Step::Finish => true,
         };
@@ -102,17 +122,22 @@ impl SecretOperations {
         let status = Arc::clone(&self.status.borrow());
         let state = &status.state;
         // Only a paired source is known to admit the rewind role.
-        let is_admitted = kind != Kind::RewindPassword || state.settings.standby_cluster.is_none() || state.site.pairing.is_some();
+        let is_admitted = kind != Kind::RewindPassword
+            || state.settings.standby_cluster.is_none()
+            || state.site.pairing.is_some();
         let is_standby = matches!(status.own.postgres, PostgresStatus::Standby(_));
         let upstream = postgres.config().inputs().upstream;
-        let Some(upstream) = upstream.filter(|it| is_standby && is_admitted && !it.only_named) else {
+        let Some(upstream) = upstream.filter(|it| is_standby && is_admitted && !it.only_named)
+        else {
             return Ok(());
         };
         let began = Instant::now();
         loop {
             let result = postgres.remote().try_password(&upstream, role, value).await;
             if result.is_ok() || began.elapsed() >= limit {
-                return result.with_context(|| format!("cannot log in to {} with the new {kind}", upstream.host));
+                return result.with_context(|| {
+                    format!("cannot log in to {} with the new {kind}", upstream.host)
+                });
             }
             sleep(RETRY_DELAY).await;
         }
@@ -128,14 +153,18 @@ impl SecretOperations {
                 ensure!(is_staged || is_current, CONFLICT);
                 // First, so that a repair of the roles cannot bring the old password back.
                 passwords::activate(&secrets, self.postgres.as_ref(), kind, &value).await?;
-                if let Some((postgres, role)) = self.role(kind).filter(|_| step == Step::AlterRole) {
+                if let Some((postgres, role)) = self.role(kind).filter(|_| step == Step::AlterRole)
+                {
                     postgres.roles().set_password(role, &value).await?;
                 }
                 return Ok(());
             }
             Step::Finish => {
                 // Other members may already use a token that was staged later.
-                ensure!(is_current && (is_staged || kind != Kind::AdminToken), CONFLICT);
+                ensure!(
+                    is_current && (is_staged || kind != Kind::AdminToken),
+                    CONFLICT
+                );
                 blocking(move || secrets.finish(kind)).await
             }
         };
@@ -143,12 +172,21 @@ impl SecretOperations {
     }
 
     pub async fn store(&self, request: v1::StoreWebhookRequest) -> Result<(), OpError> {
-        let v1::StoreWebhookRequest { id, url, api_key: key, dry_run, .. } = request;
+        let v1::StoreWebhookRequest {
+            id,
+            url,
+            api_key: key,
+            dry_run,
+            ..
+        } = request;
         if !Webhook::is_id(&id) {
             return Err(OpError::invalid("id: expected 8 hexadecimal digits"));
         }
         WebhookConfig::check_url(&url).map_err(OpError::invalid)?;
-        if key.as_ref().is_some_and(|key| key.is_empty() || key.contains(char::is_control)) {
+        if key
+            .as_ref()
+            .is_some_and(|key| key.is_empty() || key.contains(char::is_control))
+        {
             return Err(OpError::invalid("the key must be one line"));
         }
         let secrets = self.secrets.clone();

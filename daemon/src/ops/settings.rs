@@ -56,6 +56,8 @@ pub struct SettingsPlan {
     pub changes: Vec<String>,
     /// A description of each way in which the change reduces durability.
     pub durability_reductions: Vec<String>,
+    /// The other ways in which it weakens protection.
+    pub weakenings: Vec<String>,
     /// Warnings and hints for the operator.
     pub notes: Vec<String>,
     /// How each ambiguous value was read. These are also among the notes.
@@ -189,6 +191,7 @@ pub async fn plan(
     }
     Ok(SettingsPlan {
         proposal: Proposal::Settings(command),
+        weakenings: before.protection_warnings(&next),
         server_change: ServerChange::new(&local_status, &next, update.assignments()),
         changes: before.differences(&next),
         durability_reductions,
@@ -312,6 +315,7 @@ fn plan_role_change(
     Ok(SettingsPlan {
         changes: before.differences(&next),
         durability_reductions: role.warnings.clone(),
+        weakenings: Vec::new(),
         notes: role.notes.clone(),
         ambiguities: Vec::new(),
         proposal: Proposal::Role(Box::new(role)),

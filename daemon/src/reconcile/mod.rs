@@ -21,7 +21,7 @@ pub mod background;
 pub mod durable;
 pub mod leader;
 mod loop_status;
-pub(crate) mod passwords;
 pub mod member;
 pub mod observe;
 pub(crate) mod other_members;
+pub(crate) mod passwords;

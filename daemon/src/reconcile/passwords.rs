@@ -25,11 +25,20 @@ pub(crate) fn role_of(postgres: &Postgres, kind: Kind) -> Option<&str> {
 }
 
 /// Stores `value` and uses it. The caller holds [`SharedSecrets::exclusive`].
-pub(crate) async fn activate(secrets: &SharedSecrets, postgres: Option<&Postgres>, kind: Kind, value: &Secret) -> Result<()> {
+pub(crate) async fn activate(
+    secrets: &SharedSecrets,
+    postgres: Option<&Postgres>,
+    kind: Kind,
+    value: &Secret,
+) -> Result<()> {
     let (secrets, postgres, value) = (secrets.clone(), postgres.cloned(), value.clone());
     blocking(move || {
-        secrets.activate(kind, &value).context("could not store the secret")?;
-        if let Some(postgres) = &postgres && let Some(role) = role_of(postgres, kind) {
+        secrets
+            .activate(kind, &value)
+            .context("could not store the secret")?;
+        if let Some(postgres) = &postgres
+            && let Some(role) = role_of(postgres, kind)
+        {
             postgres.roles().use_password(role, &value)?;
         }
         tracing::info!(secret = kind.as_str(), "using a rotated secret");
@@ -39,11 +48,19 @@ pub(crate) async fn activate(secrets: &SharedSecrets, postgres: Option<&Postgres
 }
 
 /// Uses each staged password that `upstream` accepts. Returns whether there was one.
-pub(crate) async fn follow(secrets: &SharedSecrets, postgres: &Postgres, upstream: &Upstream) -> bool {
+pub(crate) async fn follow(
+    secrets: &SharedSecrets,
+    postgres: &Postgres,
+    upstream: &Upstream,
+) -> bool {
     let _step = secrets.exclusive().await;
     let mut has_changed = false;
     for kind in [Kind::ReplicationPassword, Kind::RewindPassword] {
-        let (Some(role), Some(staged), Some(current)) = (role_of(postgres, kind), secrets.staged(kind), secrets.current(kind)) else {
+        let (Some(role), Some(staged), Some(current)) = (
+            role_of(postgres, kind),
+            secrets.staged(kind),
+            secrets.current(kind),
+        ) else {
             continue;
         };
         let remote = postgres.remote();
@@ -55,7 +72,10 @@ pub(crate) async fn follow(secrets: &SharedSecrets, postgres: &Postgres, upstrea
         }
         match activate(secrets, Some(postgres), kind, &staged).await {
             Ok(()) => has_changed = true,
-            Err(error) => tracing::warn!(error = format!("{error:#}"), "could not use a rotated password"),
+            Err(error) => tracing::warn!(
+                error = format!("{error:#}"),
+                "could not use a rotated password"
+            ),
         }
     }
     has_changed

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 
 use crate::reconcile::background::Findings;
 use crate::sys::reexec::Reexec;
@@ -32,7 +33,7 @@ pub(super) async fn run(reexec: Reexec, findings: Arc<Findings>) {
         let result = problem
             .as_ref()
             .map(|text| CheckResult::failed(text, REMEDY));
-        findings.set_check("daemon-config", result);
+        findings.set_check(Code::DaemonConfig, result);
         if has_changed && problem.is_none() {
             tokio::time::sleep(VALID_FOR).await;
         }

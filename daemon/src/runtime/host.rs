@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::host::COMMANDS;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::site::FileSettings;
 use cluster_host::{Secret, process, system};
 use nix::unistd::{AccessFlags, access, getpid};
@@ -36,13 +36,14 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
         FileSettings::new(&postgres.hba_lines, &postgres.parameters, roles)
     });
     findings.edit_host(|host| host.file = file);
-    findings.require_check(COMMANDS, CHECK_INTERVAL);
+    findings.require_check(Code::Commands, CHECK_INTERVAL);
     let postgres = subsystems
         .server
         .as_ref()
         .map(|(postgres, _, _)| postgres.clone());
+    let (secret, shared) = (secret.clone(), config.shared.clone());
     let check = Arc::new(move || {
-        let mut items = configured.clone();
+        let mut items = configured_items(&config, &secret);
         for library in postgres
             .iter()
             .flat_map(|postgres| postgres.config().own_libraries())
@@ -53,7 +54,7 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
                 .display();
             items.insert(format!("preload_libraries.{name}"), BTreeSet::new());
         }
-        findings.set_check(COMMANDS, check_commands(&config, &mut items));
+        findings.set_check(Code::Commands, check_commands(&config, &mut items));
         findings.edit_host(|host| host.items = items);
         let data_dir = config
             .postgres
@@ -65,20 +66,25 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
         let applies = !units.is_empty() || !problems.is_empty();
         let remedy = format!("on {}, run as root: {}", config.name, fixes.join("; "));
         findings.set_check(
-            "systemd-units",
+            Code::SystemdUnits,
             applies.then(|| CheckResult::of(&problems, &remedy)),
         );
     });
-    subsystems
-        .io_runtime
-        .spawn(auxiliary("host checks", check, |check| async move {
+    subsystems.io_runtime.spawn(auxiliary(
+        "host checks",
+        (check, shared),
+        |(check, shared)| async move {
             let mut tick = interval(CHECK_INTERVAL);
             loop {
-                tick.tick().await;
+                tokio::select! {
+                    _ = tick.tick() => {}
+                    () = shared.changed() => {}
+                }
                 let check = Arc::clone(&check);
                 blocking(move || check()).await;
             }
-        }));
+        },
+    ));
 }
 
 /// The units that must start at boot. A daemon that was started by hand is in the unit of sshd or cron.
@@ -127,10 +133,8 @@ fn configured_items(config: &Config, secret: &ClusterSecret) -> Items {
     }
     let security = &config.security;
     if security.admin_token.is_some() {
-        let tokens = security
-            .admin_token
-            .iter()
-            .chain(&security.alternate_admin_token);
+        let tokens = config.shared.comparable_tokens();
+        let tokens = tokens.iter().chain(&security.alternate_admin_token);
         add("security.admin_token", &Vec::from_iter(tokens.map(exposed)));
     }
     if let Some(postgres) = config

@@ -88,10 +88,7 @@ fn options(parts: &Components) -> api::Options {
         grpc: config.listen.grpc.to_string(),
         headers: config.http_headers.clone(),
         tls: parts.tls.clone(),
-        token: security
-            .admin_token
-            .as_ref()
-            .map(|token| AdminToken::new(token.expose())),
+        token: config.shared.admin_token(),
         access: api::access::Policy {
             alternate_token: security
                 .alternate_admin_token
@@ -170,9 +167,20 @@ fn dependencies(
         audit: audit_log.clone(),
         extend: {
             let inbox = inbox.clone();
+            let secrets = crate::ops::secrets::SecretOperations {
+                secrets: config.shared.clone(),
+                has_alternate_token: config.security.alternate_admin_token.is_some(),
+                webhooks: config.webhooks.clone(),
+                postgres: parts.server.as_ref().map(|server| server.0.clone()),
+                status: parts.status.subscribe(),
+                io_runtime: parts.io_runtime.clone(),
+            };
             Box::new(move |routes| {
                 routes.add_service(api::grpc::raft::service(inbox));
                 recovery_service.add_to(routes);
+                routes.add_service(cluster_proto::v1::secrets_server::SecretsServer::new(
+                    secrets,
+                ));
             })
         },
     }

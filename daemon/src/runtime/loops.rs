@@ -105,6 +105,9 @@ pub(super) fn start_loops(
         input.clone(),
         |(it, stop)| it.require_replay_protection(stop),
     ));
+    tokio::spawn(auxiliary("feature version", input.clone(), |(it, stop)| {
+        it.record_feature_version(stop)
+    }));
     tokio::spawn(auxiliary("paired site", input, |(it, stop)| {
         it.poll_other_site(stop)
     }));
@@ -127,6 +130,7 @@ pub(super) fn start_loops(
         (reads_repository(config), backs_up_primary_only(config)),
         options.is_some_and(|options| options.external_restore_command.is_some()),
     ));
+    findings.carry_over(&config.state_dir);
     let subsystems = Subsystems {
         config,
         io_runtime: components.io_runtime,

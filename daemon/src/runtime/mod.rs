@@ -22,6 +22,7 @@ mod quorum_recovery;
 pub mod signals;
 pub mod startup;
 mod subsystems;
+mod switches;
 
 use std::sync::Arc;
 

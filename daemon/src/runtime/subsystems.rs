@@ -34,6 +34,8 @@ use crate::reconcile::background::scrubber::{ComparedMembers, Scrubber};
 use crate::reconcile::background::sync_quorum::{QuorumApplier, QuorumStatus};
 use crate::reconcile::background::{BackgroundTasks, Findings, links, readiness};
 use crate::reconcile::durable::DurableRecord;
+use crate::reconcile::leader::forecast::DecisionForecast;
+use crate::reconcile::leader::problems::ProblemRecorder;
 use crate::reconcile::leader::{InitialCluster, LeaderLoop};
 use crate::reconcile::member::flush_marks::FlushMarkStore;
 use crate::reconcile::member::{LoopOutputs, LoopStatus, MemberIdentity, MemberLoop};
@@ -110,9 +112,20 @@ impl Subsystems<'_> {
     /// Starts PgBouncer control and webhook delivery.
     pub(super) fn start_notifications(&self) {
         self.poolers.start(self.status.subscribe(), now);
+        let recorder = ProblemRecorder {
+            status: self.status.subscribe(),
+            lease: Arc::new(self.lease.clone()),
+            forecast: Arc::new(DecisionForecast),
+            proposer: self.proposer(),
+        };
+        self.io_runtime.spawn(auxiliary(
+            "lasting problems",
+            recorder,
+            ProblemRecorder::run,
+        ));
         webhooks::start(
             &self.config.webhooks,
-&self.config.shared,
+            &self.config.shared,
             &self.config.state_dir,
             &self.status.subscribe(),
             self.proposer(),
@@ -127,7 +140,7 @@ impl Subsystems<'_> {
             let declare = || self.findings.job_store.declare(JobKind::ArchiveCommand, "");
             let archive_command = self.config.has_external_archiver.then(declare);
             let tasks = BackgroundTasks {
-secrets: self.config.shared.clone(),
+                secrets: self.config.shared.clone(),
                 durable: self.durable.clone(),
                 me: self.config.name.clone(),
                 postgres: postgres.clone(),

@@ -1,5 +1,7 @@
 //! Builds the `GetStatus` reply and the notes of a dry run from the local status.
 
+use cluster_core::decide::explain::findings::routine::Routine;
+use cluster_core::decide::explain::findings::{Diagnosis, missing_schedules};
 use cluster_core::decide::explain::{self, Check, Outcome};
 use cluster_core::decide::leader::requests::switchover_target;
 use cluster_core::decide::limitations::Limitations;
@@ -136,8 +138,22 @@ pub fn build(
         summary: None,
     };
     jobs::add_copy_verdicts(&mut status);
-    status.summary = Some(summary::summarize(&status));
+    status.summary = Some(diagnose(local_status, now, &status).0);
     status
+}
+
+/// The verdict on a status, in both forms, and the routine work that it allows for.
+pub fn diagnose(
+    local_status: &LocalStatus,
+    now: BootTime,
+    status: &v1::Status,
+) -> (v1::Summary, Diagnosis, Routine) {
+    let wall = millis(wall_clock());
+    let (further, routine) = local_status.with_view(now, |view| {
+        (missing_schedules(view, wall), Routine::of(view, wall))
+    });
+    let (summary, diagnosis) = summary::summarize(status, further, &routine);
+    (summary, diagnosis, routine)
 }
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is
@@ -217,6 +233,12 @@ pub fn notes(
     }
     if *kind == RequestKind::RestartPending {
         for facts in topology::members(local_status, now) {
+            if !facts.is_fresh && facts.role != topology::Role::Witness {
+                notes.push(format!(
+                    "{} is unreachable and would be left out",
+                    facts.name
+                ));
+            }
             let parameters = facts.pending().iter();
             notes.extend(parameters.map(|parameter| format!("{}: {parameter}", facts.name)));
         }

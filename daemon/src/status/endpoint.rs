@@ -2,7 +2,7 @@
 
 use cluster_core::decide::explain::vip_problem;
 use cluster_core::model::cluster::callers::call_timeout;
-use cluster_core::model::cluster::endpoint::{ENDPOINT, ENDPOINT_ACCESS, ENDPOINT_ADDRESSES};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::settings::endpoint::AddressKind;
 use cluster_core::model::{ClusterState, MemberReport};
@@ -62,7 +62,12 @@ pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
             reply
                 .notes
                 .extend(notes.iter().map(|note| format!("{name}: {note}")));
-            let mut problems = [ENDPOINT, ENDPOINT_ACCESS, ENDPOINT_ADDRESSES].into_iter();
+            let mut problems = [
+                Code::Endpoint.name(),
+                Code::EndpointAccess.name(),
+                Code::EndpointAddresses.name(),
+            ]
+            .into_iter();
             let problem = problems.find_map(|check| health?.checks.get(check)?.problem());
             reply.members.push(v1::EndpointMember {
                 member: name.to_string(),

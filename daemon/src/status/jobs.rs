@@ -1,6 +1,7 @@
 //! Encodes the state of each job, and describes its problem and the remedy.
 
 use cluster_core::decide::explain::jobs::{Job, JobState};
+use cluster_core::model::cluster::finding::{Code, Finding};
 use cluster_core::model::operations::job::JobKind;
 use cluster_proto::v1;
 
@@ -12,67 +13,64 @@ pub(super) fn encode(job: &Job) -> v1::Job {
         target: job.target.clone(),
         state: <&str>::from(&job.state).to_owned(),
         last_success_unix_ms: job.last_success_unix_ms,
-        problem: problem(job),
+        problem: problem(job).as_ref().map(encode_finding),
+    }
+}
+
+pub(super) fn encode_finding(found: &Finding) -> v1::Problem {
+    v1::Problem {
+        code: found.name.clone(),
+        member: found.member.clone(),
+        summary: found.summary.clone(),
+        cause: found.cause.message.clone(),
+        remedy: found.cause.remedy.clone(),
+    }
+}
+
+/// The codes for a failure and, if the job has a schedule, for a delay.
+fn codes(kind: JobKind) -> (Code, Option<Code>) {
+    match kind {
+        JobKind::Archive => (Code::ArchiveFailing, None),
+        JobKind::ArchiveCommand => (Code::ArchiveCommandFailed, None),
+        JobKind::Copy => (Code::CopyFailed, None),
+        JobKind::Snapshot => (Code::SnapshotFailed, None),
+        JobKind::Webhook => (Code::WebhookFailed, None),
+        JobKind::Backup => (Code::BackupFailed, Some(Code::BackupOverdue)),
+        JobKind::Verification => (Code::VerificationFailed, Some(Code::VerificationOverdue)),
+        JobKind::Pruning => (Code::PruningFailed, Some(Code::PruningOverdue)),
+        JobKind::Scrub => (Code::ScrubFailed, Some(Code::ScrubOverdue)),
+        JobKind::Drill => (Code::DrillFailed, Some(Code::DrillOverdue)),
     }
 }
 
 /// The summary is shown without authentication, so only the cause names the target.
-fn problem(job: &Job) -> Option<v1::Problem> {
-    let (kind, mut member) = (job.kind.as_str(), String::new());
-    let mut remedy = remedy(job);
-    let (code, summary, cause) = match &job.state {
+fn problem(job: &Job) -> Option<Finding> {
+    let ((failed, overdue), remedy) = (codes(job.kind), remedy(job));
+    let mut found = match &job.state {
         JobState::Ok | JobState::Pending | JobState::Inactive => return None,
-        JobState::NoBackup => {
-            "run `clusterctl backup create`, unless a backup is running".clone_into(&mut remedy);
-            (
-                "no-backup".to_owned(),
-                "Nothing can be restored".to_owned(),
-                "the repository has no base backup".to_owned(),
-            )
-        }
-        JobState::Overdue(due) => (
-            format!("{kind}-overdue"),
-            format!("A scheduled {kind} is overdue"),
-            format!(
+        JobState::NoBackup => Finding::new(
+            Code::NoBackup,
+            "",
+            "the repository has no base backup",
+            "run `clusterctl backup create`, unless a backup is running",
+        ),
+        JobState::Overdue(due) => {
+            let cause = format!(
                 "none has succeeded since it was due at {}",
                 timestamp_iso(*due)
-            ),
-        ),
-        JobState::Failing(failure) => {
-            member.extend(failure.member.as_ref().map(ToString::to_string));
-            let (code, summary) = match job.kind {
-                JobKind::Archive => (
-                    "archive-failing".to_owned(),
-                    "WAL archiving is failing".to_owned(),
-                ),
-                JobKind::Copy => (
-                    "copy-failed".to_owned(),
-                    "An off-site copy is failing".to_owned(),
-                ),
-                JobKind::Webhook => (
-                    "webhook-failed".to_owned(),
-                    "A webhook is failing".to_owned(),
-                ),
-                _ => (format!("{kind}-failed"), format!("The last {kind} failed")),
-            };
-            let summary = match failure.member {
-                Some(_) => format!("{summary} on {member}"),
-                None => format!("The scheduled {kind} cannot run"),
-            };
-            (code, summary, failure.why.clone())
+            );
+            Finding::new(overdue.unwrap_or(failed), "", cause, remedy)
         }
+        JobState::Failing(failure) => match &failure.member {
+            Some(member) => Finding::new(failed, member.as_str(), &failure.why, remedy),
+            None => Finding::new(failed, "", &failure.why, remedy)
+                .titled(format!("The scheduled {} cannot run", job.kind.as_str())),
+        },
     };
-    let cause = match job.target.as_str() {
-        "" => cause,
-        target => format!("{target}: {cause}"),
-    };
-    Some(v1::Problem {
-        code,
-        member,
-        summary,
-        cause,
-        remedy,
-    })
+    if !job.target.is_empty() {
+        found.cause.message = format!("{}: {}", job.target, found.cause.message);
+    }
+    Some(found)
 }
 
 fn remedy(job: &Job) -> String {

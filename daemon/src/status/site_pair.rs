@@ -1,7 +1,7 @@
 //! What the exchange with the paired site has found: faults, differences and outdated addresses.
 
 use cluster_core::decide::leader::site::{pairing_problem, site_differences, upgrade_gap};
-use cluster_core::model::cluster::check::{SITE_CHECKS, SITE_NOT_READY, SITE_SETTINGS};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::site::Impact;
 use cluster_core::model::text::shortened;
@@ -17,10 +17,10 @@ pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1:
         return Vec::new();
     };
     let (name, mut all) = (&pairing.other_name, Vec::new());
-    let mut add = |code: &str, is_problem, summary: String, cause: &str, remedy: &str| {
+    let mut add = |code: Code, summary: String, cause: &str, remedy: &str| {
         all.push(v1::SiteFinding {
-            code: code.to_owned(),
-            is_problem,
+            code: code.name().to_owned(),
+            is_problem: !code.is_advisory(),
             summary: shortened(&summary),
             cause: shortened(cause),
             remedy: remedy.to_owned(),
@@ -30,7 +30,7 @@ pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1:
     let gap = upgrade_gap(view);
     if let Some(gap) = &gap {
         let summary = format!("The passive site {}", gap.summary);
-        add(SITE_NOT_READY, true, summary, &gap.cause, &gap.remedy);
+        add(Code::SiteNotReady, summary, &gap.cause, &gap.remedy);
     }
     if let Some(other) = view.site.other() {
         let causes = other.obstacle.iter().chain(&other.fault);
@@ -39,29 +39,29 @@ pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1:
         if is_active && gap.is_none() && !cause.is_empty() && polls.is_some_and(|it| it.is_unready)
         {
             let summary = format!("The passive site {name} is not ready to take over");
-            add(SITE_NOT_READY, true, summary, &cause, &look_there);
+            add(Code::SiteNotReady, summary, &cause, &look_there);
         } else if !other.failed_checks.is_empty() {
             let summary = format!("The paired site {name} has failed checks");
             let cause = other.failed_checks.join("; ");
-            add(SITE_CHECKS, false, summary, &cause, &look_there);
+            add(Code::SiteChecksFailed, summary, &cause, &look_there);
         }
     }
     if let Some(cause) = pairing_problem(view) {
         let summary = format!("The pairing with {name} is outdated");
         let remedy = "repeat `clusterctl site pair`, with any address overrides";
-        add("site-pairing-stale", true, summary, &cause, remedy);
+        add(Code::SitePairingStale, summary, &cause, remedy);
     }
     // Different major versions cannot be compared.
     let differences = site_differences(view).filter(|_| gap.is_none());
     let differences = differences.unwrap_or_default();
     for found in differences.iter().take(MAX_DIFFERENCES) {
-        let (code, is_problem) = match found.impact {
-            Impact::Breaking => ("site-settings-incompatible", true),
-            Impact::Notable => (SITE_SETTINGS, false),
+        let code = match found.impact {
+            Impact::Breaking => Code::SiteSettingsIncompatible,
+            Impact::Notable => Code::SiteSettingsDiffer,
             Impact::Expected => continue,
         };
         let summary = format!("{} differs between the sites", found.name);
-        add(code, is_problem, summary, &found.detail, &found.remedy);
+        add(code, summary, &found.detail, &found.remedy);
     }
     all
 }

@@ -120,6 +120,7 @@ impl Reexec {
 
     /// Tells those receivers that this process is about to end.
     pub async fn announce(&self) {
+        let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, super::carry_over::save()).await;
         self.restarting.send_replace(true);
         let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, self.restarting.closed()).await;
     }

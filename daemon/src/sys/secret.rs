@@ -155,19 +155,19 @@ impl fmt::Debug for AdminToken {
 impl AdminToken {
     /// Creates a token; surrounding whitespace is ignored.
     pub fn new(text: &str) -> AdminToken {
-AdminToken(Arc::new(RwLock::new(vec![digest(text)])))
-}
+        AdminToken(Arc::new(RwLock::new(vec![digest(text)])))
+    }
 
-/// Accepts exactly the tokens with these digests from now on.
-pub fn replace(&self, digests: Vec<String>) {
-*self.0.write().unwrap_or_else(PoisonError::into_inner) = digests;
-}
+    /// Accepts exactly the tokens with these digests from now on.
+    pub fn replace(&self, digests: Vec<String>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = digests;
+    }
 
-/// Whether `given` is the token.
-pub fn matches(&self, given: &str) -> bool {
-let accepted = self.0.read().unwrap_or_else(PoisonError::into_inner);
-accepted.contains(&digest(given))
-}
+    /// Whether `given` is the token.
+    pub fn matches(&self, given: &str) -> bool {
+        let accepted = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        accepted.contains(&digest(given))
+    }
 }
 
 /// Replacement text for a secret.

@@ -29,6 +29,7 @@ fn enrollment() -> Enrollment {
         write_allowlist: Vec::new(),
         postgres: None,
         backup: None,
+        shared: Default::default(),
     }
 }
 

@@ -71,7 +71,7 @@ impl Cluster {
                 .partition(|[code, member, _]| is_allowed(code, member));
             let is_explained = others.is_empty() && !allowed.is_empty();
             ensure!(
-                status.is_healthy() || is_explained,
+                status.is_healthy() && status.is_settled() || is_explained,
                 "{status}; undeclared: {others:?}"
             );
             Ok(status)

@@ -156,3 +156,64 @@ fn a_delayed_standby_is_healthy_and_blocks_nothing(cluster: &mut Cluster) -> Res
     Ok(())
 }
 step!(a_delayed_standby_is_healthy_and_blocks_nothing);
+
+/// Routine work leaves the cluster HEALTHY from the moment that its command returns.
+fn routine_work_is_no_problem(cluster: &mut Cluster) -> Result<()> {
+    cluster.ctl(&[
+        "settings",
+        "set",
+        "--yes",
+        "rpo=10min",
+        "prune_schedule=off",
+    ])?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    eventually("the RPO is measured", || {
+        cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
+        let objectives = &json(cluster, &["status"])?["objectives"];
+        ensure!(objectives[2]["verdict"] == "ok", "{objectives}");
+        Ok(())
+    })?;
+    cluster.wait_healthy()?;
+    ensure!(cluster.ctl(&["status"])?.contains("prune_schedule is off"));
+    let doctor = ctl(cluster, &["doctor"])?.stdout;
+    ensure!(
+        !doctor.contains("state-volume") && doctor.lines().all(|line| line.len() <= 120),
+        "{doctor}"
+    );
+    for member in 0..cluster.members.len() {
+        cluster.edit_config(member, "[postgres]\n", "[postgres]\n\n")?;
+    }
+    let names =
+        [primary + 1, primary + 2, primary].map(|index| cluster.members[index % 3].name.as_str());
+    let restarts = names.map(|name| vec!["restart", name]);
+    let mut problems = std::collections::BTreeSet::new();
+    for command in [vec!["reload"]]
+        .into_iter()
+        .chain(restarts)
+        .chain([vec!["switchover"]])
+    {
+        cluster.ctl(&[&command[..], &["--yes"]].concat())?;
+        eventually("the work has no effects left", || {
+            let summary = &json(cluster, &["status"])?["summary"];
+            let list = |key: &str| summary[key].as_array().into_iter().flatten();
+            problems.extend(list("problems").map(|it| {
+                format!(
+                    "{command:?}: {} {} {}",
+                    it["code"], it["member"], it["cause"]
+                )
+            }));
+            let is_awaited = |it: &serde_json::Value| {
+                it["code"] != "objective-not-measured" || command == ["reload"]
+            };
+            ensure!(
+                summary["verdict"] == "healthy" && !list("expected").any(is_awaited),
+                "{summary}"
+            );
+            Ok(())
+        })?;
+    }
+    ensure!(problems.is_empty(), "{problems:#?}");
+    cluster.ctl(&["settings", "set", "--yes", "rpo="])?;
+    Ok(())
+}
+step!(routine_work_is_no_problem);

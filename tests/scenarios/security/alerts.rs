@@ -10,12 +10,12 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-const PORT: u16 = 9100;
+pub(super) const PORT: u16 = 9100;
 const WEBHOOK: &str =
     "\n[[webhooks]]\nname = \"pager\"\nurl = \"http://ENDPOINT/hook\"\nleast = \"info\"\n";
 
 /// The bodies that the endpoint accepted, in order.
-type Accepted = Arc<Mutex<Vec<Value>>>;
+pub(super) type Accepted = Arc<Mutex<Vec<Value>>>;
 
 /// Reads the request line and the body.
 async fn read_request(stream: &mut BufReader<TcpStream>) -> Result<(String, Vec<u8>)> {
@@ -37,7 +37,7 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> Result<(String, Vec<
 }
 
 /// Redirects to `/moved`, where it answers the first request with 429 and accepts the others.
-async fn serve(listener: TcpListener, accepted: Accepted) {
+pub(super) async fn serve(listener: TcpListener, accepted: Accepted) {
     let mut is_busy = true;
     while let Ok((stream, _)) = listener.accept().await {
         let mut stream = BufReader::new(stream);
@@ -267,4 +267,47 @@ fn every_reader_gives_the_same_account_of_a_lost_primary() -> Result<()> {
     wait_agreement(&cluster, 2)?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish_with(&["objective-breached"])
+}
+
+#[test]
+fn a_lost_member_and_a_lost_quorum_are_reported_with_their_ends() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("lasting").config(WEBHOOK).make()?;
+    let address = format!("{}:{PORT}", cluster.clients.address);
+    for member in 0..cluster.members.len() {
+        cluster.edit_config(member, "least = \"info\"", "")?;
+        cluster.edit_config(member, "ENDPOINT", &address)?;
+    }
+    let accepted = Accepted::default();
+    let listener = cluster.run(TcpListener::bind(address))?;
+    cluster.start_task(serve(listener, Arc::clone(&accepted)));
+    cluster.start_all()?;
+    cluster.wait_healthy()?;
+    let wait_once = |what: &str, code: &str| {
+        wait_until(what, WAIT_TIMEOUT * 2, || {
+            let accepted = accepted.lock().unwrap_or_else(PoisonError::into_inner);
+            let sent = accepted
+                .iter()
+                .filter(|it| it["what"] == what && it["code"] == code);
+            let ids: BTreeSet<_> = sent.map(|it| it["id"].as_str()).collect();
+            (ids.len() == 1)
+                .then_some(())
+                .ok_or_else(|| format!("{code}: {accepted:?}"))
+        })
+    };
+
+    // The next leader has no report of this member.
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let leader = crate::firewall::wait_leader(&cluster, primary, primary)?;
+    cluster.members[leader].kill_host()?;
+    wait_once("problem-started", "daemon")?;
+    cluster.members[primary].kill_host()?;
+    wait_once("problem-started", "quorum")?;
+    for member in [leader, primary] {
+        cluster.members[member].start()?;
+    }
+    for code in ["daemon", "quorum"] {
+        wait_once("problem-ended", code)?;
+        wait_once("problem-started", code)?;
+    }
+    cluster.finish()
 }

@@ -6,9 +6,22 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 const OPEN: &str = "[security]\n";
 const CLOSED: &str = "[security]\nrequire_viewer = true\n";
 
-fn set_require_viewer(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
-    (0..cluster.members.len()).try_for_each(|member| cluster.edit_config(member, old, new))?;
-    cluster.ctl(&["reload", "--yes"]).map(drop)
+/// Changes the setting, and waits until every member gives an anonymous read this status.
+fn set_require_viewer(cluster: &Cluster, value: &str, status: u16) -> Result<()> {
+    cluster.ctl(&[
+        "settings",
+        "set",
+        "--yes",
+        &format!("security.require_viewer={value}"),
+    ])?;
+    (0..cluster.members.len()).try_for_each(|member| {
+        wait_until("the setting is in force", WAIT_TIMEOUT, || {
+            match cluster.get(member, "/cluster").map(|reply| reply.status) {
+                Ok(found) if found == status => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+    })
 }
 
 /// Runs `clusterctl` with this token, and returns its exit code and its output.
@@ -35,7 +48,9 @@ fn wait_exit(cluster: &Cluster, token: &str, arguments: &[&str], code: i32) -> R
 fn named_token_has_its_role_across_a_failover_until_it_is_revoked(
     cluster: &mut Cluster,
 ) -> Result<()> {
-    set_require_viewer(cluster, OPEN, CLOSED)?;
+    let lockout = cluster.ctl(&["settings", "set", "security.write_allowlist=192.0.2.0/24"]);
+    ensure!(lockout.is_err_and(|error| format!("{error:#}").contains("lock you out")));
+    set_require_viewer(cluster, "true", 401)?;
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     wait_until("a healthy cluster", WAIT_TIMEOUT, || {
         let healthy = cluster.ctl(&["wait", "--healthy"]);
@@ -68,8 +83,17 @@ fn named_token_has_its_role_across_a_failover_until_it_is_revoked(
     let refusal = wait_exit(cluster, token, &["list"], 6)?;
     ensure!(refusal.contains("revoked"), "{refusal}");
     cluster.members[old].start()?;
+    let first = wait_until("the first answer", WAIT_TIMEOUT, || {
+        cluster
+            .get(old, "/cluster")
+            .map_err(|error| error.to_string())
+    })?;
+    ensure!(
+        first.status == 401,
+        "the setting was not in force at the start"
+    );
     cluster.wait_healthy()?;
-    set_require_viewer(cluster, CLOSED, OPEN)
+    set_require_viewer(cluster, "", 200)
 }
 step!(named_token_has_its_role_across_a_failover_until_it_is_revoked);
 

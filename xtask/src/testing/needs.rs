@@ -37,6 +37,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::endpoint::access::an_old", &[Image]),
     ("install::endpoint::access::the_ansible", &[Ansible]),
     ("install::endpoint::frameworks::", &[Frameworks]),
+    ("install::everyday::", &[Debian13Extras, Monitoring]),
     ("install::health::", &[Image]),
     ("install::journals::", &[Debian13Image]),
     ("install::package::an_upgrade", &[Image]),

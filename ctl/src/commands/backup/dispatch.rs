@@ -54,13 +54,23 @@ pub(super) async fn call_first_capable_member<M: Clone, T>(
     let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted == name);
     let mut members: Vec<_> = status.members.iter().collect();
     members.retain(|member| is_wanted(&member.name) && !member.is_witness());
-    members.sort_by_key(|member| (member.is_primary(), member.state != "streaming"));
+    let down = crate::client::absent::in_status(status);
+    members.sort_by_key(|member| {
+        (
+            down.contains(&member.name),
+            member.is_primary(),
+            member.state != "streaming",
+        )
+    });
     let mut refused: Vec<String> = Vec::new();
     for member in members {
         let channel = match context.client.channel(&member.addresses().peer).await {
             Ok(channel) => channel,
             Err(error) => {
-                refused.push(error.message);
+                refused.push(format!(
+                    "{} is unreachable ({})",
+                    member.name, error.message
+                ));
                 continue;
             }
         };

@@ -214,7 +214,12 @@ async fn download(context: &Context, uuid: &str) -> Result<(), CliError> {
         id: uuid.to_owned(),
     };
     let request = context.client.authorised(message)?;
-    let channel = context.client.channel(&snapshot.taker_peer).await?;
+    let channel = context.client.channel(&snapshot.taker_peer).await;
+    if channel.is_err() {
+        crate::client::absent::require_up(&context.client, std::slice::from_ref(&snapshot.taker))
+            .await?;
+    }
+    let channel = channel?;
     let response = SnapshotsClient::new(channel).download(request).await;
     let mut chunks = response
         .map_err(|status| CliError::from_status(&status))?

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{SITE_NOT_READY, STATE_VOLUME, is_advisory};
+use cluster_core::model::cluster::finding::Code;
 use cluster_proto::v1;
 
 use crate::cli::Wait;
@@ -27,10 +27,15 @@ pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
     };
     let result = follow(Deadline::after(wanted.timeout), poll, still_waiting).await;
     let read_error = read_error.filter(|it| !was_answered || it.kind != ExitKind::Unreachable);
-    write_primary(
-        context,
-        &result.map_err(|error| read_error.unwrap_or(error))?,
-    )
+    let status = result.map_err(|error| read_error.unwrap_or(error))?;
+    let problems = status.summary.iter().flat_map(|summary| &summary.problems);
+    for problem in problems.filter(|_| wanted.healthy) {
+        eprintln!(
+            "clusterctl: warning: a problem remains: {} ({})",
+            problem.summary, problem.cause
+        );
+    }
+    write_primary(context, &status)
 }
 
 pub(super) fn write_primary(context: &Context, status: &v1::Status) -> Result<(), CliError> {
@@ -96,8 +101,8 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
     if wanted.healthy || wanted.streaming {
         for member in standbys.filter(|member| !streams(member, status)) {
             missing.push(format!(
-                "{} streaming in epoch {} (state: {})",
-                member.name, status.epoch, member.state
+                "{} streaming from the current primary (state: {})",
+                member.name, member.state
             ));
         }
     }
@@ -120,12 +125,8 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
         if status.confirming().is_settling {
             missing.push("a stable set of synchronous standbys".to_owned());
         }
-        // Release 0.1.0 never reports `state-volume`, which must not block its upgrade.
         for check in &status.checks {
-            if check.result() == v1::CheckResult::Unknown
-                && check.name != STATE_VOLUME
-                && !is_advisory(&check.name)
-            {
+            if check.result() == v1::CheckResult::Unknown && Code::of(&check.name).is_awaited() {
                 missing.push(format!(
                     "a result of {} {}",
                     text::check_subject(check),
@@ -134,7 +135,7 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
             }
         }
         let findings = status.site.iter().flat_map(|site| &site.findings);
-        let unready = findings.filter(|found| found.code == SITE_NOT_READY);
+        let unready = findings.filter(|found| Code::of(&found.code) == Code::SiteNotReady);
         missing.extend(unready.map(|found| format!("the passive site: {}", found.cause)));
         for check in status.failed_checks() {
             missing.push(format!(

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::cli::ChangeArgs;
 use crate::cli::endpoint::{DisableEndpoint, EnableEndpoint};
 use crate::client::Client;
+use crate::client::absent;
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::request::requester;
 use crate::commands::{Context, settings};
@@ -169,7 +170,14 @@ async fn change(
     let poll = async || {
         let status = fetch(&context.client).await?;
         let has_failed = status.members.iter().any(|member| member.problem.is_some());
-        match unmet(&status) {
+        let mut awaited = status.clone();
+        if began.elapsed() > absent::REPORT_GRACE {
+            let down = absent::known(&context.client).await;
+            awaited
+                .members
+                .retain(|it| it.state != "unreachable" || !down.contains(&it.member));
+        }
+        match unmet(&awaited) {
             _ if status.setting != value => Ok(Progress::Stale),
             None => Ok(Progress::Done(status)),
             Some(text) if has_failed && value.is_some() && began.elapsed() > FAILURE_LIMIT => {
@@ -187,6 +195,9 @@ async fn change(
     let unfinished =
         |last: &str| format!("the setting is stored, but not in effect on every host: {last}");
     let status = Box::pin(follow(Deadline::after(timeout), poll, unfinished)).await?;
+    let down = status.members.iter().filter(|it| it.state == "unreachable");
+    let down: Vec<String> = down.map(|it| it.member.clone()).collect();
+    absent::warn(&down, "a member applies the change when it returns");
     context.write(&render(&status, context.paint))
 }
 

@@ -48,7 +48,7 @@ pub async fn run(context: &Context, args: &Bundle) -> Result<(), CliError> {
     if let Some(path) = &args.file {
         check_name(path)?;
     }
-    let collection = collect(context).await?;
+    let collection = Box::pin(collect(context)).await?;
     let path = args
         .file
         .clone()

@@ -1,10 +1,10 @@
-//! `doctor`: every failover readiness check, with a remedy for each problem, and advice on weak
+//! `doctor`: the failover readiness checks that do not pass, with their remedies, and advice on weak
 //! security settings.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::is_advisory;
+use cluster_core::model::cluster::finding::Code;
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::json::{extend, non_empty};
 use cluster_proto::v1;
@@ -13,7 +13,7 @@ use crate::cli::Format;
 use crate::client::Client;
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::output::{Paint, Report, jobs, text};
+use crate::output::{Paint, Report, WIDTH, jobs, text, wrap};
 
 /// Advice must not hold up `doctor` for long while a member is down.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ const ADVICE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// No member responds, or a check that is not advisory does not pass.
-pub async fn run(context: &Context) -> Result<(), CliError> {
+pub async fn run(context: &Context, verbose: bool) -> Result<(), CliError> {
     let mut status = context.status().await?;
     if status.checks.is_empty() {
         status.checks.push(v1::Check {
@@ -34,7 +34,7 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
         });
     }
     add_other_problems(&mut status);
-    let mut report = render(&status, context.paint);
+    let mut report = render(&status, verbose, context.paint);
     // A TSV row could not be told from a check.
     if context.global.output != Format::Tsv {
         let advice = collect_advice(&context.client, &status).await;
@@ -51,33 +51,36 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
     }
 }
 
-/// Lists each problem of the verdict that no check reports, such as a failed backup, as a failed check.
+/// Lists each finding of the verdict that no check reports, such as a failed backup, as a check.
 fn add_other_problems(status: &mut v1::Status) {
     let is_listed = |problem: &v1::Problem| {
-        let mut checks = status.checks.iter().filter(|check| !is_ready(check));
+        let mut checks = status
+            .checks
+            .iter()
+            .filter(|check| check.result() != v1::CheckResult::Passed);
         checks.any(|check| check.name == problem.code && check.member == problem.member)
     };
-    let problems = status.summary.iter().flat_map(|summary| &summary.problems);
+    let summary = status.summary.clone().unwrap_or_default();
+    let problems = summary
+        .problems
+        .iter()
+        .map(|it| (it, v1::CheckResult::Failed));
+    let warnings = summary
+        .warnings
+        .iter()
+        .filter(|it| Code::of(&it.code).is_advisory());
     let others: Vec<v1::Check> = problems
-        .filter(|problem| !is_listed(problem))
-        .map(|problem| v1::Check {
+        .chain(warnings.map(|it| (it, v1::CheckResult::Warning)))
+        .filter(|(problem, _)| !is_listed(problem))
+        .map(|(problem, result)| v1::Check {
             name: problem.code.clone(),
             member: problem.member.clone(),
-            result: v1::CheckResult::Failed.into(),
+            result: result.into(),
             message: format!("{}: {}", problem.summary, problem.cause),
             remedy: problem.remedy.clone(),
         })
         .collect();
     status.checks.extend(others);
-    let findings = status.site.iter().flat_map(|site| &site.findings);
-    let warnings = findings.filter(|it| !it.is_problem).map(|it| v1::Check {
-        name: it.code.clone(),
-        member: String::new(),
-        result: v1::CheckResult::Warning.into(),
-        message: format!("{}: {}", it.summary, it.cause),
-        remedy: it.remedy.clone(),
-    });
-    status.checks.extend(warnings);
 }
 
 /// The security advice of the members. Each judges its own configuration file.
@@ -139,8 +142,8 @@ fn add_advice(report: &mut Report, advice: &Advice, paint: Paint) {
     let mut advisories = Vec::new();
     for (advisory, members) in &advice.findings {
         let (name, on) = (paint.warn(&advisory.name), members.join(", "));
-        let _ = writeln!(human, "  {name} ({on}): {}", advisory.message);
-        let _ = writeln!(human, "    Fix: {}", advisory.remedy);
+        *human += &item("  ", &format!("{name} ({on}): {}", advisory.message));
+        *human += &item("    Fix: ", &advisory.remedy);
         advisories.push(extend(advisory, serde_json::json!({ "members": members })));
     }
     if !advice.unchecked.is_empty() {
@@ -153,30 +156,52 @@ fn add_advice(report: &mut Report, advice: &Advice, paint: Paint) {
 }
 
 fn is_ready(check: &v1::Check) -> bool {
-    check.result() == v1::CheckResult::Passed || is_advisory(&check.name)
+    check.result() == v1::CheckResult::Passed || Code::of(&check.name).is_advisory()
+}
+
+/// Wraps `text` beside its label. A command in backquotes stays on one line, so that it can be pasted.
+fn item(label: &str, text: &str) -> String {
+    const JOINED: &str = "\u{a0}";
+    let indent = console::measure_text_width(label);
+    let parts = text.split('`').enumerate();
+    let parts: Vec<String> = parts
+        .map(|(at, part)| part.replace(' ', [" ", JOINED][at % 2]))
+        .collect();
+    let text = wrap(&parts.join("`"), WIDTH.saturating_sub(indent)).replace(JOINED, " ");
+    format!(
+        "{label}{}\n",
+        text.replace('\n', &format!("\n{:indent$}", ""))
+    )
+}
+
+fn describe(check: &v1::Check, paint: Paint) -> String {
+    let result = format!("{:<8}", check.result().name());
+    let result = match check.result() {
+        v1::CheckResult::Passed => paint.good(&result),
+        v1::CheckResult::Failed => paint.bad(&result),
+        v1::CheckResult::Warning | v1::CheckResult::Unknown => paint.warn(&result),
+    };
+    let summary = format!(
+        "{:<12} {}",
+        text::check_subject(check),
+        text::check_summary(check)
+    );
+    let mut lines = item(&format!("  {result} "), &summary);
+    if let Some(remedy) = non_empty(&check.remedy) {
+        lines += &item(&" ".repeat(11), &format!("Next step: {remedy}"));
+    }
+    lines
 }
 
 /// Renders the checks in every output format.
-pub fn render(status: &v1::Status, paint: Paint) -> Report {
+pub fn render(status: &v1::Status, verbose: bool, paint: Paint) -> Report {
     let title = format!("Failover readiness, as reported by {}", status.answered_by);
     let mut human = format!("{}\n", paint.heading(&title));
     let columns = ["member", "name", "result", "message", "remedy"];
     let mut rows = vec![columns.map(str::to_owned).to_vec()];
     for check in &status.checks {
-        let result = format!("{:<8}", check.result().name());
-        let result = match check.result() {
-            v1::CheckResult::Passed => paint.good(&result),
-            v1::CheckResult::Failed => paint.bad(&result),
-            v1::CheckResult::Warning | v1::CheckResult::Unknown => paint.warn(&result),
-        };
-        let _ = writeln!(
-            human,
-            "  {result} {:<12} {}",
-            text::check_subject(check),
-            text::check_summary(check)
-        );
-        if let Some(remedy) = non_empty(&check.remedy) {
-            let _ = writeln!(human, "{:24}Next step: {remedy}", "");
+        if verbose || check.result() != v1::CheckResult::Passed {
+            human += &describe(check, paint);
         }
         rows.push(vec![
             check.member.clone(),
@@ -186,7 +211,20 @@ pub fn render(status: &v1::Status, paint: Paint) -> Report {
             check.remedy.clone(),
         ]);
     }
-    human += &jobs::render(&status.jobs, false, now_unix_ms(), paint);
+    if verbose {
+        human += &jobs::render(&status.jobs, false, now_unix_ms(), paint);
+    } else {
+        let passed = status
+            .checks
+            .iter()
+            .filter(|it| it.result() == v1::CheckResult::Passed)
+            .count();
+        let _ = writeln!(
+            human,
+            "  {passed} of {} checks passed; --verbose lists them",
+            status.checks.len()
+        );
+    }
     let data = serde_json::json!({
         "answered_by": status.answered_by,
         "is_stale": status.is_stale(),
@@ -248,7 +286,7 @@ mod tests {
         for (member, status) in [("a", Some(&status)), ("b", Some(&status)), ("c", None)] {
             advice.add(member, status);
         }
-        let mut report = render(&status, Paint::plain());
+        let mut report = render(&status, false, Paint::plain());
         add_advice(&mut report, &advice, Paint::plain());
         assert!(report.human.contains("no-tls (a, b)"), "{}", report.human);
         assert!(report.human.contains("Not checked: c"), "{}", report.human);

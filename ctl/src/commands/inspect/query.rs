@@ -146,15 +146,20 @@ async fn root_login(context: &Context, args: &Query) -> Result<Option<Login>, Cl
                 conninfo: format!("host='{host}' port={} user='{user}'", postgres.port),
             }));
         }
+        let primary = status
+            .primary()
+            .filter(|_| !matches!(args.role, DsnRole::Replica));
+        let host = args.member.as_deref().or(primary).unwrap_or("another host");
         eprintln!(
-            "clusterctl: the server is on another host; run this there to log in as {superuser} \
+            "clusterctl: the server is on {host}; run this there to log in as {superuser} \
              without a password"
         );
     }
     match (postgres.app_user, postgres.app_password_file) {
         (Some(user), Some(file)) if may_be(&user) => {
             eprintln!("clusterctl: logging in as {user}");
-            let password = shared_secrets::current(&config.state_dir, Kind::AppPassword, read_token(&file)?);
+            let password =
+                shared_secrets::current(&config.state_dir, Kind::AppPassword, read_token(&file)?);
             Ok(Some(Login::Password { user, password }))
         }
         _ => Ok(None),
@@ -180,7 +185,11 @@ async fn member_conninfo(context: &Context, name: &str) -> Result<String, CliErr
     let member = status.member(name);
     let address = member.and_then(|member| member.addresses().postgres.parse::<Address>().ok());
     match address {
-        Some(address) => Ok(format!("host={} port={}", address.host(), address.port())),
+        Some(address) => Ok(format!(
+            "host={} port={} connect_timeout=5",
+            address.host(),
+            address.port()
+        )),
         None => Err(CliError::new(
             ExitKind::Refused,
             format!(

@@ -17,7 +17,8 @@ use crate::output::confirm;
 
 /// Longer than a member waits for a login or for a webhook's receiver.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-const UNENCRYPTED: &str = "The secret is sent to the members unencrypted (see `clusterctl tls enable`).";
+const UNENCRYPTED: &str =
+    "The secret is sent to the members unencrypted (see `clusterctl tls enable`).";
 
 /// A member, with a client for its cluster.
 #[derive(Clone)]
@@ -42,13 +43,24 @@ impl Member {
     }
 
     /// Calls this member. The error names it.
-    async fn call<M, T>(&self, message: M, call: impl AsyncFnOnce(Channel, Request<M>) -> Result<Response<T>, Status>) -> Result<T, CliError> {
-        let named = |error: CliError| CliError::new(error.kind, format!("{}: {}", self.name, error.message));
+    async fn call<M, T>(
+        &self,
+        message: M,
+        call: impl AsyncFnOnce(Channel, Request<M>) -> Result<Response<T>, Status>,
+    ) -> Result<T, CliError> {
+        let named = |error: CliError| {
+            CliError::new(error.kind, format!("{}: {}", self.name, error.message))
+        };
         let request = self.client.authorised(message)?;
-        let channel = Box::pin(self.client.channel(&self.peer)).await.map_err(named)?;
-        let error = match tokio::time::timeout(CALL_TIMEOUT, Box::pin(call(channel, request))).await {
+        let channel = Box::pin(self.client.channel(&self.peer))
+            .await
+            .map_err(named)?;
+        let error = match tokio::time::timeout(CALL_TIMEOUT, Box::pin(call(channel, request))).await
+        {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => refused("it must be upgraded for this command"),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                refused("it must be upgraded for this command")
+            }
             Ok(Err(status)) if !is_broken_connection(&status) => CliError::from_status(&status),
             Ok(Err(_)) | Err(_) => CliError::new(ExitKind::Unreachable, "it does not respond"),
         };
@@ -57,7 +69,10 @@ impl Member {
 }
 
 /// Refuses unless every member responds and passes `check`, and names all that do not.
-async fn require_all(members: &[Member], check: impl AsyncFn(&Member) -> Result<(), CliError>) -> Result<(), CliError> {
+async fn require_all(
+    members: &[Member],
+    check: impl AsyncFn(&Member) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let mut problems = Vec::new();
     for member in members {
         // A read has a short timeout, so a frozen member does not hold the command up.
@@ -69,7 +84,9 @@ async fn require_all(members: &[Member], check: impl AsyncFn(&Member) -> Result<
             Ok(_) | Err(_) => Box::pin(check(member)).await,
         };
         match checked {
-            Err(error) if matches!(error.kind, ExitKind::NotAllowed | ExitKind::Usage) => return Err(error),
+            Err(error) if matches!(error.kind, ExitKind::NotAllowed | ExitKind::Usage) => {
+                return Err(error);
+            }
             Err(error) => problems.push(error.message),
             Ok(()) => {}
         }
@@ -91,10 +108,13 @@ fn read_secret(what: &str, path: &Path) -> Result<String, CliError> {
     } else {
         io::read_to_string(io::stdin())
     };
-    let text = text.map_err(|error| usage(format!("could not read the file with the {what}: {error}")))?;
+    let text =
+        text.map_err(|error| usage(format!("could not read the file with the {what}: {error}")))?;
     match text.trim_start_matches('\u{feff}').trim_end() {
         "" => Err(usage(format!("the {what} is empty"))),
-        text if text.contains(char::is_control) => Err(usage(format!("the {what} must be one line"))),
+        text if text.contains(char::is_control) => {
+            Err(usage(format!("the {what} must be one line")))
+        }
         text => Ok(text.to_owned()),
     }
 }
@@ -128,7 +148,11 @@ mod tests {
             read_secret("URL", file.path())
         };
         assert_eq!(read("\u{feff}a b\r\n").unwrap(), "a b");
-        for result in [read("\n"), read("hush\nhush"), read_secret("URL", &file.path().join("hush"))] {
+        for result in [
+            read("\n"),
+            read("hush\nhush"),
+            read_secret("URL", &file.path().join("hush")),
+        ] {
             assert!(!result.unwrap_err().message.contains("hush"));
         }
     }

@@ -10,8 +10,8 @@ use serde_json::json;
 use super::{Member, UNENCRYPTED, ask, read_secret, refused, require_all, usage};
 use crate::cli::secrets::{Rotate, SecretCommand};
 use crate::cli::site::SitePair;
-use crate::client::config::ClientConfig;
 use crate::client::Channel;
+use crate::client::config::ClientConfig;
 use crate::commands::request::requester;
 use crate::commands::{Context, site};
 use crate::exit::{CliError, ExitKind};
@@ -29,7 +29,10 @@ struct Rotation {
     is_shown: bool,
 }
 
-pub(in crate::commands) async fn run(context: &Context, command: &SecretCommand) -> Result<(), CliError> {
+pub(in crate::commands) async fn run(
+    context: &Context,
+    command: &SecretCommand,
+) -> Result<(), CliError> {
     let SecretCommand::Rotate(args) = command;
     confirm::require_terminal(context.global.yes || args.change.dry_run, "secret rotate")?;
     let mut rotations = Box::pin(plan(context, args)).await?;
@@ -37,17 +40,27 @@ pub(in crate::commands) async fn run(context: &Context, command: &SecretCommand)
         Box::pin(rotation.check()).await?;
     }
     let mut warnings: Vec<String> = rotations.iter().map(Rotation::describe).collect();
-    if rotations.iter().flat_map(|it| &it.members).any(|it| !it.client.uses_tls()) {
+    if rotations
+        .iter()
+        .flat_map(|it| &it.members)
+        .any(|it| !it.client.uses_tls())
+    {
         warnings.push(UNENCRYPTED.to_owned());
     }
     if args.change.dry_run {
         let human = warnings.join("\n") + "\nDry run; nothing was changed.\n";
-        return context.write(&Report { human, ..report(&rotations, true) });
+        return context.write(&Report {
+            human,
+            ..report(&rotations, true)
+        });
     }
     ask(context, &warnings)?;
     let rotated = Box::pin(rotate(context, &mut rotations, args.from_file.is_none())).await;
     rotated.map_err(|error| {
-        let text = format!("{}\nThe rotation is unfinished; repeat the command.", error.message);
+        let text = format!(
+            "{}\nThe rotation is unfinished; repeat the command.",
+            error.message
+        );
         CliError::new(ExitKind::Failed, text)
     })
 }
@@ -77,13 +90,22 @@ async fn plan(context: &Context, args: &Rotate) -> Result<Vec<Rotation>, CliErro
             members.extend(Box::pin(other_site(context, args, &status)).await?);
             members.retain(|member| !member.is_witness);
             members.sort_by_key(|member| !member.is_primary);
-            match (members.iter().filter(|it| it.is_primary).count(), &status.standby_cluster) {
+            match (
+                members.iter().filter(|it| it.is_primary).count(),
+                &status.standby_cluster,
+            ) {
                 (1, _) => {}
                 (0, Some(_)) if args.from_file.is_some() => {}
-                (0, Some(_)) => return Err(refused("a standby cluster has the passwords of its source; change the password there, then give it here with --from-file")),
+                (0, Some(_)) => {
+                    return Err(refused(
+                        "a standby cluster has the passwords of its source; change the password there, then give it here with --from-file",
+                    ));
+                }
                 _ => {
                     require_all(&members, async |_: &Member| Ok(())).await?;
-                    return Err(refused("changing a password needs one primary; see `clusterctl status`"));
+                    return Err(refused(
+                        "changing a password needs one primary; see `clusterctl status`",
+                    ));
                 }
             }
         }
@@ -100,11 +122,18 @@ async fn plan(context: &Context, args: &Rotate) -> Result<Vec<Rotation>, CliErro
 }
 
 /// The members of the other site, which has the same roles.
-async fn other_site(context: &Context, args: &Rotate, own: &v1::Status) -> Result<Vec<Member>, CliError> {
+async fn other_site(
+    context: &Context,
+    args: &Rotate,
+    own: &v1::Status,
+) -> Result<Vec<Member>, CliError> {
     let paired = own.site.as_ref().and_then(|site| site.other.as_ref());
     let Some(other_token_file) = args.other_token_file.clone() else {
         return match paired {
-            Some(other) => Err(refused(format!("the paired site {} needs the same password; add --other-endpoints and --other-token-file", other.cluster))),
+            Some(other) => Err(refused(format!(
+                "the paired site {} needs the same password; add --other-endpoints and --other-token-file",
+                other.cluster
+            ))),
             None => Ok(Vec::new()),
         };
     };
@@ -120,7 +149,10 @@ async fn other_site(context: &Context, args: &Rotate, own: &v1::Status) -> Resul
         || status.standby_cluster.is_some() == own.standby_cluster.is_some()
         || paired.is_some_and(|paired| paired.cluster != status.cluster)
     {
-        return Err(refused(format!("--other-endpoints lead to cluster {}, which is not the other site", status.cluster)));
+        return Err(refused(format!(
+            "--other-endpoints lead to cluster {}, which is not the other site",
+            status.cluster
+        )));
     }
     let mut members = Member::all(&other.client, &status);
     for member in &mut members {
@@ -129,7 +161,11 @@ async fn other_site(context: &Context, args: &Rotate, own: &v1::Status) -> Resul
     Ok(members)
 }
 
-async fn rotate(context: &Context, rotations: &mut [Rotation], is_generated: bool) -> Result<(), CliError> {
+async fn rotate(
+    context: &Context,
+    rotations: &mut [Rotation],
+    is_generated: bool,
+) -> Result<(), CliError> {
     for rotation in &mut *rotations {
         eprintln!("Rotating the {} …", rotation.kind);
         Box::pin(rotation.begin()).await?;
@@ -150,7 +186,12 @@ async fn rotate(context: &Context, rotations: &mut [Rotation], is_generated: boo
 }
 
 impl Rotation {
-    async fn send(&self, member: &Member, step: Step, dry_run: bool) -> Result<v1::RotateSecretReply, CliError> {
+    async fn send(
+        &self,
+        member: &Member,
+        step: Step,
+        dry_run: bool,
+    ) -> Result<v1::RotateSecretReply, CliError> {
         let message = v1::RotateSecretRequest {
             by: self.by.clone(),
             dry_run,
@@ -158,19 +199,29 @@ impl Rotation {
             step: step.as_str().to_owned(),
             value: self.value.clone(),
         };
-        let call = async |channel: Channel, request| SecretsClient::new(channel).rotate_secret(request).await;
+        let call = async |channel: Channel, request| {
+            SecretsClient::new(channel).rotate_secret(request).await
+        };
         Box::pin(member.call(message, call)).await
     }
 
     fn activation(&self, member: &Member) -> Step {
-        if member.is_primary && self.kind != Kind::AdminToken { Step::AlterRole } else { Step::Activate }
+        if member.is_primary && self.kind != Kind::AdminToken {
+            Step::AlterRole
+        } else {
+            Step::Activate
+        }
     }
 
     async fn check(&self) -> Result<(), CliError> {
         // Without a primary of ours, the role must already have the password.
         let has_primary = self.members.iter().any(|member| member.is_primary);
         let check = async |member: &Member| {
-            let step = if has_primary && !member.is_primary { Step::Stage } else { self.activation(member) };
+            let step = if has_primary && !member.is_primary {
+                Step::Stage
+            } else {
+                self.activation(member)
+            };
             self.send(member, step, true).await.map(drop)
         };
         require_all(&self.members, check).await
@@ -191,9 +242,14 @@ impl Rotation {
 
     /// Whether the operator needs the value and has no file of their own that holds it.
     async fn is_needed_here(&self, context: &Context) -> Result<bool, CliError> {
-        if self.kind == Kind::AdminToken && let Some(member) = self.members.first() && accepts_token(member).await? {
+        if self.kind == Kind::AdminToken
+            && let Some(member) = self.members.first()
+            && accepts_token(member).await?
+        {
             // A token that came through a pipe cannot be read again.
-            let token = ClientConfig::load(&context.global).ok().and_then(|config| config.token);
+            let token = ClientConfig::load(&context.global)
+                .ok()
+                .and_then(|config| config.token);
             return Ok(token.as_ref() != Some(&self.value));
         }
         Ok(!self.kind.is_member_login() && self.places.keys().all(|(_, is_override)| *is_override))
@@ -203,9 +259,15 @@ impl Rotation {
         let client = context.client.with_token(&self.value);
         let is_same = context.client.token() == client.token();
         for old in &self.members {
-            let new = Member { client: client.clone(), ..old.clone() };
+            let new = Member {
+                client: client.clone(),
+                ..old.clone()
+            };
             if !accepts_token(&new).await? {
-                return Err(refused(format!("{} does not accept the new token", old.name)));
+                return Err(refused(format!(
+                    "{} does not accept the new token",
+                    old.name
+                )));
             }
             if !is_same && accepts_token(old).await? {
                 return Err(refused(format!("{} still accepts the old token", old.name)));
@@ -215,16 +277,27 @@ impl Rotation {
     }
 
     fn names(&self) -> Vec<&str> {
-        self.members.iter().map(|member| member.name.as_str()).collect()
+        self.members
+            .iter()
+            .map(|member| member.name.as_str())
+            .collect()
     }
 
     fn describe(&self) -> String {
         let consequence = match self.kind {
             Kind::AdminToken => "Clients with a copy of the old token are refused.",
-            Kind::ReplicationPassword | Kind::RewindPassword => "Other users of this role need the new password.",
-            Kind::AppPassword | Kind::SuperuserPassword => "Clients cannot connect again until they have the new password.",
+            Kind::ReplicationPassword | Kind::RewindPassword => {
+                "Other users of this role need the new password."
+            }
+            Kind::AppPassword | Kind::SuperuserPassword => {
+                "Clients cannot connect again until they have the new password."
+            }
         };
-        format!("Replace the {} on {}. {consequence}", self.kind, self.names().join(", "))
+        format!(
+            "Replace the {} on {}. {consequence}",
+            self.kind,
+            self.names().join(", ")
+        )
     }
 }
 
@@ -244,16 +317,36 @@ fn report(rotations: &[Rotation], dry_run: bool) -> Report {
     for rotation in rotations {
         let (kind, names) = (rotation.kind.as_str(), rotation.names());
         for ((file, is_override), members) in &rotation.places {
-            let place = if file.is_empty() { "the configuration" } else { file.as_str() };
-            let note = if *is_override { ", and overrides the configured one" } else { "" };
-            let _ = writeln!(human, "The new {kind} is in {place} on {}{note}.", members.join(", "));
+            let place = if file.is_empty() {
+                "the configuration"
+            } else {
+                file.as_str()
+            };
+            let note = if *is_override {
+                ", and overrides the configured one"
+            } else {
+                ""
+            };
+            let _ = writeln!(
+                human,
+                "The new {kind} is in {place} on {}{note}.",
+                members.join(", ")
+            );
         }
         let value = rotation.is_shown.then_some(rotation.value.as_str());
         if let Some(value) = value {
             let _ = writeln!(human, "Give it to its clients: {value}");
         }
-        rows.push(vec![kind.to_owned(), names.join(","), value.unwrap_or_default().to_owned()]);
+        rows.push(vec![
+            kind.to_owned(),
+            names.join(","),
+            value.unwrap_or_default().to_owned(),
+        ]);
         secrets.push(json!({ "secret": kind, "members": names, "value": value }));
     }
-    Report { human, data: json!({ "dry_run": dry_run, "secrets": secrets }), rows }
+    Report {
+        human,
+        data: json!({ "dry_run": dry_run, "secrets": secrets }),
+        rows,
+    }
 }

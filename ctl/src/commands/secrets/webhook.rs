@@ -24,7 +24,10 @@ const PREFIX: &str = "webhooks.";
 /// How long the members may take to apply the setting.
 const APPLY_LIMIT: Duration = Duration::from_secs(15);
 
-pub(in crate::commands) async fn run(context: &Context, command: &WebhookCommand) -> Result<(), CliError> {
+pub(in crate::commands) async fn run(
+    context: &Context,
+    command: &WebhookCommand,
+) -> Result<(), CliError> {
     match command {
         WebhookCommand::Add(args) => Box::pin(add(context, args)).await,
         WebhookCommand::List => Box::pin(list(context)).await,
@@ -38,7 +41,10 @@ async fn shared(context: &Context) -> Result<BTreeMap<String, Webhook>, CliError
     let mut all = BTreeMap::new();
     for row in settings::settings(context).await?.rows {
         if let Some(name) = row.key.strip_prefix(PREFIX) {
-            all.insert(name.to_owned(), row.value.parse::<Webhook>().map_err(CliError::unexpected)?);
+            all.insert(
+                name.to_owned(),
+                row.value.parse::<Webhook>().map_err(CliError::unexpected)?,
+            );
         }
     }
     Ok(all)
@@ -46,11 +52,20 @@ async fn shared(context: &Context) -> Result<BTreeMap<String, Webhook>, CliError
 
 /// The state of each webhook that a member reports, by name.
 fn jobs(status: &v1::Status) -> BTreeMap<&str, &v1::Job> {
-    let jobs = status.jobs.iter().filter(|job| job.kind == JobKind::Webhook.as_str());
+    let jobs = status
+        .jobs
+        .iter()
+        .filter(|job| job.kind == JobKind::Webhook.as_str());
     jobs.map(|job| (job.target.as_str(), job)).collect()
 }
 
-async fn assign(context: &Context, name: &str, hook: Option<&Webhook>, change: &ChangeArgs, dry_run: bool) -> Result<v1::ChangeSettingsReply, CliError> {
+async fn assign(
+    context: &Context,
+    name: &str,
+    hook: Option<&Webhook>,
+    change: &ChangeArgs,
+    dry_run: bool,
+) -> Result<v1::ChangeSettingsReply, CliError> {
     let message = v1::ChangeSettingsRequest {
         assignments: vec![v1::Assignment {
             key: format!("{PREFIX}{name}"),
@@ -65,10 +80,16 @@ async fn assign(context: &Context, name: &str, hook: Option<&Webhook>, change: &
 }
 
 /// Reads the URL and the key. The format and the severity default to those of `old`.
-fn read(args: &AddWebhook, old: Option<&Webhook>) -> Result<(Webhook, v1::StoreWebhookRequest), CliError> {
+fn read(
+    args: &AddWebhook,
+    old: Option<&Webhook>,
+) -> Result<(Webhook, v1::StoreWebhookRequest), CliError> {
     let (stdin, format) = (Path::new("-"), args.format.or(old.map(|old| old.format)));
     let default_url = format.and_then(Service::default_url);
-    let url = match (args.url_file.as_deref(), args.url.as_deref().or(default_url)) {
+    let url = match (
+        args.url_file.as_deref(),
+        args.url.as_deref().or(default_url),
+    ) {
         (None, Some(url)) => url.to_owned(),
         (file, _) => read_secret("URL (--url-file)", file.unwrap_or(stdin))?,
     };
@@ -76,8 +97,15 @@ fn read(args: &AddWebhook, old: Option<&Webhook>) -> Result<(Webhook, v1::StoreW
     let key_file = args.key_file.as_deref().or(default_url.map(|_| stdin));
     let is_slack = url.starts_with("https://hooks.slack.com/");
     let hook = Webhook {
-        format: format.unwrap_or(if is_slack { Service::Slack } else { Service::Json }),
-        min_severity: args.min_severity.or(old.map(|old| old.min_severity)).unwrap_or(Severity::Warning),
+        format: format.unwrap_or(if is_slack {
+            Service::Slack
+        } else {
+            Service::Json
+        }),
+        min_severity: args
+            .min_severity
+            .or(old.map(|old| old.min_severity))
+            .unwrap_or(Severity::Warning),
         id: format!("{:08x}", rand::random::<u32>()),
     };
     let message = v1::StoreWebhookRequest {
@@ -86,7 +114,9 @@ fn read(args: &AddWebhook, old: Option<&Webhook>) -> Result<(Webhook, v1::StoreW
         name: args.name.clone(),
         id: hook.id.clone(),
         url,
-        api_key: key_file.map(|file| read_secret("key (--key-file)", file)).transpose()?,
+        api_key: key_file
+            .map(|file| read_secret("key (--key-file)", file))
+            .transpose()?,
     };
     Ok((hook, message))
 }
@@ -94,17 +124,28 @@ fn read(args: &AddWebhook, old: Option<&Webhook>) -> Result<(Webhook, v1::StoreW
 async fn add(context: &Context, args: &AddWebhook) -> Result<(), CliError> {
     let name = args.name.as_str();
     // A URL in place of the name must not be sent or printed.
-    if name.is_empty() || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_')) {
-        return Err(usage("expected a name of lower-case letters, digits, - and _"));
+    if name.is_empty()
+        || !name
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
+    {
+        return Err(usage(
+            "expected a name of lower-case letters, digits, - and _",
+        ));
     }
     let old = shared(context).await?.remove(name);
     let (hook, mut message) = read(args, old.as_ref())?;
     let status = context.status().await?;
     let members = Member::all(&context.client, &status);
-    require_all(&members, async |member: &Member| store(member, &message).await).await?;
+    require_all(&members, async |member: &Member| {
+        store(member, &message).await
+    })
+    .await?;
     let mut plan = assign(context, name, Some(&hook), &args.change, true).await?;
     if old.is_some() || jobs(&status).contains_key(name) {
-        plan.lowers.push(format!("This replaces the URL and the key of the webhook {name}."));
+        plan.lowers.push(format!(
+            "This replaces the URL and the key of the webhook {name}."
+        ));
     }
     if !context.client.uses_tls() {
         plan.lowers.push(UNENCRYPTED.to_owned());
@@ -122,17 +163,23 @@ async fn add(context: &Context, args: &AddWebhook) -> Result<(), CliError> {
     for member in &members {
         while let Err(error) = send_test(member, name, Some(reply.revision)).await {
             if !deadline.pause().await {
-                let text = format!("the webhook was added, but is not confirmed by {}", error.message);
+                let text = format!(
+                    "the webhook was added, but is not confirmed by {}",
+                    error.message
+                );
                 return Err(CliError::new(ExitKind::Failed, text));
             }
         }
     }
-    reply.notes.push(format!("`clusterctl webhook test {name}` sends a test event"));
+    reply.notes.push(format!(
+        "`clusterctl webhook test {name}` sends a test event"
+    ));
     context.write(&settings::changed(&reply, false))
 }
 
 async fn store(member: &Member, message: &v1::StoreWebhookRequest) -> Result<(), CliError> {
-    let call = async |channel: Channel, request| SecretsClient::new(channel).store_webhook(request).await;
+    let call =
+        async |channel: Channel, request| SecretsClient::new(channel).store_webhook(request).await;
     Box::pin(member.call(message.clone(), call)).await.map(drop)
 }
 
@@ -144,9 +191,13 @@ async fn send_test(member: &Member, name: &str, revision: Option<u64>) -> Result
         name: name.to_owned(),
         revision: revision.unwrap_or_default(),
     };
-    let call = async |channel: Channel, request| SecretsClient::new(channel).test_webhook(request).await;
+    let call =
+        async |channel: Channel, request| SecretsClient::new(channel).test_webhook(request).await;
     match Box::pin(member.call(message, call)).await?.failure {
-        Some(cause) => Err(CliError::new(ExitKind::Failed, format!("{}: the event was not delivered: {cause}", member.name))),
+        Some(cause) => Err(CliError::new(
+            ExitKind::Failed,
+            format!("{}: the event was not delivered: {cause}", member.name),
+        )),
         None => Ok(()),
     }
 }
@@ -167,13 +218,21 @@ async fn test(context: &Context, args: &TestWebhook) -> Result<(), CliError> {
         }
     }
     if !senders.is_empty() {
-        let text = format!("{} accepted a test event from {}.", args.name, senders.join(", "));
+        let text = format!(
+            "{} accepted a test event from {}.",
+            args.name,
+            senders.join(", ")
+        );
         context.write(&Report::single("text", &text))?;
     }
     let Some(first) = errors.first() else {
         return Ok(());
     };
-    let kind = if senders.is_empty() { first.kind } else { ExitKind::Failed };
+    let kind = if senders.is_empty() {
+        first.kind
+    } else {
+        ExitKind::Failed
+    };
     let lines: Vec<String> = errors.into_iter().map(|error| error.message).collect();
     Err(CliError::new(kind, lines.join("\n")))
 }
@@ -181,14 +240,21 @@ async fn test(context: &Context, args: &TestWebhook) -> Result<(), CliError> {
 async fn remove(context: &Context, args: &RemoveWebhook) -> Result<(), CliError> {
     let (name, change) = (args.name.as_str(), &args.change);
     if !shared(context).await?.contains_key(name) {
-        return Err(refused(if jobs(&context.status().await?).contains_key(name) {
-            "this webhook is in the members' files; remove it from [[webhooks]] and reload"
-        } else {
-            "there is no such webhook; see `clusterctl webhook list`"
-        }));
+        return Err(refused(
+            if jobs(&context.status().await?).contains_key(name) {
+                "this webhook is in the members' files; remove it from [[webhooks]] and reload"
+            } else {
+                "there is no such webhook; see `clusterctl webhook list`"
+            },
+        ));
     }
     if !change.dry_run {
-        ask(context, &[format!("{name} gets no more events, and its URL and key are deleted.")])?;
+        ask(
+            context,
+            &[format!(
+                "{name} gets no more events, and its URL and key are deleted."
+            )],
+        )?;
     }
     let reply = assign(context, name, None, change, change.dry_run).await?;
     context.write(&settings::changed(&reply, change.dry_run))
@@ -197,7 +263,11 @@ async fn remove(context: &Context, args: &RemoveWebhook) -> Result<(), CliError>
 async fn list(context: &Context) -> Result<(), CliError> {
     let (shared, status) = (shared(context).await?, context.status().await?);
     let jobs = jobs(&status);
-    let names: BTreeSet<&str> = shared.keys().map(String::as_str).chain(jobs.keys().copied()).collect();
+    let names: BTreeSet<&str> = shared
+        .keys()
+        .map(String::as_str)
+        .chain(jobs.keys().copied())
+        .collect();
     let (mut rows, mut data) = (Vec::new(), Vec::new());
     for name in names {
         let (hook, job) = (shared.get(name), jobs.get(name));
@@ -207,7 +277,14 @@ async fn list(context: &Context) -> Result<(), CliError> {
         let state = job.map_or("unknown", |job| job.state.as_str());
         let delivered = job.and_then(|job| job.last_success_unix_ms);
         let time = delivered.map_or_else(|| "never".to_owned(), format_timestamp);
-        let cells = [name, source, format.unwrap_or_default(), severity.unwrap_or_default(), state, time.as_str()];
+        let cells = [
+            name,
+            source,
+            format.unwrap_or_default(),
+            severity.unwrap_or_default(),
+            state,
+            time.as_str(),
+        ];
         rows.push(cells.map(str::to_owned).to_vec());
         data.push(json!({
             "name": name,

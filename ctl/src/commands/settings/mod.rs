@@ -57,12 +57,24 @@ pub fn render(settings: &v1::SettingsReply, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = settings
         .rows
         .iter()
-        .map(|row| vec![row.key.clone(), readable::value(&row.key, &row.value)])
+        .map(|row| {
+            vec![
+                crate::output::text::setting(&row.key),
+                readable::value(&row.key, &row.value),
+            ]
+        })
         .collect();
     // TSV contains only the settings, so that `settings apply` can read it back.
     let mut report = Report::listing("", &["Key", "Value"], cells, document(settings), paint);
     for (cells, row) in report.rows.iter_mut().skip(1).zip(&settings.rows) {
         *cells = vec![row.key.clone(), row.value.clone()];
+    }
+    if !settings.host_rules.is_empty() {
+        let rules = settings.host_rules.join("\n  ");
+        let _ = writeln!(
+            report.human,
+            "Access rules that are not settings, and apply after them:\n  {rules}"
+        );
     }
     for member in &settings.priorities {
         let overrides = describe_overrides(&overrides(settings, &member.member));

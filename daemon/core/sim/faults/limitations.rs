@@ -1,7 +1,7 @@
 //! Members that could be promoted, but on which something would not work.
 
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::host::DATABASE_DEPENDENCIES;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::member::Health;
 
 use crate::faults::FaultKind;
@@ -15,7 +15,7 @@ impl World {
             let failed = CheckResult::failed("a locale is missing", "install it");
             health
                 .checks
-                .insert(DATABASE_DEPENDENCIES.to_owned(), failed);
+                .insert(Code::DatabaseDependencies.name().to_owned(), failed);
         }
     }
 }

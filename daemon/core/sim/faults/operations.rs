@@ -7,7 +7,8 @@ use cluster_core::change::Command;
 use cluster_core::change::command::{MaintenanceSpec, ScheduleSpec, SnapshotSpec};
 use cluster_core::model::backup::run::{BackupOutcome, RunKind};
 use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
-use cluster_core::model::cluster::check::{CheckResult, STATE_VOLUME};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::member::Health;
 use cluster_core::model::cluster::parameters::{
     ParameterRefusal, PendingRestart, RefusedParameter,
@@ -156,7 +157,7 @@ impl World {
     /// Adds the status of routine operations to a health report.
     pub fn add_health(&self, node: usize, postgres: &PostgresStatus, health: &mut Health) {
         if self.injected_drills.is_some() {
-            (health.checks).insert(STATE_VOLUME.to_owned(), CheckResult::Passed);
+            (health.checks).insert(Code::StateVolume.name().to_owned(), CheckResult::Passed);
         }
         let started = match postgres {
             PostgresStatus::Standby(standby) => standby.started_unix_ms,

@@ -6,7 +6,8 @@ use crate::model::cluster::view::ReceivedReport;
 use crate::model::settings::endpoint::Endpoint;
 use crate::model::{ClusterState, MemberName, RecoverySetting, Settings, SettingsChange};
 
-use super::command::{Command, Rejected};
+use super::command::security::webhooks::WebhooksCommand;
+use super::command::{Command, Rejected, SecurityCommand};
 
 pub use crate::model::site::SITE_CONTINUITY;
 
@@ -202,6 +203,15 @@ impl Command {
             Command::Site(command) if command.follows_upgrade() => LIFECYCLE,
             Command::Site(command) if command.stores_exchange() => SITE_CONTINUITY,
             Command::Grant(grant) if grant.last_write_unix_ms.is_some() => SITE_CONTINUITY,
+            Command::Security(command) if command.records_feature_version() => CLUSTER_WIDE,
+            Command::Security(command)
+                if matches!(
+                    **command,
+                    SecurityCommand::Webhooks(WebhooksCommand::RecordProblems { .. })
+                ) =>
+            {
+                CLUSTER_WIDE
+            }
             Command::Security(_) => SECURITY,
             Command::Upgrade(_, command) if command.involves_redo() => REDO_AND_REBUILD,
             Command::RestoredBackup { .. } => REDO_AND_REBUILD,
@@ -351,7 +361,10 @@ fn proven_version(state: &ClusterState) -> u32 {
     ];
     let proven = evidence.into_iter().filter(|(_, holds)| *holds);
     let versions = proven.map(|(version, _)| version);
-    versions.chain(site.feature_version).fold(FIRST, u32::max)
+    versions
+        .chain(site.feature_version)
+        .chain(state.security.peers.feature_version)
+        .fold(FIRST, u32::max)
 }
 
 /// Checks that every member supports feature version `required`.

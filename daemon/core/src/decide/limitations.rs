@@ -2,9 +2,7 @@
 //!
 //! A limitation lowers a member's rank and is shown to the operator. It never prevents a promotion.
 
-use crate::model::cluster::check::{BACKUP_CONFIGURATION, REPOSITORY};
-use crate::model::cluster::endpoint::ENDPOINT_ADDRESSES;
-use crate::model::cluster::host::{COMMANDS, DATABASE_DEPENDENCIES};
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::slots::{PermanentSlot, SlotReport};
 use crate::model::{MemberKind, MemberName, MemberReport};
@@ -33,13 +31,17 @@ impl Limitations {
         };
         let failure = |check: &str| Some(own.health.checks.get(check)?.problem()?.message.clone());
         let mut found = Limitations::differences(view, own);
-        found.databases.extend(failure(DATABASE_DEPENDENCIES));
-        found.databases.extend(failure(ENDPOINT_ADDRESSES));
-        found.slots = lost_slots(view, own);
         found
-            .archiving
-            .extend(failure(BACKUP_CONFIGURATION).or_else(|| failure(REPOSITORY)));
-        found.configuration.extend(failure(COMMANDS));
+            .databases
+            .extend(failure(Code::DatabaseDependencies.name()));
+        found
+            .databases
+            .extend(failure(Code::EndpointAddresses.name()));
+        found.slots = lost_slots(view, own);
+        found.archiving.extend(
+            failure(Code::BackupConfiguration.name()).or_else(|| failure(Code::Repository.name())),
+        );
+        found.configuration.extend(failure(Code::Commands.name()));
         found
     }
 

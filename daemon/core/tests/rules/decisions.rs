@@ -26,7 +26,7 @@ pub struct Fixture {
     pub reports: BTreeMap<MemberName, ReceivedReport>,
     pub ages: BTreeMap<RequestId, Duration>,
     base_age: Duration,
-    leading_for: Duration,
+    pub leading_for: Duration,
     grant_age: Option<Duration>,
     pub ended_age: Duration,
 }
@@ -353,12 +353,13 @@ fn primary_cut_off_from_standbys_causes_switchover_not_degrade() {
 
 #[test]
 fn standbys_that_changed_address_cause_no_failover() {
-    use cluster_core::model::cluster::check::{ADDRESS_CHANGED, CheckResult};
+    use cluster_core::model::cluster::check::CheckResult;
+    use cluster_core::model::cluster::finding::Code;
     let mut fixture = Fixture::new();
     for standby in ["b", "c"] {
         let checks = &mut fixture.report(standby).health.checks;
         checks.insert(
-            ADDRESS_CHANGED.to_owned(),
+            Code::AddressChanged.name().to_owned(),
             CheckResult::failed("moved", "wait"),
         );
     }

@@ -10,7 +10,8 @@ use cluster_core::decide::{Reason, Verdict};
 use cluster_core::model::backup::drill::{
     DRILLS_KEPT, Drill, DrillFault, DrillKind, DrillOutcome, DrillRequest, DrillResult,
 };
-use cluster_core::model::cluster::check::{CheckResult, STATE_VOLUME};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Assignment, Cause, Epoch, NodeId, SettingsChange};
@@ -56,7 +57,7 @@ impl Cluster {
         for member in ["a", "b", "c"] {
             let health = &mut fixture.report(member).health;
             health.reads_repository = true;
-            (health.checks).insert(STATE_VOLUME.to_owned(), CheckResult::Passed);
+            (health.checks).insert(Code::StateVolume.name().to_owned(), CheckResult::Passed);
         }
         Cluster {
             fixture,

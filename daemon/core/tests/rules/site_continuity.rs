@@ -2,7 +2,8 @@
 
 use cluster_core::change::feature::SITE_CONTINUITY;
 use cluster_core::decide::leader::site::{continuity_warnings, site_differences, site_report};
-use cluster_core::model::cluster::check::{CheckResult, REPLICATION_LOGIN};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::member::Probe;
 use cluster_core::model::cluster::postgres::{Follows, Standby};
 use cluster_core::model::cluster::state::Pause;
@@ -124,7 +125,7 @@ fn a_passive_site_reports_why_it_does_not_replicate() {
         ("wrong password", |site| {
             let checks = &mut site.fixture.report("a").health.checks;
             let failure = CheckResult::failed("wrong password", "");
-            checks.insert(REPLICATION_LOGIN.to_owned(), failure);
+            checks.insert(Code::ReplicationLogin.name().to_owned(), failure);
         }),
     ];
     for (expected, edit) in cases {

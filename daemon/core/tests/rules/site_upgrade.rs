@@ -8,7 +8,8 @@ use cluster_core::decide::Action;
 use cluster_core::decide::leader::site::{site_report, survival, upgrade_gap};
 use cluster_core::decide::member::UpgradeStep;
 use cluster_core::decide::site_role::target_obstacle;
-use cluster_core::model::cluster::check::{CheckResult, UPGRADE_BINARIES};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::operations::upgrade::Predecessor;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::site::{RemoteProbe, SiteDatabase};
@@ -36,7 +37,7 @@ fn upgraded(site: &mut Site, is_unconfirmed: bool) -> SiteDatabase {
 
 fn set_binaries(site: &mut Site, member: &str, result: CheckResult) {
     let checks = &mut site.fixture.report(member).health.checks;
-    checks.insert(UPGRADE_BINARIES.to_owned(), result);
+    checks.insert(Code::UpgradeBinaries.name().to_owned(), result);
 }
 
 /// A passive site of this feature version that has seen an upgrade at log index 10 of the other.

@@ -71,6 +71,7 @@ impl ConfigFiles {
         let options = &self.options;
         durable_file::make_directory(&options.state_dir, owner)?;
         durable_file::make_directory(&options.socket_dir, owner)?;
+        let _passfile = lock(&options.rotated.writing);
         for (name, text) in self.generated_files(inputs) {
             self.state_dir.replace(name, text.as_bytes())?;
         }

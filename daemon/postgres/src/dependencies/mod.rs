@@ -71,9 +71,26 @@ pub struct Dependencies {
 }
 
 impl ConfigFiles {
-    /// The libraries that this server's configuration preloads.
+    /// The libraries that this server is to preload, including those that are not installed.
     pub fn preloaded_libraries(&self) -> BTreeSet<String> {
-        let parameters = self.current_parameters();
+        let inputs = self.inputs();
+        let mut all = self.libraries_in_use(&inputs);
+        all.extend(inputs.libraries().into_iter().flatten().map(str::to_owned));
+        all
+    }
+
+    /// The libraries that this server preloads beyond those that the settings give every member.
+    pub fn own_libraries(&self) -> BTreeSet<String> {
+        let inputs = self.inputs();
+        let mut all = self.libraries_in_use(&inputs);
+        for name in cluster_core::model::settings::libraries::listed(&inputs.parameters) {
+            all.remove(name);
+        }
+        all
+    }
+
+    fn libraries_in_use(&self, inputs: &crate::ConfigInputs) -> BTreeSet<String> {
+        let parameters = self.user_parameters(inputs);
         let lists = parameters
             .iter()
             .filter(|(name, _)| name.ends_with("_preload_libraries"));
@@ -167,7 +184,7 @@ impl Dependencies {
         }
     }
 
-    /// What does not work. `None` if nothing is known to fail, but a database is not inspected yet.
+    /// What this host lacks. `None` if nothing is known to fail, but a database is not inspected yet.
     pub fn problems(&self) -> Option<Vec<String>> {
         let mut problems = Vec::new();
         let users = self.first_users();
@@ -185,19 +202,23 @@ impl Dependencies {
                     .map(|why| format!("{user} needs {dependency}: {why}")),
             );
         }
-        for Database { name, error, .. } in self.databases.values() {
-            let lasting = error
-                .iter()
-                .filter(|(since, _)| since.elapsed() > ERROR_GRACE);
-            problems.extend(
-                lasting.map(|(_, why)| format!("could not inspect database {name}: {why}")),
-            );
-        }
         let is_complete = self
             .databases
             .values()
             .all(|database| database.inspected_at.is_some());
-        (is_complete || !problems.is_empty()).then_some(problems)
+        (is_complete || !problems.is_empty() || !self.uninspected().is_empty()).then_some(problems)
+    }
+
+    /// The databases that have not allowed an inspection for a while, with the errors.
+    pub fn uninspected(&self) -> Vec<String> {
+        let failed = self
+            .databases
+            .values()
+            .filter_map(|it| Some((&it.name, it.error.as_ref()?)));
+        let lasting = failed.filter(|(_, (since, _))| since.elapsed() > ERROR_GRACE);
+        lasting
+            .map(|(name, (_, why))| format!("could not inspect database {name}: {why}"))
+            .collect()
     }
 
     /// The versions of the collations in use, if any has one.

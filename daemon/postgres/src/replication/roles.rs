@@ -123,32 +123,33 @@ impl Roles {
     }
 
     /// Makes this member use `password` for a role. It does not alter the role.
-///
-/// # Errors
-/// The passfile cannot be written.
-pub fn use_password(&self, role: &str, password: &Secret) -> Result<(), Error> {
-    let rotated = &self.options.rotated;
-    let _passfile = crate::lock(&rotated.writing);
-    crate::lock(&rotated.by_role).insert(role.to_owned(), password.clone());
-    self.state_dir.replace(PASSFILE, passfile(&self.options).as_bytes())
-}
+    ///
+    /// # Errors
+    /// The passfile cannot be written.
+    pub fn use_password(&self, role: &str, password: &Secret) -> Result<(), Error> {
+        let rotated = &self.options.rotated;
+        let _passfile = crate::lock(&rotated.writing);
+        crate::lock(&rotated.by_role).insert(role.to_owned(), password.clone());
+        self.state_dir
+            .replace(PASSFILE, passfile(&self.options).as_bytes())
+    }
 
-/// Changes the password of a role. Established connections are not affected.
-///
-/// # Errors
-/// The role does not exist, or the server is not a working primary.
-pub async fn set_password(&self, role: &str, password: &Secret) -> Result<(), Error> {
-    let _lock = self.lock.lock().await;
-    let session = self.sessions.new_or_shared().await?;
-    let verifier = quote_literal(&scram_sha_256(password.expose().as_bytes()));
-    let statement = format!(
-        "SET LOCAL log_min_error_statement = panic; ALTER ROLE {} PASSWORD {verifier};",
-        quote_identifier(role)
-    );
-    session.batch(limits::STATEMENT, &statement).await
-}
+    /// Changes the password of a role. Established connections are not affected.
+    ///
+    /// # Errors
+    /// The role does not exist, or the server is not a working primary.
+    pub async fn set_password(&self, role: &str, password: &Secret) -> Result<(), Error> {
+        let _lock = self.lock.lock().await;
+        let session = self.sessions.new_or_shared().await?;
+        let verifier = quote_literal(&scram_sha_256(password.expose().as_bytes()));
+        let statement = format!(
+            "SET LOCAL log_min_error_statement = panic; ALTER ROLE {} PASSWORD {verifier};",
+            quote_identifier(role)
+        );
+        session.batch(limits::STATEMENT, &statement).await
+    }
 
-/// Restores the privileges and settings of both roles if any is missing.
+    /// Restores the privileges and settings of both roles if any is missing.
     ///
     /// # Errors
     /// The server refused; nothing was changed.
@@ -262,7 +263,7 @@ pub async fn set_password(&self, role: &str, password: &Secret) -> Result<(), Er
         let verb = if exists { "ALTER" } else { "CREATE" };
         let name = quote_identifier(&role.name);
         let password = self.options.rotated.of(role);
-let verifier = quote_literal(&scram_sha_256(password.expose().as_bytes()));
+        let verifier = quote_literal(&scram_sha_256(password.expose().as_bytes()));
         Ok(format!(
             "SET LOCAL log_min_error_statement = panic; \
              {verb} ROLE {name} {attributes} PASSWORD {verifier};"

@@ -117,7 +117,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Upgrades", "CheckUpgrade" | "StartUpgrade" | "ConfirmUpgrade")
         | ("Upgrades", "UndoUpgrade" | "RedoUpgrade")
         | ("Secrets", "RotateSecret" | "StoreWebhook" | "TestWebhook")
-| ("SiteRoles", "DemoteSite")
+        | ("SiteRoles", "DemoteSite")
         | ("Sites", "PairSite" | "UnpairSite") => ADMINISTER,
         ("Access", "ListCredentials") | ("Enrollment", "Enroll") | ("Sites", "DescribeSite") => {
             Rule::SensitiveRead(&[])

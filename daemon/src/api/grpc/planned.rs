@@ -157,7 +157,7 @@ impl v1::planned_server::Planned for PlannedService {
             check_members_exist(&local_status, work, &mut problems);
         }
         let due = parse_due(&params.at, wall_clock());
-        if let Err(error) = due {
+        if let Err(error) = &due {
             problems.push(format!("at: `{}`: {}", params.at, error.message(action)));
         }
         let id = request_id(&params.request_id).map_err(|error| problems.push(error.to_string()));

@@ -115,6 +115,7 @@ impl HttpState {
         reviewed.map_err(|error| bad_request(&error.to_string()))?;
         plan.warnings
             .extend_from_slice(&planned.durability_reductions);
+        plan.warnings.extend_from_slice(&planned.weakenings);
         plan.warnings.extend_from_slice(&planned.ambiguities);
         plan.settings = Some(planned);
         Ok(plan)

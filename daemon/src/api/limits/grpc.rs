@@ -23,9 +23,9 @@ const LONGER_FIELDS: &[(&str, usize)] = &[
     ("Assignment.value", 64 * 1024),
     ("CollectedFile.text", MAX_COLLECT_BYTES),
     ("PrepareRepositoryRequest.identity", 16 * 1024),
-("StoreWebhookRequest.api_key", 8 * 1024),
-("StoreWebhookRequest.url", 8 * 1024),
-("PrepareRepositoryRequest.settings", 64 * 1024),
+    ("StoreWebhookRequest.api_key", 8 * 1024),
+    ("StoreWebhookRequest.url", 8 * 1024),
+    ("PrepareRepositoryRequest.settings", 64 * 1024),
     // A service account key or a session token.
     ("StoreSecrets.options", 16 * 1024),
 ];

@@ -1,8 +1,41 @@
-//! The number of open operations.
+//! Open operations, routine work, and recent losses of the primary.
 
+use cluster_core::decide::explain::findings::routine::{Routine, Work};
+use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::open::{Operation, OperationKind};
 
 use super::scrape::{Scrape, number};
+
+/// The window of the alert `MatriarchPrimaryFlaps`.
+const RECENT_MS: u64 = 900_000;
+
+/// Lets alerts tell planned work from failures.
+pub(super) fn planned(scrape: &mut Scrape, view: &ClusterView, now_unix_ms: u64) {
+    let routine = Routine::of(view, now_unix_ms);
+    let mut rows = Vec::new();
+    for member in view.state.members.keys().map(|name| name.as_str()) {
+        rows.extend(Work::all().map(|work| {
+            (
+                vec![member, work.into()],
+                f64::from(routine.concerns(work, member)),
+            )
+        }));
+    }
+    scrape.gauges(
+        "clusterd_routine_work",
+        "1 while routine work concerns the member, and shortly after.",
+        &["member", "kind"],
+        &rows,
+    );
+    let changes = view.state.primary_changes().into_iter();
+    let losses = changes
+        .filter(|it| it.kind.is_unplanned() && now_unix_ms.abs_diff(it.began_unix_ms) <= RECENT_MS);
+    scrape.gauge(
+        "clusterd_recent_primary_losses",
+        "Unplanned losses of the primary in the last 15 minutes.",
+        number(losses.count() as u64),
+    );
+}
 
 pub(super) fn operations(scrape: &mut Scrape, open: &[Operation]) {
     let rows = OperationKind::all().map(|kind| {

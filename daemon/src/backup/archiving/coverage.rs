@@ -10,7 +10,7 @@ use cluster_core::model::{Lsn, TimelineId};
 const MAX_SAMPLES: usize = 4096;
 
 /// Flush positions over time on one timeline, and how far that timeline is archived.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Coverage {
     timeline: Option<TimelineId>,
     samples: VecDeque<(u64, Lsn)>,

@@ -1,6 +1,6 @@
 //! Tracks WAL archiving progress for the member's report, `status` and the metrics.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use cluster_host::clock::now_unix_ms;
 use tokio::sync::watch;
 
 use crate::status::model::LocalStatus;
+use crate::sys::carry_over;
 
 use super::coverage::Coverage;
 
@@ -44,6 +45,16 @@ pub struct ProgressState {
 impl ArchiveProgress {
     fn state(&self) -> std::sync::MutexGuard<'_, ProgressState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Continues from the previous process, if that one archived to the same repository.
+    pub fn carry_over(self: &Arc<Self>, state_dir: &Path, repository: &str) {
+        let (progress, location) = (Arc::clone(self), repository.to_owned());
+        let current = move || (location.clone(), progress.state().coverage.clone());
+        let carried = carry_over::exchange(state_dir, "archive", current);
+        if let Some((_, coverage)) = carried.filter(|(location, _)| location == repository) {
+            self.state().coverage = coverage;
+        }
     }
 
     fn wall_ms(&self, at: BootTime) -> u64 {
@@ -118,7 +129,13 @@ impl ArchiveProgress {
             let status = Arc::clone(&self.status.borrow());
             let PostgresStatus::Primary(primary) = &status.own.postgres else {
                 answers = [None, None];
-                *self.state() = ProgressState::default();
+                // A server that has not answered yet may still be the primary.
+                if !matches!(
+                    status.own.postgres,
+                    PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. }
+                ) {
+                    *self.state() = ProgressState::default();
+                }
                 self.published
                     .send_if_modified(|published| published.take().is_some());
                 continue;

@@ -25,7 +25,7 @@ impl Validator<'_> {
             own: self.backup(&file.backup.clone().unwrap_or_default(), &file.state_dir),
             directory: file.state_dir.clone(),
             inherited: Inherited::default(),
-had_identity: false,
+            had_identity: false,
         };
         let backup = sources.load().unwrap_or_else(|error| {
             self.warnings.push(format!(
@@ -112,14 +112,19 @@ had_identity: false,
             self.problem("backup.stream_interval", text);
         }
         let credentials = self.for_postgres_user(&table.credentials);
-BackupConfig { stream_interval,
+        BackupConfig {
+            stream_interval,
             audit_interval,
             read: ReadRepository {
                 repository: location.clone(),
-                credentials: self.for_postgres_user(&table.read_credentials).or(credentials.clone()),
+                credentials: self
+                    .for_postgres_user(&table.read_credentials)
+                    .or(credentials.clone()),
                 identity: self.for_postgres_user(&table.identity),
             },
-            prune_credentials: self.for_postgres_user(&table.prune_credentials).or(credentials.clone()),
+            prune_credentials: self
+                .for_postgres_user(&table.prune_credentials)
+                .or(credentials.clone()),
             repository: location.clone(),
             options: Options {
                 credentials,

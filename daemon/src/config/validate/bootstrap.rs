@@ -118,8 +118,13 @@ impl Validator<'_> {
              archived WAL)";
             self.problem("bootstrap.restore", text);
         }
-        let file = |path: &Option<std::path::PathBuf>| {
-            path.as_ref().map(|path| path.display().to_string())
+        let mut file = |path: &Option<std::path::PathBuf>| {
+            let path = if has_data {
+                path.clone()
+            } else {
+                self.for_postgres_user(path)
+            };
+            path.map(|path| path.display().to_string())
         };
         let options = [
             ("--repository", Some(location.clone())),

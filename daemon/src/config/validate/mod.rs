@@ -48,7 +48,7 @@ pub fn check(mut file: ConfigFile, environment: Environment<'_>) -> Result<Confi
         secrets: Vec::new(),
         credential_files: Vec::new(),
         shadowed_secrets: BTreeMap::new(),
-stored: stored_secrets::StoredSecrets::default(),
+        stored: stored_secrets::StoredSecrets::default(),
     };
     if environment("CLUSTERD_ACCEPT_NO_FAILOVER").is_some_and(|value| value == "1") {
         file.accept_no_failover = true;
@@ -57,7 +57,7 @@ stored: stored_secrets::StoredSecrets::default(),
     let name: MemberName = validator.name("name", &file.name, "nobody");
     let kind = validator.kind("kind", &file.kind);
     validator.directory("state_dir", &file.state_dir);
-validator.read_stored_secrets(&file.state_dir);
+    validator.read_stored_secrets(&file.state_dir);
     let members = validator.members(&file, &name, kind);
     members::default_listeners(&mut file);
     let listen = Listen {
@@ -92,8 +92,8 @@ validator.read_stored_secrets(&file.state_dir);
         return Err(validator.problems);
     }
     Ok(Config {
-shared: validator.shared_secrets(),
-key_copies: validator.stored.key_copies,
+        shared: validator.shared_secrets(),
+        key_copies: validator.stored.key_copies,
         cluster,
         name,
         kind,
@@ -154,7 +154,7 @@ struct Validator<'a> {
     secrets: Vec<Secret>,
     credential_files: Vec<PathBuf>,
     shadowed_secrets: BTreeMap<String, Secret>,
-stored: stored_secrets::StoredSecrets,
+    stored: stored_secrets::StoredSecrets,
 }
 
 impl Validator<'_> {

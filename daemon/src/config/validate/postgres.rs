@@ -159,7 +159,7 @@ impl Validator<'_> {
             port: table.port,
             os_user,
             superuser: table.superuser.clone(),
-rotated: cluster_postgres::RotatedPasswords::default(),
+            rotated: cluster_postgres::RotatedPasswords::default(),
             superuser_password,
             app,
             replication_tls: self.replication_tls(table),

@@ -62,7 +62,9 @@ impl Validator<'_> {
                 .insert(format!("{key} ({variable})"), Secret::new(ignored));
         }
         let origin = file.clone().filter(|_| overriding.is_none());
-let text = overriding.or(configured).map(|text| self.rotated(key, text, origin));
+        let text = overriding
+            .or(configured)
+            .map(|text| self.rotated(key, text, origin));
         if text.as_ref().is_some_and(String::is_empty) {
             self.problem(key, "empty (remove the key or set a value)");
         }

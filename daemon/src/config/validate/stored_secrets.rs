@@ -25,7 +25,9 @@ impl Validator<'_> {
         match Stored::read(state_dir) {
             Ok(stored) => self.stored.stored = stored,
             // A user who cannot enter the directory can only be checking the configuration.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied && !state_dir.join(FILE).exists() => {}
+            Err(error)
+                if error.kind() == ErrorKind::PermissionDenied
+                    && !state_dir.join(FILE).exists() => {}
             // Ignoring the file could make a replaced token valid again.
             Err(error) => {
                 let text = format!("could not read {FILE}: {error} (copy it from another member)");
@@ -39,15 +41,25 @@ impl Validator<'_> {
         let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.key() == key) else {
             return value;
         };
-        let current = self.stored.stored.overriding(kind, &value).unwrap_or(&value).to_owned();
-        self.stored.configured.insert(kind, Configured { value, file });
+        let current = self
+            .stored
+            .stored
+            .overriding(kind, &value)
+            .unwrap_or(&value)
+            .to_owned();
+        self.stored
+            .configured
+            .insert(kind, Configured { value, file });
         current
     }
 
     /// Call this once every secret has been read.
     pub(super) fn shared_secrets(&self) -> SharedSecrets {
         let mut configured = self.stored.configured.clone();
-        let files = self.credential_files.iter().map(|path| path.canonicalize().ok());
+        let files = self
+            .credential_files
+            .iter()
+            .map(|path| path.canonicalize().ok());
         let files = Vec::from_iter(files);
         for own in configured.values_mut() {
             // Rewriting a file would change every secret that comes from it.
@@ -56,7 +68,11 @@ impl Validator<'_> {
                 files.iter().filter(|other| **other == real).count() > 1
             });
         }
-        SharedSecrets::new(&self.stored.state_dir, self.stored.stored.clone(), configured)
+        SharedSecrets::new(
+            &self.stored.state_dir,
+            self.stored.stored.clone(),
+            configured,
+        )
     }
 
     /// The path from which PostgreSQL's user reads a file with a private key or credentials.

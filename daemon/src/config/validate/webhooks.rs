@@ -28,15 +28,15 @@ impl Validator<'_> {
             self.problem(&key_of("name"), "missing (the name used in the log)");
         }
         let formats = Service::ALL.map(|service| (service.as_str(), service));
-let service = match table.format.as_str() {
-"" => Service::Json,
-text => self.keyword(&key_of("format"), text, &formats),
-};
-let (format, default_url) = (service.into(), service.default_url());
-let url = table.url.clone().or(default_url.map(str::to_owned));
+        let service = match table.format.as_str() {
+            "" => Service::Json,
+            text => self.keyword(&key_of("format"), text, &formats),
+        };
+        let (format, default_url) = (service.into(), service.default_url());
+        let url = table.url.clone().or(default_url.map(str::to_owned));
         let url = url.unwrap_or_default();
         self.valid(&key_of("url"), WebhookConfig::check_url(&url));
-let variable = format!("CLUSTERD_WEBHOOK_{index}_KEY");
+        let variable = format!("CLUSTERD_WEBHOOK_{index}_KEY");
         let key = self.secret(SecretSource {
             key: &key_of("key"),
             variable: &variable,
@@ -48,8 +48,7 @@ let variable = format!("CLUSTERD_WEBHOOK_{index}_KEY");
                 format!("missing (set the service's API key here, in key_file or in {variable})");
             self.problem(&key_of("key"), text);
         }
-        let severities = Severity::ALL
-            .map(|severity| (severity.as_str(), severity));
+        let severities = Severity::ALL.map(|severity| (severity.as_str(), severity));
         let text = table.least.as_deref().unwrap_or("warning");
         let min_severity = self.keyword(&key_of("least"), text, &severities);
         WebhookConfig {

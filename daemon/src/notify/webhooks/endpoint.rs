@@ -63,36 +63,48 @@ fn build_client(url: &str) -> Result<Client, reqwest::Error> {
 
 /// Checks that this host has the CA certificates that `url` needs. Blocks.
 pub(crate) fn check_client(url: &str) -> Result<(), String> {
-build_client(url).map(drop).map_err(|error| format!("{}; install ca-certificates", cluster_host::error_chain(&error)))
+    build_client(url).map(drop).map_err(|error| {
+        format!(
+            "{}; install ca-certificates",
+            cluster_host::error_chain(&error)
+        )
+    })
 }
 
 /// Sends an event that is not in the history, once. Returns why it was not delivered.
-pub(crate) async fn send_test(hook: WebhookConfig, status: Arc<LocalStatus>, by: String) -> Option<String> {
-let Some(identity) = &status.state.identity else {
-return Some("the cluster has not formed yet".to_owned());
-};
-let (cluster, id) = (identity.name.to_string(), identity.id.to_string());
-let event = v1::Event {
-at_unix_ms: cluster_host::clock::now_unix_ms(),
-what: "webhook-test".to_owned(),
-member: status.me.to_string(),
-reason: "a test; no action is needed".to_owned(),
-who: by,
-..v1::Event::default()
-};
-let source = Source {
-cluster: &cluster,
-id: &id,
-// Receivers drop an event whose id they know.
-ordinal: rand::random::<u32>() as usize,
-severity: Severity::Info,
-change: None,
-};
-let endpoint = Endpoint { hook, client: OnceLock::new() };
-match endpoint.deliver(source, &event).await {
-Outcome::Delivered => None,
-Outcome::Rejected { error, .. } | Outcome::Failed(Failure { error, .. }) => Some(error),
-}
+pub(crate) async fn send_test(
+    hook: WebhookConfig,
+    status: Arc<LocalStatus>,
+    by: String,
+) -> Option<String> {
+    let Some(identity) = &status.state.identity else {
+        return Some("the cluster has not formed yet".to_owned());
+    };
+    let (cluster, id) = (identity.name.to_string(), identity.id.to_string());
+    let event = v1::Event {
+        at_unix_ms: cluster_host::clock::now_unix_ms(),
+        what: "webhook-test".to_owned(),
+        member: status.me.to_string(),
+        reason: "a test; no action is needed".to_owned(),
+        who: by,
+        ..v1::Event::default()
+    };
+    let source = Source {
+        cluster: &cluster,
+        id: &id,
+        // Receivers drop an event whose id they know.
+        ordinal: rand::random::<u32>() as usize,
+        severity: Severity::Info,
+        change: None,
+    };
+    let endpoint = Endpoint {
+        hook,
+        client: OnceLock::new(),
+    };
+    match endpoint.deliver(source, &event).await {
+        Outcome::Delivered => None,
+        Outcome::Rejected { error, .. } | Outcome::Failed(Failure { error, .. }) => Some(error),
+    }
 }
 
 pub(super) struct Endpoint {
@@ -155,7 +167,9 @@ impl Endpoint {
             .body(body.to_owned());
         let request = match self.hook.format {
             WebhookFormat::Opsgenie => request.header("authorization", format!("GenieKey {key}")),
-            WebhookFormat::Json | WebhookFormat::Slack if !key.is_empty() => request.bearer_auth(key),
+            WebhookFormat::Json | WebhookFormat::Slack if !key.is_empty() => {
+                request.bearer_auth(key)
+            }
             WebhookFormat::Json | WebhookFormat::Slack | WebhookFormat::Pagerduty => request,
         };
         request.send().await

@@ -1,7 +1,8 @@
 //! The severity of an event, and the request body for each webhook format.
 
-use cluster_core::model::cluster::history::{Outcome, message};
-use cluster_core::model::{EventKind, PrimaryChange};
+use cluster_core::model::cluster::finding::Code;
+use cluster_core::model::cluster::history::{Outcome, message, stored_text};
+use cluster_core::model::{ChangeKind, EventKind, PrimaryChange};
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
@@ -21,8 +22,18 @@ const OPSGENIE_DESCRIPTION: usize = 15_000;
 const DETAIL_REASON: usize = 7000;
 const DETAIL_ACTOR: usize = 512;
 
+/// Below the smallest limit of the chats that accept Slack's format, Discord's 2000 characters.
+const CHAT_TEXT: usize = 1500;
+
 /// Returns the severity of an event, given the changes of primary in its history.
 pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
+    if let Some((code, _)) = problem(event) {
+        return if Code::of(code).is_critical() {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        };
+    }
     let mut changes = changes.iter();
     let is_failure = changes.any(|change| change.failure_index == Some(event.index));
     match event.what.parse::<EventKind>() {
@@ -45,6 +56,29 @@ pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
 /// Whether the event resolves the outage that a critical event reported.
 pub fn resolves_outage(event: &v1::Event) -> bool {
     event.what.parse::<EventKind>() == Ok(EventKind::Activated)
+}
+
+/// The code and the description, if the event starts or ends a lasting problem.
+fn problem(event: &v1::Event) -> Option<(&str, &str)> {
+    stored_text::problem(&event.what, &event.reason)
+}
+
+/// Whether the event closes an incident.
+fn resolves(event: &v1::Event) -> bool {
+    resolves_outage(event) || event.what.parse::<EventKind>() == Ok(EventKind::ProblemEnded)
+}
+
+/// Whether the event completes a switchover or a restart in which nothing failed.
+pub fn ends_planned_change(event: &v1::Event, changes: &[PrimaryChange]) -> bool {
+    changes.iter().any(|change| {
+        matches!(
+            change.kind,
+            ChangeKind::Switchover | ChangeKind::Restart | ChangeKind::Bootstrap
+        ) && change.failure_index.is_none()
+            && change
+                .activation
+                .is_some_and(|end| end.index == event.index)
+    })
 }
 
 /// Where an event comes from, and what its place in the history adds to it.
@@ -71,19 +105,38 @@ fn event_id(source: Source<'_>, event: &v1::Event) -> String {
 }
 
 fn summary(source: Source<'_>, event: &v1::Event) -> String {
-    let mut text = format!("{}: {}", source.cluster, event.what);
-    if !event.member.is_empty() {
-        text.push_str(&format!(" {}", event.member));
-    }
-    if !event.reason.is_empty() {
-        text.push_str(&format!(" ({})", message(&event.what, &event.reason)));
-    }
-    text
+    let (member, message) = (&event.member, message(&event.what, &event.reason));
+    let subject = match event.what.parse::<EventKind>() {
+        Ok(EventKind::ProblemStarted | EventKind::ProblemEnded) => {
+            return format!("{}: {message}", source.cluster);
+        }
+        Ok(EventKind::Revoked | EventKind::Released) if source.severity == Severity::Critical => {
+            format!("primary {member} is lost")
+        }
+        Ok(EventKind::Revoked | EventKind::Released) => {
+            format!("{member} is no longer the primary")
+        }
+        Ok(EventKind::Activated) => format!("primary {member} accepts writes"),
+        Ok(EventKind::MembersMissing) => "failover is blocked".to_owned(),
+        _ => format!("{} {member}", event.what),
+    };
+    let detail = if message.is_empty() {
+        message
+    } else {
+        format!(" ({message})")
+    };
+    format!("{}: {}{detail}", source.cluster, subject.trim_end())
 }
 
 /// Returns the deduplication key, which is the same for a resent event and for the start and end of
 /// an outage.
 fn dedup_key(source: Source<'_>, event: &v1::Event) -> String {
+    if let Some((code, _)) = problem(event) {
+        // A missing primary is one incident, whichever event reports it first.
+        if !matches!(Code::of(code), Code::Primary | Code::FailoverBlocked) {
+            return format!("{}-{code}-{}", source.id, event.member);
+        }
+    }
     if source.severity == Severity::Critical || resolves_outage(event) {
         return format!("{}-no-primary", source.id);
     }
@@ -124,10 +177,17 @@ pub fn body(
             body["cluster_id"] = json!(source.id);
             body["severity"] = json!(severity);
             body["summary"] = json!(summary);
+            if let Some((code, _)) = problem(event) {
+                body["code"] = json!(code);
+            }
             (String::new(), body)
         }
+        WebhookFormat::Slack => (
+            String::new(),
+            json!({ "text": chat_text(source, event, &summary) }),
+        ),
         WebhookFormat::Pagerduty => {
-            let action = if resolves_outage(event) {
+            let action = if resolves(event) {
                 "resolve"
             } else {
                 "trigger"
@@ -149,7 +209,7 @@ pub fn body(
             });
             (String::new(), body)
         }
-        WebhookFormat::Opsgenie if resolves_outage(event) => {
+        WebhookFormat::Opsgenie if resolves(event) => {
             let path = format!("/{}/close?identifierType=alias", dedup_key(source, event));
             let body = json!({
                 "source": truncate(source.cluster, OPSGENIE_SOURCE),
@@ -178,6 +238,28 @@ pub fn body(
             (String::new(), body)
         }
     }
+}
+
+/// A chat message, in which a user's text can neither form a link nor mention anyone.
+fn chat_text(source: Source<'_>, event: &v1::Event, summary: &str) -> String {
+    let escapes = [
+        ("&", "&amp;"),
+        ("<", "&lt;"),
+        (">", "&gt;"),
+        ("@", "@\u{200b}"),
+        ("](", "] ("),
+    ];
+    let text = escapes.iter().fold(summary.to_owned(), |text, (from, to)| {
+        text.replace(from, to)
+    });
+    let text = truncate(&text, CHAT_TEXT);
+    if resolves(event) || source.severity == Severity::Info {
+        return text.to_owned();
+    }
+    format!(
+        "[{}] {text}\nSee `clusterctl status`.",
+        source.severity.as_str()
+    )
 }
 
 /// Truncates `text` at a character boundary.
@@ -284,12 +366,26 @@ mod tests {
         assert_eq!(begin["payload"]["severity"], "critical");
         assert_eq!(
             begin["payload"]["summary"],
-            "main: revoked m1 (automatic failover started: the primary stopped responding)"
+            "main: primary m1 is lost (automatic failover started: the primary stopped responding)"
         );
         assert_eq!(end["event_action"], "resolve");
         assert_eq!(begin["dedup_key"], end["dedup_key"]);
         let other = payload(&event("schedule-dropped", "too late"));
         assert_eq!(other["dedup_key"], "c1-17");
+    }
+
+    #[test]
+    fn a_problem_is_one_incident_and_plain_text_in_a_chat() {
+        let [start, end] =
+            ["problem-started", "problem-ended"].map(|what| event(what, "daemon: <!channel>"));
+        assert_eq!(severity(&end, &[]), Severity::Warning);
+        let [opened, closed] =
+            [&start, &end].map(|it| body(WebhookFormat::Pagerduty, "", SOURCE, it).1);
+        assert_eq!(opened["dedup_key"], "c1-daemon-m1");
+        assert_eq!(closed["dedup_key"], opened["dedup_key"]);
+        assert_eq!(closed["event_action"], "resolve");
+        let chat = body(WebhookFormat::Slack, "", SOURCE, &end).1;
+        assert_eq!(chat, json!({ "text": "main: &lt;!channel&gt;" }));
     }
 
     #[test]

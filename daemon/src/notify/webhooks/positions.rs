@@ -38,9 +38,9 @@ struct Cursor {
     since_unix_ms: u64,
     /// The log index up to which no event is left to deliver.
     position: Option<u64>,
-/// The webhook is only in the settings, so the cursor lasts as long as that setting.
-#[serde(default, skip_serializing_if = "std::ops::Not::not")]
-is_setting: bool,
+    /// The webhook is only in the settings, so the cursor lasts as long as that setting.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_setting: bool,
 }
 
 /// The content of the file.
@@ -79,13 +79,19 @@ impl Positions {
         let new = Cursor {
             since_unix_ms,
             position: None,
-is_setting: false,
+            is_setting: false,
         };
         let mut webhooks = self.webhooks.clone();
-webhooks.retain(|_, cursor| cursor.is_setting);
+        webhooks.retain(|_, cursor| cursor.is_setting);
         for hook in hooks {
             let cursor = self.webhooks.get(&hook.name).copied();
-            webhooks.insert(hook.name.clone(), Cursor { is_setting: false, ..cursor.unwrap_or(new) });
+            webhooks.insert(
+                hook.name.clone(),
+                Cursor {
+                    is_setting: false,
+                    ..cursor.unwrap_or(new)
+                },
+            );
         }
         Positions {
             version: FILE_VERSION,
@@ -95,20 +101,25 @@ webhooks.retain(|_, cursor| cursor.is_setting);
     }
 
     /// Follows the webhooks of the settings, and adopts the positions in Raft where they are ahead.
-/// Returns whether anything changed.
+    /// Returns whether anything changed.
     fn merge(&mut self, state: &ClusterState) -> bool {
         let Some(identity) = &state.identity else {
             return false;
         };
         let (shared, count) = (&state.settings.webhooks, self.webhooks.len());
-self.webhooks.retain(|name, cursor| !cursor.is_setting || shared.contains_key(name));
-let mut is_changed = self.webhooks.len() != count;
-for name in shared.keys() {
-self.webhooks.entry(name.clone()).or_insert_with(|| {
-is_changed = true;
-Cursor { since_unix_ms: millis(wall_clock().saturating_sub(LOOKBACK)), position: None, is_setting: true }
-});
-}
+        self.webhooks
+            .retain(|name, cursor| !cursor.is_setting || shared.contains_key(name));
+        let mut is_changed = self.webhooks.len() != count;
+        for name in shared.keys() {
+            self.webhooks.entry(name.clone()).or_insert_with(|| {
+                is_changed = true;
+                Cursor {
+                    since_unix_ms: millis(wall_clock().saturating_sub(LOOKBACK)),
+                    position: None,
+                    is_setting: true,
+                }
+            });
+        }
         if !self.webhooks.is_empty() && self.cluster_id.as_ref() != Some(&identity.id.0) {
             self.cluster_id = Some(identity.id.0.clone());
             for cursor in self.webhooks.values_mut() {

@@ -7,7 +7,7 @@ use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::state::HISTORY_KEPT;
 use cluster_proto::v1;
 
-use super::payload::{Severity, resolves_outage, severity};
+use super::payload::{Severity, ends_planned_change, resolves_outage, severity};
 use crate::status::events::events_after;
 
 /// When more events are waiting, the oldest are dropped.
@@ -37,6 +37,8 @@ pub(super) struct Queue {
     /// The index up to which the history has been read.
     read: u64,
     min_severity: Severity,
+    /// Whether people read it, who need not be told that planned work has ended.
+    pub is_chat: bool,
 }
 
 impl Queue {
@@ -45,6 +47,7 @@ impl Queue {
         Queue {
             waiting: VecDeque::new(),
             read: position,
+            is_chat: false,
             min_severity,
         }
     }
@@ -66,7 +69,10 @@ impl Queue {
             };
             self.read = event.index;
             let severity = severity(&event, &changes);
-            if severity < self.min_severity && !resolves_outage(&event) {
+            let is_due = || {
+                resolves_outage(&event) && !(self.is_chat && ends_planned_change(&event, &changes))
+            };
+            if severity < self.min_severity && !is_due() {
                 continue;
             }
             if self.waiting.len() >= CAPACITY {

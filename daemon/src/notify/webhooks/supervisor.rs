@@ -18,10 +18,15 @@ use crate::status::model::{LocalStatus, WebhookStats};
 use crate::sys::tasks::{auxiliary, blocking};
 
 /// Why a member cannot call a webhook of the settings.
-pub(crate) const LACKS_SECRET: &str = "this member does not have its URL; repeat `clusterctl webhook add`";
+pub(crate) const LACKS_SECRET: &str =
+    "this member does not have its URL; repeat `clusterctl webhook add`";
 
 /// This member's webhooks by name, with `None` if it lacks the URL. A setting overrides the file.
-pub(crate) fn resolve(in_file: &[WebhookConfig], secrets: &SharedSecrets, state: &ClusterState) -> BTreeMap<String, Option<WebhookConfig>> {
+pub(crate) fn resolve(
+    in_file: &[WebhookConfig],
+    secrets: &SharedSecrets,
+    state: &ClusterState,
+) -> BTreeMap<String, Option<WebhookConfig>> {
     let mut all = BTreeMap::new();
     for hook in in_file {
         all.insert(hook.name.clone(), Some(hook.clone()));
@@ -63,7 +68,12 @@ impl Supervisor {
         loop {
             let state = Arc::clone(&self.status.borrow_and_update().state);
             self.update(&state);
-            let ids: BTreeSet<String> = state.settings.webhooks.values().map(|hook| hook.id.clone()).collect();
+            let ids: BTreeSet<String> = state
+                .settings
+                .webhooks
+                .values()
+                .map(|hook| hook.id.clone())
+                .collect();
             // A secret that has never been in use may be waiting for its setting.
             for id in &used - &ids {
                 let secrets = self.secrets.clone();
@@ -89,20 +99,28 @@ impl Supervisor {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.retain(|name, it| wanted.get(name) == Some(&it.hook));
         for (name, hook) in wanted {
-            running.entry(name).or_insert_with_key(|name| self.start(name, hook));
+            running
+                .entry(name)
+                .or_insert_with_key(|name| self.start(name, hook));
         }
     }
 
     fn start(&self, name: &str, hook: Option<WebhookConfig>) -> Running {
         self.stats.send_modify(|all| {
             if all.iter().all(|stats| stats.name != name) {
-                all.push(WebhookStats { name: name.to_owned(), ..WebhookStats::default() });
+                all.push(WebhookStats {
+                    name: name.to_owned(),
+                    ..WebhookStats::default()
+                });
             }
         });
         let (job, mut task) = (self.jobs.declare(JobKind::Webhook, name), JoinSet::new());
         if let Some(hook) = hook.clone() {
             let worker = Worker {
-                endpoint: Arc::new(Endpoint { hook, client: OnceLock::new() }),
+                endpoint: Arc::new(Endpoint {
+                    hook,
+                    client: OnceLock::new(),
+                }),
                 status: self.status.clone(),
                 positions: self.positions.clone(),
                 stats: self.stats.clone(),
@@ -112,6 +130,10 @@ impl Supervisor {
         } else {
             job.set_obstacle(Some(LACKS_SECRET.to_owned()));
         }
-        Running { hook, _job: job, _worker: task }
+        Running {
+            hook,
+            _job: job,
+            _worker: task,
+        }
     }
 }

@@ -51,6 +51,10 @@ pub(super) struct Worker {
 impl Worker {
     pub async fn run(mut self) {
         let mut children = tokio::task::JoinSet::new();
+        children.spawn(super::isolation::report(
+            Arc::clone(&self.endpoint),
+            self.status.clone(),
+        ));
         children.spawn(report_obstacle(
             Arc::clone(&self.endpoint),
             self.job.clone(),
@@ -75,6 +79,7 @@ impl Worker {
         self.positions
             .send_modify(|positions| position = positions.resume(self.name(), state));
         let mut queue = Queue::after(position, self.endpoint.hook.min_severity);
+        queue.is_chat = self.endpoint.hook.format == crate::config::WebhookFormat::Slack;
         let mut backoff = Backoff::default();
         let mut attempt: Option<Attempt> = None;
         // The last event, if it was rejected, and when. It delays no other event, but until there

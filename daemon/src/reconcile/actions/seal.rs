@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cluster_core::change::feature::WAL_COPY;
 use cluster_core::decide::leader::failover::could_replace_candidate;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::wal::tail::WalTail;
 use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
@@ -220,7 +221,7 @@ impl ActionExecutor {
             let health = &seen.report.health;
             health.feature_version < Some(WAL_COPY)
                 || standby.end_of_wal() >= until
-                    && !health.fails("sql-access")
+                    && !health.fails(Code::SqlAccess)
                     && !could_replace_candidate(&context.state, &seen.report)
         })
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::{CheckResult, HBA_ORDER};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::postgres::Sender;
 use cluster_host::error_chain;
 use cluster_postgres::ShadowedLine;
@@ -17,7 +18,6 @@ use super::BackgroundTasks;
 use super::parameters::role;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const ACCESS_FILES: &str = "access-files";
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
 
 impl BackgroundTasks {
@@ -45,7 +45,8 @@ impl BackgroundTasks {
     /// Maintains the check `access-files`. Logins that depend on an edit would fail after a failover.
     pub(super) async fn check_access_files(self) {
         const REMEDY: &str = "add the rules that you need with `clusterctl settings set`, then run `clusterctl reload` to rewrite the file";
-        self.findings.require_check(ACCESS_FILES, FILES_INTERVAL);
+        self.findings
+            .require_check(Code::AccessFiles, FILES_INTERVAL);
         let mut tick = interval(FILES_INTERVAL);
         let mut differed = false;
         loop {
@@ -67,7 +68,7 @@ impl BackgroundTasks {
                 Some(problem) => is_confirmed.then(|| CheckResult::failed(problem, REMEDY)),
                 None => Some(CheckResult::Passed),
             };
-            self.findings.set_check(ACCESS_FILES, result);
+            self.findings.set_check(Code::AccessFiles, result);
         }
     }
 
@@ -99,7 +100,7 @@ impl BackgroundTasks {
                      clusterd's own lines always come first",
                 )
             });
-            self.findings.set_check(HBA_ORDER, result);
+            self.findings.set_check(Code::HbaOrder, result);
         }
     }
 

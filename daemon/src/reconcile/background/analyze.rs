@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{CheckResult, TABLE_STATISTICS};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::operations::request::RequestKind;
 use cluster_core::model::wal::ledger::LedgerEntry;
 use cluster_core::model::{Epoch, PostgresStatus};
@@ -29,7 +30,7 @@ impl BackgroundTasks {
                 () = Box::pin(self.analyze_until_complete(delay)) => {}
                 () = self.wait_until(|| self.held_epoch() != epoch) => {}
             }
-            self.findings.set_check(TABLE_STATISTICS, None);
+            self.findings.set_check(Code::TableStatistics, None);
             self.wait_until(|| self.held_epoch() != epoch).await;
         }
     }
@@ -52,7 +53,7 @@ impl BackgroundTasks {
                     continue;
                 }
                 Some(Ok(None)) => {
-                    self.findings.set_check(TABLE_STATISTICS, None);
+                    self.findings.set_check(Code::TableStatistics, None);
                     wait = AUTOVACUUM_INTERVAL;
                     continue;
                 }
@@ -68,8 +69,10 @@ impl BackgroundTasks {
             if incomplete >= REPORT_AFTER_PASSES {
                 let remedy = "remove the cause or run ANALYZE yourself, because autovacuum may \
                               overlook these tables; clusterd keeps retrying";
-                self.findings
-                    .set_check(TABLE_STATISTICS, Some(CheckResult::failed(problem, remedy)));
+                self.findings.set_check(
+                    Code::TableStatistics,
+                    Some(CheckResult::failed(problem, remedy)),
+                );
             }
         }
     }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::operations::job::JobKind;
 use cluster_host::clock::now_unix_ms;
 use cluster_postgres::ArchiverStatus;
@@ -14,7 +15,6 @@ use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
 
-const CHECK: &str = "archive-command";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Between two checks, so that the fourth finds it, after 20 s. In that time, a link of 7 Mbit/s
 /// carries an uncompressed segment of 16 MB.
@@ -25,7 +25,8 @@ impl BackgroundTasks {
     /// once the repository has the file.
     pub async fn watch_archiver(self, external: Option<JobRecorder>) {
         let own = self.findings.job_store.declare(JobKind::Archive, "");
-        self.findings.require_check(CHECK, CHECK_EVERY);
+        self.findings
+            .require_check(Code::ArchiveCommand, CHECK_EVERY);
         let mut tick = interval(CHECK_EVERY);
         // Earlier successes may be those of another command.
         let mut counted_until = now_unix_ms();
@@ -34,7 +35,7 @@ impl BackgroundTasks {
             tick.tick().await;
             let archive = self.findings.health().archive;
             if self.serving_epoch().is_none() || archive.is_none() && external.is_none() {
-                self.findings.set_check(CHECK, None);
+                self.findings.set_check(Code::ArchiveCommand, None);
                 waiting_since = None;
                 continue;
             }
@@ -69,7 +70,7 @@ impl BackgroundTasks {
             let result =
                 failure.map_or(CheckResult::Passed, |why| CheckResult::failed(why, remedy));
             self.findings
-                .set_check(CHECK, external.is_some().then_some(result));
+                .set_check(Code::ArchiveCommand, external.is_some().then_some(result));
         }
     }
 }

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{CheckResult, REPLICATION_LOGIN};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::postgres::{Primary, Sender};
 use cluster_core::model::{Epoch, PostgresStatus};
 use cluster_host::error_chain;
@@ -19,7 +20,6 @@ use crate::sys::timers::interval;
 
 use super::BackgroundTasks;
 
-const REWIND_LOGIN: &str = "rewind-login";
 const REMEDY: &str = "make sure that the upstream is reachable and that all members have the same \
                       password in their configuration, then run `clusterctl reload`";
 const SITE_REMEDY: &str = "make sure that the upstream is reachable, that its certificate is trusted \
@@ -49,7 +49,7 @@ struct Logins {
 impl BackgroundTasks {
     /// On a standby: maintains the checks `replication-login` and `rewind-login`.
     pub(crate) async fn check_logins(self) {
-        self.findings.require_check(REPLICATION_LOGIN, RECHECK);
+        self.findings.require_check(Code::ReplicationLogin, RECHECK);
         let mut tick = interval(TICK);
         let mut state: Option<Logins> = None;
         let mut read_at = Instant::now();
@@ -61,14 +61,14 @@ impl BackgroundTasks {
                 .take_if(|logins| Some(&logins.upstream) != upstream)
                 .is_some()
             {
-                self.findings.set_check(REPLICATION_LOGIN, None);
-                self.findings.set_check(REWIND_LOGIN, None);
+                self.findings.set_check(Code::ReplicationLogin, None);
+                self.findings.set_check(Code::RewindLogin, None);
             }
             if target.is_none() {
                 if self.needs_no_login() {
-                    self.findings.set_check(REPLICATION_LOGIN, None);
+                    self.findings.set_check(Code::ReplicationLogin, None);
                 } else {
-                    self.findings.forget_check(REPLICATION_LOGIN);
+                    self.findings.forget_check(Code::ReplicationLogin);
                 }
             }
             let Some((upstream, is_streaming)) = target.filter(|_| !self.is_primary_moving())
@@ -128,25 +128,26 @@ impl BackgroundTasks {
             .check_replication_login(upstream)
             .await;
         let is_reachable = replication.is_ok();
-        let mut results = vec![(REPLICATION_LOGIN, "replication", replication)];
+        let mut results = vec![(Code::ReplicationLogin, "replication", replication)];
         let state = Arc::clone(&self.state.borrow().state);
         let is_passive = state.settings.standby_cluster.is_some();
         let remedy = if is_passive { SITE_REMEDY } else { REMEDY };
         // Only a paired source is known to admit the rewind role. After a site switchover, this
         // site's password would replace the other's.
         if is_passive && (state.site.pairing.is_none() || !is_reachable) {
-            self.findings.set_check(REWIND_LOGIN, None);
+            self.findings.set_check(Code::RewindLogin, None);
             logins.rewind_due = Instant::now();
         } else if logins.rewind_due <= Instant::now() {
             logins.rewind_due = Instant::now() + REWIND_RECHECK;
             let rewind = self.postgres.remote().check_rewind_login(upstream).await;
-            results.push((REWIND_LOGIN, "pg_rewind", rewind.map(drop)));
+            results.push((Code::RewindLogin, "pg_rewind", rewind.map(drop)));
         }
         let has_failed = results.iter().any(|(_, _, result)| result.is_err());
-if has_failed && Box::pin(passwords::follow(&self.secrets, &self.postgres, upstream)).await {
-(logins.due, logins.rewind_due) = (Instant::now(), Instant::now());
-return;
-}
+        if has_failed && Box::pin(passwords::follow(&self.secrets, &self.postgres, upstream)).await
+        {
+            (logins.due, logins.rewind_due) = (Instant::now(), Instant::now());
+            return;
+        }
         for (name, purpose, result) in results {
             let cause = match result {
                 Ok(()) => {
@@ -255,7 +256,7 @@ return;
             |sender: &Sender| sender.user == *role && !sender.application_name.starts_with('_');
         !primary.senders.iter().any(is_member)
             && followers.any(|seen| {
-                let check = seen.report.health.checks.get(REPLICATION_LOGIN);
+                let check = seen.report.health.checks.get(Code::ReplicationLogin.name());
                 check.and_then(CheckResult::problem).is_some()
             })
     }

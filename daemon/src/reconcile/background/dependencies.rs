@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::host::{DATABASE_DEPENDENCIES, DependencyIndex};
+use cluster_core::model::cluster::finding::Code;
+use cluster_core::model::cluster::host::DependencyIndex;
 use cluster_core::model::replication::slots::PermanentSlot;
 use cluster_postgres::Dependencies;
 use tokio::time::timeout;
@@ -32,7 +33,7 @@ impl BackgroundTasks {
     /// Runs until the runtime ends. A failure stays while the server is down.
     pub(super) async fn check_dependencies(mut self) {
         self.findings
-            .require_check(DATABASE_DEPENDENCIES, CHECK_INTERVAL);
+            .require_check(Code::DatabaseDependencies, CHECK_INTERVAL);
         let mut found = Dependencies::new(self.postgres.sessions());
         let mut tested = None;
         loop {
@@ -53,7 +54,7 @@ impl BackgroundTasks {
                                 host.collations = found.collations();
                                 host.dependencies = index.is_none().then(|| found.index());
                             });
-                            self.report_dependencies(&problems);
+                            self.report_dependencies(&problems, &found.uninspected());
                             pause = CHECK_INTERVAL;
                         }
                     }
@@ -71,15 +72,21 @@ impl BackgroundTasks {
         }
     }
 
-    fn report_dependencies(&self, problems: &[String]) {
+    fn report_dependencies(&self, missing: &[String], uninspected: &[String]) {
         let me = &self.me;
-        let result = CheckResult::of(
-            problems,
-            &format!(
+        let result = if missing.is_empty() {
+            let remedy = format!(
+                "check the load, the locks and the server log on {me}; the inspection is retried"
+            );
+            CheckResult::of(uninspected, &remedy)
+        } else {
+            let remedy = format!(
                 "install the locale or the library's package on {me}; if the problem remains, run `clusterctl restart {me}`"
-            ),
-        );
-        self.findings.set_check(DATABASE_DEPENDENCIES, Some(result));
+            );
+            CheckResult::of(missing, &remedy)
+        };
+        self.findings
+            .set_check(Code::DatabaseDependencies, Some(result));
     }
 
     fn configured_libraries(&self) -> BTreeSet<String> {

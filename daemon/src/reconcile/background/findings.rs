@@ -1,12 +1,14 @@
 //! Collects the results of the background tasks for the member's report.
 
-use std::sync::{Mutex, PoisonError};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::model::backup::run::FailedBackup;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
 use cluster_core::model::cluster::endpoint::{AddressesReport, EndpointReport};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::host::HostFacts;
 use cluster_core::model::cluster::member::{ArchiveReport, Health, RepositoryIdentity};
 use cluster_core::model::cluster::parameters::{ParameterRefusal, PendingRestartReport};
@@ -27,6 +29,7 @@ use super::commit_watch::CommitFindings;
 use super::evidence::Evidence;
 use super::probes::Probes;
 use crate::status::job_store::JobStore;
+use crate::sys::carry_over;
 
 /// The latest results of the background tasks.
 #[derive(Default)]
@@ -92,6 +95,15 @@ impl Findings {
             has_restore_command,
             backs_up_primary_only,
             ..Findings::default()
+        }
+    }
+
+    /// Takes over the passed checks of the previous process, and keeps them for the next.
+    pub fn carry_over(self: &Arc<Self>, state_dir: &Path) {
+        let findings = Arc::clone(self);
+        let current = move || findings.lock().checks.to_carry(Instant::now());
+        if let Some(carried) = carry_over::exchange(state_dir, "checks", current) {
+            self.lock().checks.inherit(carried, Instant::now());
         }
     }
 
@@ -194,13 +206,13 @@ impl Findings {
 
     /// Declares that `set_check` is called for this check every `interval`. It is reported as unknown
     /// before the first call, and when the calls stop.
-    pub fn require_check(&self, name: &'static str, interval: Duration) {
-        self.lock().checks.require(name, interval);
+    pub fn require_check(&self, code: Code, interval: Duration) {
+        self.lock().checks.require(code.name(), interval);
     }
 
     /// Removes a required check that no longer applies.
-    pub fn withdraw_check(&self, name: &str) {
-        self.lock().checks.withdraw(name);
+    pub fn withdraw_check(&self, code: Code) {
+        self.lock().checks.withdraw(code.name());
     }
 
     /// Records the state of the virtual IP addresses on this host.
@@ -214,12 +226,13 @@ impl Findings {
     }
 
     /// Makes a required check unknown, because it cannot run now.
-    pub fn forget_check(&self, name: &str) {
-        self.lock().checks.record(name, None, None);
+    pub fn forget_check(&self, code: Code) {
+        self.lock().checks.record(code.name(), None, None);
     }
 
     /// Records the result of a check for this member's report. `None`: it does not apply now.
-    pub fn set_check(&self, name: &str, result: Option<CheckResult>) {
+    pub fn set_check(&self, code: Code, result: Option<CheckResult>) {
+        let name = code.name();
         let problem = result.as_ref().and_then(CheckResult::problem).cloned();
         let before = self
             .lock()

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{CheckResult, DATA_LAYOUT};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use tokio::time::{Instant, sleep};
 
 use super::BackgroundTasks;
@@ -26,7 +27,7 @@ impl BackgroundTasks {
             // A warning must clear soon after the repair.
             let has_failed = result.as_ref().and_then(CheckResult::problem).is_some();
             let longest = MIN_INTERVAL * if has_failed { 2 } else { 30 };
-            self.findings.set_check(DATA_LAYOUT, result);
+            self.findings.set_check(Code::DataLayout, result);
             sleep((began.elapsed() * REST_FACTOR).clamp(MIN_INTERVAL, longest)).await;
         }
     }

@@ -6,7 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{CheckResult, MEMBER_LINKS, SITE_LINK};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::{MemberName, PostgresStatus};
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
@@ -37,7 +38,7 @@ struct Link {
 
 /// Runs until the runtime ends.
 pub async fn watch_links(status: watch::Receiver<Arc<LocalStatus>>, findings: Arc<Findings>) {
-    findings.require_check(MEMBER_LINKS, TICK);
+    findings.require_check(Code::MemberLinks, TICK);
     let mut working: BTreeMap<Link, Instant> = BTreeMap::new();
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
@@ -45,7 +46,7 @@ pub async fn watch_links(status: watch::Receiver<Arc<LocalStatus>>, findings: Ar
         tick.tick().await;
         working.retain(|_, at| at.elapsed() < RECHECK);
         let local = Arc::clone(&status.borrow());
-        findings.set_check(SITE_LINK, local.other_site.check(&local.state, now()));
+        findings.set_check(Code::SiteLink, local.other_site.check(&local.state, now()));
         let mut due = needed_links(&local);
         due.retain(|link| !working.contains_key(link));
         let outcomes = join_all(due.iter().map(probe)).await;
@@ -73,7 +74,7 @@ pub async fn watch_links(status: watch::Receiver<Arc<LocalStatus>>, findings: Ar
         } else {
             CheckResult::failed(failures.join("; "), REMEDY)
         };
-        findings.set_check(MEMBER_LINKS, Some(result));
+        findings.set_check(Code::MemberLinks, Some(result));
     }
 }
 

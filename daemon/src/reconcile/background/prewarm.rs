@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::check::{CheckResult, PREWARM};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::{Incarnation, PostgresStatus};
 use cluster_postgres::{PrewarmError, Upstream};
 use tokio::time::sleep;
@@ -37,7 +38,7 @@ impl BackgroundTasks {
                 is_open = self.prewarm_duty_changed(duty) => is_open,
                 () = passes => false,
             };
-            self.findings.set_check(PREWARM, None);
+            self.findings.set_check(Code::Prewarm, None);
             if !is_open {
                 return;
             }
@@ -113,7 +114,8 @@ impl BackgroundTasks {
         loop {
             let errors = self.run_prewarm_pass(&duty, config.rate).await;
             let errors = errors.unwrap_or_else(|error| vec![error]);
-            self.findings.set_check(PREWARM, check(&errors, &previous));
+            self.findings
+                .set_check(Code::Prewarm, check(&errors, &previous));
             previous = errors;
             sleep(config.interval).await;
         }

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{
-    ADDRESS_CHANGED, CheckResult, INBOUND_CALLS, OUTDATED_ADDRESS, STATE_VOLUME, lease_survives,
-};
+use cluster_core::model::cluster::check::{CheckResult, lease_survives};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::lease::Preset;
 
 use crate::raft::{AddressChange, ClusterStore, Reserve};
@@ -31,9 +30,9 @@ pub async fn watch_state_volume(state_dir: PathBuf, reserve: Reserve, findings: 
             |error| failure(&state_dir, &error),
             |()| CheckResult::Passed,
         );
-        findings.set_check(STATE_VOLUME, Some(result));
+        findings.set_check(Code::StateVolume, Some(result));
     };
-    findings.require_check(STATE_VOLUME, CHECK_INTERVAL);
+    findings.require_check(Code::StateVolume, CHECK_INTERVAL);
     let mut tick = interval(CHECK_INTERVAL);
     loop {
         tick.tick().await;
@@ -78,27 +77,32 @@ fn failure(state_dir: &Path, error: &io::Error) -> CheckResult {
     };
     CheckResult::failed(
         format!("state_dir {}: {error}", state_dir.display()),
-        format!("{action}; a member that cannot write there cannot vote or seal"),
+        format!(
+            "{action}; a member that cannot write there cannot vote or take part in a failover"
+        ),
     )
 }
 
 /// Maintains the checks `inbound-calls` and `raft-timers`, and those of addresses. A member that the
 /// leader cannot call still sends reports, so it would otherwise look healthy.
 pub async fn watch_raft(store: ClusterStore, findings: Arc<Findings>) {
-    findings.require_check(INBOUND_CALLS, CHECK_INTERVAL);
+    findings.require_check(Code::InboundCalls, CHECK_INTERVAL);
     let (mut role, mut applied) = (store.role(), store.watch());
     let mut tick = interval(ADDRESS_INTERVAL);
     loop {
-        findings.set_check(ADDRESS_CHANGED, store.address_change().map(address_changed));
+        findings.set_check(
+            Code::AddressChanged,
+            store.address_change().map(address_changed),
+        );
         let is_unreachable = role.borrow_and_update().is_unreachable;
-        findings.set_check(INBOUND_CALLS, Some(inbound_calls(is_unreachable)));
+        findings.set_check(Code::InboundCalls, Some(inbound_calls(is_unreachable)));
         let outdated = store.outdated_addresses();
         let result = (!outdated.is_empty()).then(|| CheckResult::of(&outdated, MOVE_REMEDY));
-        findings.set_check(OUTDATED_ADDRESS, result);
+        findings.set_check(Code::OutdatedAddress, result);
         let state = Arc::clone(&applied.borrow_and_update().state);
         let formed = state.identity.as_ref();
         let result = formed.map(|_| raft_timers(state.settings.preset, store.timers().election()));
-        findings.set_check("raft-timers", result);
+        findings.set_check(Code::RaftTimers, result);
         let changed = tokio::select! {
             changed = role.changed() => changed,
             changed = applied.changed() => changed,

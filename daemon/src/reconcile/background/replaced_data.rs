@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cluster_core::decide::member::overwrite::{ReplacedData, replaced_data};
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use tokio::time::Instant;
 
 use crate::sys::timers::interval;
@@ -85,7 +86,7 @@ impl BackgroundTasks {
                 ),
             )
         });
-        self.findings.set_check("replaced-data", check);
+        self.findings.set_check(Code::ReplacedData, check);
         kept.is_empty()
     }
 }

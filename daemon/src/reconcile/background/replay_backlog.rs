@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::REPLAY_BACKLOG;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::replication::replay_backlog::{ReplayBacklog, ReplaySample};
 use cluster_host::clock::millis;
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ impl BackgroundTasks {
                 backlog = ReplayBacklog::default();
             }
             let result = sample.and_then(|sample| backlog.observe(sample, rto_ms));
-            self.findings.set_check(REPLAY_BACKLOG, result);
+            self.findings.set_check(Code::ReplayBacklog, result);
         }
     }
 }

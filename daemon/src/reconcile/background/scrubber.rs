@@ -9,6 +9,7 @@ use cluster_core::decide::leader::corruption;
 use cluster_core::decide::leader::schedules::started;
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::operations::integrity::{IntegrityReport, Reference, Scrub};
 use cluster_host::clock::now_unix_ms;
 use cluster_host::error_chain;
@@ -75,7 +76,7 @@ impl Scrubber {
             ),
             None => CheckResult::Passed,
         });
-        self.tasks.findings.set_check("scrub", check);
+        self.tasks.findings.set_check(Code::Scrub, check);
         self.tasks.findings.set_integrity(report.clone());
         if *self.report.borrow() != report {
             self.report.send_replace(report);

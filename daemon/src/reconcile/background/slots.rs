@@ -13,9 +13,7 @@ use cluster_core::decide::member::slots::WalVolumeSpace;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
 };
-use cluster_core::model::cluster::check::{
-    REPLICATION_CAPACITY, SLOT_UNUSABLE, SUBSCRIPTION_DURABILITY, UNMANAGED_SLOTS,
-};
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::replication::slots::{
     ObservedSlot, PermanentSlot, SlotRecord, SlotRecords, SlotReport,
 };
@@ -154,7 +152,7 @@ impl BackgroundTasks {
     /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
     pub(crate) async fn maintain_permanent_slots(mut self) {
         self.findings
-            .require_check(REPLICATION_CAPACITY, CHECK_INTERVAL);
+            .require_check(Code::ReplicationCapacity, CHECK_INTERVAL);
         let file = self.records_file();
         let mut stored = read(&file)
             .inspect_err(|error| {
@@ -172,7 +170,8 @@ impl BackgroundTasks {
         }
         let mut tick = interval(CHECK_INTERVAL);
         // A pass may wait this long for a checkpoint, or for the creation of a slot.
-        self.findings.require_check(SLOT_UNUSABLE, CHECKPOINT_LIMIT);
+        self.findings
+            .require_check(Code::SlotUnusable, CHECKPOINT_LIMIT);
         let (mut seen, mut quick_checks, mut awaited) = (None, 0, Vec::new());
         loop {
             let role = role_of(&self.postgres_status.borrow());
@@ -189,10 +188,10 @@ impl BackgroundTasks {
             }
             let Some((role, state)) = self.role_and_state() else {
                 for check in [
-                    REPLICATION_CAPACITY,
-                    SLOT_UNUSABLE,
-                    SUBSCRIPTION_DURABILITY,
-                    UNMANAGED_SLOTS,
+                    Code::ReplicationCapacity,
+                    Code::SlotUnusable,
+                    Code::SubscriptionDurability,
+                    Code::UnmanagedSlots,
                 ] {
                     self.findings.forget_check(check);
                 }
@@ -276,7 +275,8 @@ impl BackgroundTasks {
         self.check_subscriptions(&view).await;
         let mut plan = permanent_slots(&view);
         let room = slot_checks::reserve_capacity(&view, capacity, &mut plan);
-        self.findings.set_check(REPLICATION_CAPACITY, Some(room));
+        self.findings
+            .set_check(Code::ReplicationCapacity, Some(room));
         let slots = self.postgres.slots();
         if slots.stage_copies(
             &plan.install_at_start,
@@ -288,9 +288,11 @@ impl BackgroundTasks {
         self.execute_slot_steps(&mut plan).await;
         self.findings.set_slots(plan.reports.clone());
         self.findings
-            .set_check(SLOT_UNUSABLE, slot_checks::unusable(&view, &plan));
-        self.findings
-            .set_check(UNMANAGED_SLOTS, Some(slot_checks::unmanaged(&view, &plan)));
+            .set_check(Code::SlotUnusable, slot_checks::unusable(&view, &plan));
+        self.findings.set_check(
+            Code::UnmanagedSlots,
+            Some(slot_checks::unmanaged(&view, &plan)),
+        );
         self.wake_slot_synchronization(&primary, &plan, awaited)
             .await;
         Ok(Some(plan))

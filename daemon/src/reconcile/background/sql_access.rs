@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::{CONNECTION_SLOTS, CheckResult};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_host::clock::millis;
 use cluster_postgres::Error;
 
@@ -18,7 +19,6 @@ const SLOW_COMMIT_LIMIT: Duration = Duration::from_secs(60);
 
 const CONNECTIONS_INTERVAL: Duration = Duration::from_secs(5);
 
-const SQL_ACCESS: &str = "sql-access";
 const ON_PRIMARY: &str =
     "remove the cause in PostgreSQL; the primary keeps running because a failover would not help";
 const ON_STANDBY: &str = "remove the cause in PostgreSQL; if hot standby has not opened, end the \
@@ -26,7 +26,7 @@ const ON_STANDBY: &str = "remove the cause in PostgreSQL; if hot standby has not
 
 impl BackgroundTasks {
     pub(super) async fn probe_sql(self) {
-        self.findings.require_check(SQL_ACCESS, PROBE_INTERVAL);
+        self.findings.require_check(Code::SqlAccess, PROBE_INTERVAL);
         let mut tick = interval(PROBE_INTERVAL);
         let mut was_refused = false;
         loop {
@@ -51,7 +51,7 @@ impl BackgroundTasks {
                 } => continue,
                 _ => {
                     self.reset_commit_probe();
-                    self.findings.forget_check(SQL_ACCESS);
+                    self.findings.forget_check(Code::SqlAccess);
                     was_refused = false;
                     continue;
                 }
@@ -59,11 +59,11 @@ impl BackgroundTasks {
             match &refusal {
                 None => self
                     .findings
-                    .set_check(SQL_ACCESS, Some(CheckResult::Passed)),
+                    .set_check(Code::SqlAccess, Some(CheckResult::Passed)),
                 Some(cause) if was_refused => {
                     let message = format!("clusterd cannot run SQL: {cause}");
                     self.findings
-                        .set_check(SQL_ACCESS, Some(CheckResult::failed(message, remedy)));
+                        .set_check(Code::SqlAccess, Some(CheckResult::failed(message, remedy)));
                 }
                 // A single terminated session is not a problem.
                 Some(_) => {}
@@ -122,7 +122,7 @@ impl BackgroundTasks {
         loop {
             tick.tick().await;
             if !self.can_run_sql() {
-                self.findings.forget_check(CONNECTION_SLOTS);
+                self.findings.forget_check(Code::ConnectionSlots);
                 continue;
             }
             // `sql-access` reports an error.
@@ -133,7 +133,7 @@ impl BackgroundTasks {
                         "end idle sessions, use the endpoint, or raise `parameters.max_connections`",
                     )
                 });
-                self.findings.set_check(CONNECTION_SLOTS, result);
+                self.findings.set_check(Code::ConnectionSlots, result);
             }
         }
     }

@@ -5,7 +5,8 @@
 
 use cluster_core::decide::member::slot_checks::combine;
 use cluster_core::decide::member::slots::SlotsView;
-use cluster_core::model::cluster::check::{CheckResult, SUBSCRIPTION_DURABILITY};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::settings::{Mode, Role};
 use cluster_host::shell::quote;
 use cluster_postgres::UnsafeSubscription;
@@ -19,7 +20,7 @@ impl BackgroundTasks {
             && view.state.settings.mode != Mode::Async
             && view.successors().next().is_some();
         if !applies {
-            self.findings.set_check(SUBSCRIPTION_DURABILITY, None);
+            self.findings.set_check(Code::SubscriptionDurability, None);
             return;
         }
         let result = match self.postgres.slots().unsafe_subscriptions().await {
@@ -30,7 +31,7 @@ impl BackgroundTasks {
             ),
         };
         self.findings
-            .set_check(SUBSCRIPTION_DURABILITY, Some(result));
+            .set_check(Code::SubscriptionDurability, Some(result));
     }
 }
 

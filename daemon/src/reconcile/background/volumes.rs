@@ -1,6 +1,6 @@
 //! Write probes and free space of the data and WAL volumes.
 
-use cluster_core::model::cluster::check::DATA_VOLUME;
+use cluster_core::model::cluster::finding::Code;
 use cluster_host::disk_space::FreeSpace;
 use cluster_host::error_chain;
 use cluster_postgres::Probed;
@@ -17,7 +17,8 @@ impl BackgroundTasks {
     pub(super) async fn probe_volumes(self, probed: Probed) {
         // The core judges the probes. This only reveals a first one that never returns.
         if matches!(probed, Probed::Data) {
-            self.findings.require_check(DATA_VOLUME, PROBE_INTERVAL);
+            self.findings
+                .require_check(Code::DataVolume, PROBE_INTERVAL);
         }
         let mut tick = interval(PROBE_INTERVAL);
         loop {
@@ -45,7 +46,7 @@ impl BackgroundTasks {
                         }
                         Some(_) | None => outcome,
                     };
-                    self.findings.set_check(DATA_VOLUME, None);
+                    self.findings.set_check(Code::DataVolume, None);
                     let mut found = self.findings.lock();
                     found.free_bytes = free;
                     found.probes.data.record("data volume", outcome);

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use cluster_core::decide::Reason;
-use cluster_core::model::cluster::check::REJOIN_CHECK;
-use cluster_core::model::cluster::check::{
-    CALLBACK_FAILED, CheckResult, LAST_ACTION, REPLICATION_LOGIN, STREAMING, UPGRADE_BINARIES,
-};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::{ClusterState, MemberReport, PostgresStatus};
 use cluster_postgres::{Major, Postgres};
 
@@ -30,10 +28,14 @@ const LOG_READ_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) fn omit_expected_failures(state: &ClusterState, report: &mut MemberReport) {
     let source = report.health.remote.as_ref().and_then(|probe| probe.server);
     if source.is_some_and(|it| state.differs_by_upgrade(it.system_identifier)) {
-        report.health.checks.remove(STREAMING);
+        report.health.checks.remove(Code::Streaming.name());
     }
     if is_warm_leader(state, report) {
-        for name in [STREAMING, REPLICATION_LOGIN, LAST_ACTION] {
+        for name in [
+            Code::Streaming.name(),
+            Code::ReplicationLogin.name(),
+            Code::LastAction.name(),
+        ] {
             report.health.checks.remove(name);
         }
     }
@@ -45,9 +47,14 @@ impl MemberLoop {
         memory: &mut LoopState,
         postgres: &PostgresStatus,
         reason: &Reason,
+        state: &ClusterState,
     ) {
         let me = &self.identity.me;
         let is_slow = matches!(postgres, PostgresStatus::Starting { for_ms, .. } if *for_ms > STARTUP_LIMIT_MS);
+        let has_source = state.settings.standby_cluster.is_some()
+            || state
+                .granted()
+                .is_some_and(|it| it.is_activated && it.holder != *me);
         let remedy = match reason {
             Reason::RewindNeedsConsent(..) => Some(format!(
                 "copy the missing rows from {me}, then discard its data with `clusterctl reinit {me}`"
@@ -57,6 +64,11 @@ impl MemberLoop {
             )),
             Reason::NoSpace(_) => Some(format!("free disk space on {me}")),
             Reason::Unusable(_) => Some(format!("repair or replace the data directory of {me}")),
+            // Without another primary, this member may have the only copy of some commits.
+            Reason::Starting if is_slow && !has_source => Some(
+                "wait for recovery to finish; `clusterctl logs` on its host shows the progress"
+                    .to_owned(),
+            ),
             Reason::Starting if is_slow => Some(format!(
                 "wait if its log shows recovery progress; if it waits for WAL, run `clusterctl reinit {me}`"
             )),
@@ -64,18 +76,18 @@ impl MemberLoop {
         };
         let rejoin = remedy.map(|remedy| CheckResult::failed(reason.to_string(), remedy));
         let rejoin = memory.source_check.clone().or(rejoin);
-        self.findings.set_check(REJOIN_CHECK, rejoin);
+        self.findings.set_check(Code::Rejoin, rejoin);
         self.findings
-            .set_check(CALLBACK_FAILED, self.callbacks.check());
+            .set_check(Code::CallbackFailed, self.callbacks.check());
         self.findings
-            .set_check(LAST_ACTION, Some(memory.core.retries.check()));
+            .set_check(Code::LastAction, Some(memory.core.retries.check()));
         let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
             if !standby.replay_is_held
                 && !standby.is_archive_only
                 && standby.unattached_for_ms > Some(DISCONNECTED_LIMIT_MS));
         if !is_disconnected {
             memory.log_read_at = None;
-            self.findings.set_check(STREAMING, None);
+            self.findings.set_check(Code::Streaming, None);
         } else if memory
             .log_read_at
             .is_none_or(|at| now().since(at) > LOG_READ_INTERVAL)
@@ -90,7 +102,7 @@ impl MemberLoop {
                 format!("the standby cannot stream WAL: {error}"),
                 "check the connection to its upstream server; PostgreSQL keeps retrying",
             );
-            self.findings.set_check(STREAMING, Some(failed));
+            self.findings.set_check(Code::Streaming, Some(failed));
         }
     }
 
@@ -109,7 +121,7 @@ impl MemberLoop {
                 ),
             )
         });
-        self.findings.set_check(UPGRADE_BINARIES, result);
+        self.findings.set_check(Code::UpgradeBinaries, result);
     }
 
     /// Adds the state of the volumes to an observation. A directory without its WAL is unusable, so
@@ -140,7 +152,7 @@ impl MemberLoop {
                 };
             }
         }
-        self.findings.set_check("volumes", Some(result));
+        self.findings.set_check(Code::Volumes, Some(result));
         self.findings.set_missing_volume(missing);
     }
 

@@ -5,8 +5,7 @@ use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
 use cluster_postgres::intact_links;
 
-use cluster_core::model::cluster::check::DAEMON_TASKS;
-use cluster_core::model::cluster::endpoint::ENDPOINT;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_core::model::cluster::member::LongOperation;
 use cluster_core::model::cluster::view::{DurableState, MemberView};
@@ -67,7 +66,12 @@ impl MemberLoop {
         let holder = self.lease.holder();
         let left = holder.valid_until.before(times.stop_soft).since(now());
         if !self.identity.is_witness {
-            self.update_checks(memory, &observation.postgres, &verdict.reason);
+            self.update_checks(
+                memory,
+                &observation.postgres,
+                &verdict.reason,
+                &applied.state,
+            );
             self.check_binaries(&applied.state);
         }
         // The leader judges a restart by the first report that shows the new server.
@@ -76,11 +80,11 @@ impl MemberLoop {
             let found = refusal(&executor.postgres, &executor.me, &applied.state.settings);
             self.findings.set_refusal(found);
         }
-        self.findings.set_check(DAEMON_TASKS, tasks::check());
+        self.findings.set_check(Code::DaemonTasks, tasks::check());
         let mut health = self.findings.health();
         // A pooler that nothing drives may lead to a former primary.
         if let Some(endpoint) = &mut health.endpoint {
-            endpoint.is_ready &= !tasks::is_down(ENDPOINT);
+            endpoint.is_ready &= !tasks::is_down(Code::Endpoint.name());
         }
         health.feature_version = Some(FEATURE_VERSION);
         health.raft_election_ms = Some(millis(self.store.timers().election()));

@@ -1,20 +1,19 @@
 //! Problems with WAL archiving, scheduled jobs and recovery objectives.
 
 use cluster_core::model::backup::objectives::ObjectiveStatus;
-use cluster_core::model::cluster::check::DATA_INTEGRITY;
+use cluster_core::model::cluster::finding::{Code, Finding};
 use cluster_core::model::operations::job::JobKind;
 use cluster_proto::v1;
 
-use super::{Findings, problem};
-
-pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
-    let problems = &mut findings.problems;
+pub(super) fn collect(status: &v1::Status, findings: &mut Vec<Finding>) {
     let jobs = status
         .jobs
         .iter()
         .filter(|job| !has_failed_check(status, job));
-    problems.extend(jobs.filter_map(|job| job.problem.clone()));
-    problems.extend(status.audit.as_ref().and_then(audit));
+    findings.extend(jobs.filter_map(|job| job.problem.as_ref()).map(|it| {
+        Finding::reported(&it.code, &it.member, &it.cause, &it.remedy).titled(&it.summary)
+    }));
+    findings.extend(status.audit.as_ref().and_then(audit));
     if let Some(audit) = status.audit.as_ref().filter(|audit| audit.missing > 0) {
         judge_gap(audit, findings);
     }
@@ -23,10 +22,9 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
         .as_ref()
         .filter(|audit| !audit.warnings.is_empty())
     {
-        findings.warnings.push(problem(
-            "backup-not-clean",
+        findings.push(Finding::new(
+            Code::BackupNotClean,
             "",
-            "A backup or its WAL is damaged, or a backup is marked",
             audit.warnings.join("; "),
             "see `clusterctl backup list`; pruning removes it once it is replaced and has expired",
         ));
@@ -42,49 +40,40 @@ fn has_failed_check(status: &v1::Status, job: &v1::Job) -> bool {
     let is_scrub = job.kind == JobKind::Scrub.as_str();
     status.failed_checks().any(|check| {
         Some(&check.member) == member
-            && (check.name == job.kind || is_scrub && check.name == DATA_INTEGRITY)
+            && (check.name == job.kind || is_scrub && check.name == Code::DataIntegrity.name())
     })
 }
 
 /// With a backup after the gap, the latest commit is restorable, and the past may be beyond repair.
-fn judge_gap(audit: &v1::ArchiveAudit, findings: &mut Findings) {
-    let (list, remedy) = if audit.first_backup.is_empty() {
-        (
-            &mut findings.problems,
-            "take a new backup with `clusterctl backup create`, and restore the missing files if \
-             a copy exists",
-        )
+fn judge_gap(audit: &v1::ArchiveAudit, findings: &mut Vec<Finding>) {
+    let has_later_backup = !audit.first_backup.is_empty();
+    let remedy = if has_later_backup {
+        "restore the missing files if a copy exists, or wait until the backups before the gap are pruned"
     } else {
-        (
-            &mut findings.warnings,
-            "restore the missing files if a copy exists, or wait until the backups before the gap \
-             are pruned",
-        )
+        "take a new backup with `clusterctl backup create`, and restore the missing files if a copy exists"
     };
     let names = audit.missing_names.join(", ");
     let cause = format!("missing segments: {} ({names})", audit.missing);
-    let summary = "The WAL archive has a gap, which limits point-in-time recovery";
-    list.push(problem("wal-gap", "", summary, cause, remedy));
+    findings.push(Finding::new(Code::WalGap, "", cause, remedy).warning_if(has_later_backup));
 }
 
-fn audit(audit: &v1::ArchiveAudit) -> Option<v1::Problem> {
+fn audit(audit: &v1::ArchiveAudit) -> Option<Finding> {
     let errors = audit.problems.iter().chain([&audit.failure]);
     let errors: Vec<&str> = errors
         .map(String::as_str)
         .filter(|error| !error.is_empty())
         .collect();
     (!errors.is_empty()).then(|| {
-        problem(
-            "archive-audit",
+        Finding::new(
+            Code::ArchiveAudit,
             "",
-            "The backups or the WAL archive did not pass their audit",
             errors.join("; "),
             "check the repository; `clusterctl dr status` shows what can be restored",
         )
     })
 }
 
-fn judge_objective(objective: &v1::Objective, findings: &mut Findings) {
+fn judge_objective(objective: &v1::Objective, findings: &mut Vec<Finding>) {
     let name = &objective.name;
     let remedy = "`clusterctl dr status` compares each objective with its measurement";
     if objective.verdict == ObjectiveStatus::Breached.as_str() {
@@ -98,16 +87,12 @@ fn judge_objective(objective: &v1::Objective, findings: &mut Findings) {
             _ => objective.of.clone(),
         };
         let summary = format!("The recovery objective {name} is breached");
-        let found = problem("objective-breached", "", summary, cause, remedy);
-        findings.problems.push(found);
+        let found = Finding::new(Code::ObjectiveBreached, "", cause, remedy);
+        findings.push(found.titled(summary));
     } else if objective.verdict == ObjectiveStatus::NotMeasured.as_str() {
         let summary = format!("The recovery objective {name} has not been measured");
-        let found = problem("objective-not-measured", "", summary, &objective.of, remedy);
+        let found = Finding::new(Code::ObjectiveNotMeasured, "", &objective.of, remedy);
         // An RTO has no measurement until the first failover or restore, which may never happen.
-        if name.starts_with("rto-") {
-            findings.warnings.push(found);
-        } else {
-            findings.problems.push(found);
-        }
+        findings.push(found.titled(summary).warning_if(name.starts_with("rto-")));
     }
 }

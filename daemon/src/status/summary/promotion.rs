@@ -1,18 +1,18 @@
 //! What a passive site should do when it has lost its source, and what a promoted one still lacks.
 
+use cluster_core::model::cluster::finding::{Code, Finding};
 use cluster_core::model::site::HandoffStep;
 use cluster_proto::v1;
 
-use super::{Findings, has_quorum, problem};
+use super::has_quorum;
 use crate::status::site::{PASSIVE, UNREACHABLE};
 
-pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
+pub(super) fn collect(status: &v1::Status, findings: &mut Vec<Finding>) {
     let Some(site) = &status.site else {
         return;
     };
-    let problems = &mut findings.problems;
-    if is_source_lost(status, site, problems) {
-        problems.insert(0, source_lost(status, site));
+    if is_source_lost(status, site, findings) {
+        findings.insert(0, source_lost(status, site));
     }
     if site.is_unprotected {
         let command = HandoffStep::Protection.command();
@@ -26,26 +26,24 @@ pub(super) fn collect(status: &v1::Status, findings: &mut Findings) {
                 format!("wait for the first backup with `{command}`"),
             ),
         };
-        let summary = "This site is unprotected";
-        problems.push(problem("site-unprotected", "", summary, cause, remedy));
+        findings.push(Finding::new(Code::SiteUnprotected, "", cause, remedy));
     }
     if let Some(error) = &site.migration_error {
-        let summary = "The clients or the backup schedules may not have moved to this site";
         let command = HandoffStep::Migration.command();
         let remedy = format!("fix the cause, and run `{command}`");
-        problems.push(problem("site-migration-failed", "", summary, error, remedy));
+        findings.push(Finding::new(Code::SiteMigrationFailed, "", error, remedy));
     }
 }
 
 /// Whether nothing of the active site answers. A warm site has only the age of the archive to go by.
-fn is_source_lost(status: &v1::Status, site: &v1::SiteStatus, problems: &[v1::Problem]) -> bool {
+fn is_source_lost(status: &v1::Status, site: &v1::SiteStatus, problems: &[Finding]) -> bool {
     let is_warm = site
         .lag
         .as_ref()
         .is_some_and(|lag| lag.at_most_ms.is_some());
-    let is_cut_off = problems.iter().any(|found| match found.code.as_str() {
-        "site-lag-unknown" | "site-replay-stalled" => true,
-        "objective-breached" => is_warm,
+    let is_cut_off = problems.iter().any(|found| match found.code {
+        Code::SiteLagUnknown | Code::SiteReplayStalled => true,
+        Code::ObjectiveBreached => is_warm,
         _ => false,
     });
     let is_silent = site.other.iter().all(|other| other.contact == UNREACHABLE);
@@ -63,7 +61,7 @@ fn is_running(member: &v1::MemberStatus) -> bool {
     ["running", "streaming", "in archive recovery"].contains(&member.state.as_str())
 }
 
-fn source_lost(status: &v1::Status, site: &v1::SiteStatus) -> v1::Problem {
+fn source_lost(status: &v1::Status, site: &v1::SiteStatus) -> Finding {
     let name = site.other.as_ref().map(|other| other.cluster.as_str());
     let name = name.unwrap_or("the active site");
     let databases = status.members.iter();
@@ -74,10 +72,9 @@ fn source_lost(status: &v1::Status, site: &v1::SiteStatus) -> v1::Problem {
         let names: Vec<&str> = up.iter().map(|member| member.name.as_str()).collect();
         command += &format!(" --members {}", names.join(","));
     }
-    problem(
-        "active-site-lost",
+    Finding::new(
+        Code::ActiveSiteLost,
         "",
-        "The active site may be lost",
         format!("no primary of {name} answers, and this site cannot tell that from a broken link"),
         format!(
             "check {name} first. Only if it is lost: power it off or block its clients with a \

@@ -5,8 +5,18 @@ use cluster_core::model::operations::job::{JobFailure, JobKind};
 use cluster_proto::v1;
 use cluster_proto::v1::CheckResult::{Failed, Passed, Unknown, Warning};
 
-use super::{json, summarize};
 use crate::status::jobs;
+
+fn summarize(status: &v1::Status) -> v1::Summary {
+    super::summarize(status, Vec::new(), &super::Routine::default()).0
+}
+
+fn json(status: &v1::Status) -> serde_json::Value {
+    super::json(&v1::Status {
+        summary: Some(summarize(status)),
+        ..status.clone()
+    })
+}
 
 fn check(member: &str, name: &str, result: v1::CheckResult) -> v1::Check {
     v1::Check {
@@ -92,7 +102,7 @@ fn members_with_the_same_cause_share_an_entry() {
     let summary = assert_verdict(&status, "degraded", &["repository", "repository"]);
     assert_eq!(
         summary.problems[0].summary,
-        "The repository check failed on n1 (also n2)"
+        "n1 cannot use the backup repository (also n2)"
     );
 }
 

@@ -75,26 +75,33 @@ pub(super) fn read(
 
 /// Reads `--identity`. Without `--recipient`, adds the public keys that it names to `setup`.
 pub(super) fn identity(args: &EnableBackups, setup: &mut BackupSetup) -> Result<String, CliError> {
-let Some(file) = &args.identity else {
-return Ok(String::new());
-};
-// The path is omitted, in case the key itself was given.
-let text = std::fs::read_to_string(file).map_err(|error| usage(format!("--identity: could not read the file: {error}")))?;
-let text = text.trim_start_matches('\u{feff}');
-if !text.contains("AGE-SECRET-KEY-") {
-return Err(usage("--identity: the file has no private key (see `clusterd-backup key generate`)"));
-}
-let named = text.lines().filter_map(|line| line.strip_prefix("# public key:"));
-for key in named.filter(|_| args.recipient.is_empty()) {
-let key = recipient(key.trim()).map_err(usage)?;
-if !setup.recipients.contains(&key) {
-setup.recipients.push(key);
-}
-}
-if setup.recipients.is_empty() {
-return Err(usage("--identity: the file does not name its public key; add --recipient"));
-}
-Ok(text.to_owned())
+    let Some(file) = &args.identity else {
+        return Ok(String::new());
+    };
+    // The path is omitted, in case the key itself was given.
+    let text = std::fs::read_to_string(file)
+        .map_err(|error| usage(format!("--identity: could not read the file: {error}")))?;
+    let text = text.trim_start_matches('\u{feff}');
+    if !text.contains("AGE-SECRET-KEY-") {
+        return Err(usage(
+            "--identity: the file has no private key (see `clusterd-backup key generate`)",
+        ));
+    }
+    let named = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("# public key:"));
+    for key in named.filter(|_| args.recipient.is_empty()) {
+        let key = recipient(key.trim()).map_err(usage)?;
+        if !setup.recipients.contains(&key) {
+            setup.recipients.push(key);
+        }
+    }
+    if setup.recipients.is_empty() {
+        return Err(usage(
+            "--identity: the file does not name its public key; add --recipient",
+        ));
+    }
+    Ok(text.to_owned())
 }
 
 /// Adds the file's public options to `store`, and returns the others.

@@ -124,9 +124,13 @@ pub(super) async fn test_access(
         let can_delete = prepare(context, member, test(false, true)).await.is_ok();
         match reply {
             Ok(reply) if !message.identity.is_empty() && !reply.accepts_identity => {
-problems.push(format!("{}: it must be upgraded for --identity", member.name));
-}
-Ok(reply) => { access.can_read |= reply.can_read;
+                problems.push(format!(
+                    "{}: it must be upgraded for --identity",
+                    member.name
+                ));
+            }
+            Ok(reply) => {
+                access.can_read |= reply.can_read;
                 access.can_prune |= reply.can_read && can_delete;
                 access.has_content |= reply.has_content;
                 access.is_transfer |= reply.is_transfer;

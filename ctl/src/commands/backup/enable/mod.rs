@@ -40,13 +40,16 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
         ));
     }
     let members = members::databases(&status);
+    // Each must prove that it can use the repository, and receive the credentials.
+    let names: Vec<String> = members.iter().map(|it| it.name.clone()).collect();
+    crate::client::absent::require_up(&context.client, &names).await?;
     let before = settings::settings(context).await?;
     let current = current_setup(context, &before, &members, rollout).await?;
     let (mut setup, secrets) = input::read(args, &current)?;
-let identity = input::identity(args, &mut setup)?;
+    let identity = input::identity(args, &mut setup)?;
     let location = setup.store().map_or("", |store| &store.location);
     let has_secrets = !secrets.is_empty() || !identity.is_empty();
-if has_secrets && !context.client.uses_tls() {
+    if has_secrets && !context.client.uses_tls() {
         let text =
             "the credentials are sent to the members unencrypted (see `clusterctl tls enable`)";
         ask(context, &[text.to_owned()])?;
@@ -56,7 +59,7 @@ if has_secrets && !context.client.uses_tls() {
         settings: setup.rows().into_iter().collect(),
         secrets,
         identity,
-token: rand::random(),
+        token: rand::random(),
         takes_over: args.take_over,
         ..v1::PrepareRepositoryRequest::default()
     };
@@ -101,7 +104,7 @@ token: rand::random(),
     if rollout.change.dry_run {
         return context.write(&settings::changed(&plan, true));
     }
-    ask(context, &plan.lowers)?;
+    settings::consent::ask(context, &plan, "backup enable")?;
 
     for (index, member) in members.iter().enumerate() {
         let message = v1::PrepareRepositoryRequest {
@@ -168,7 +171,7 @@ pub(super) async fn disable(context: &Context, rollout: &Rollout) -> Result<(), 
     let rows = keys.map(|key| (key.to_owned(), "off".to_owned()));
     let mut reply = assign(context, rollout, &rows, None, true).await?;
     if !rollout.change.dry_run {
-        ask(context, &reply.lowers)?;
+        settings::consent::ask(context, &reply, "backup disable")?;
         let status = context.status().await?;
         reply = assign(context, rollout, &rows, None, false).await?;
         let members = members::databases(&status).into_iter();

@@ -25,6 +25,16 @@ impl Screen {
             self.item(&format!("Cause:  {}", problem.cause));
             self.item(&format!("Remedy: {}", problem.remedy));
         }
+        if !summary.expected.is_empty() {
+            self.heading("Routine work is in progress");
+        }
+        // One entry for each member is enough, since none of them needs an operator.
+        for effects in summary
+            .expected
+            .chunk_by(|one, other| one.member == other.member)
+        {
+            self.item(&format!("{} (expected)", effects[0].summary));
+        }
         if !summary.warnings.is_empty() {
             self.heading("Warnings");
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::LAST_ACTION;
+use cluster_core::model::cluster::finding::Code;
 use cluster_proto::v1;
 use tokio::time::Instant;
 
@@ -45,7 +45,7 @@ impl Failures {
             let since = known.as_ref().map_or(now, |known| known.since);
             // The message counts the attempts. While it is unchanged, the next one may still succeed.
             let has_failed_again = known.as_ref().is_some_and(|it| it.message != *message);
-            if name == LAST_ACTION && has_failed_again && now - since >= GIVE_UP_AFTER {
+            if name == Code::LastAction.name() && has_failed_again && now - since >= GIVE_UP_AFTER {
                 let text = format!(
                     "{member} cannot start: {message}\nSee `clusterctl logs`. clusterd keeps trying, \
                      so correct the cause and repeat this command"
@@ -81,7 +81,7 @@ mod tests {
             [(0, 2, true), (3, 3, true), (60, 3, true), (61, 4, false)]
         {
             let check = v1::Check {
-                name: LAST_ACTION.to_owned(),
+                name: Code::LastAction.name().to_owned(),
                 member: "db2".to_owned(),
                 result: v1::CheckResult::Failed.into(),
                 message: format!("failed {attempts} times"),

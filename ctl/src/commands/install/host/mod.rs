@@ -14,6 +14,7 @@ pub mod network;
 pub mod pgbouncer;
 pub mod postgres;
 pub mod process;
+mod received;
 pub mod server;
 pub mod sizing;
 pub mod systemd;
@@ -26,8 +27,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cluster_core::model::settings::repository::SECRETS_FILE;
 use cluster_host::guard_env;
+use cluster_host::shared_secrets::{self, Kind};
 use cluster_pooler::services::SOCKET_UNIT;
 use cluster_proto::v1;
 use clusterd_guard::links;
@@ -62,7 +63,7 @@ const AFTER_ROLLBACK: &str = "That server runs outside its own service and does 
                               docs/runbooks/take-over.md to abandon the adoption";
 const CLIENT_HEADER: &str = "\
 # Users who can read state_dir get the current members and CA from there. Others use endpoints and
-# tls_ca. Remove state_dir to use those for everyone.
+# ca.crt, which clusterd keeps current. Remove state_dir to maintain and use those yourself.
 ";
 
 /// An error for a host on which the command cannot work.
@@ -187,21 +188,6 @@ impl Host {
         })?;
         let text = config::render(member, secrets, Path::new(CONFIG_DIR))?;
         self.write(&config_path(config::FILE), &text)
-    }
-
-    /// Gives the configured member the keys of the cluster's object stores, if there are any.
-    pub fn store_backup_secrets(&self, text: &str) -> Result<(), CliError> {
-        let Some(existing) = Existing::read()?.filter(|_| !text.is_empty()) else {
-            return Ok(());
-        };
-        let config = existing.config;
-        let postgres = config
-            .postgres
-            .ok_or_else(|| refused("a witness takes no backups"))?;
-        let owner = Account::by_name(postgres.user()).map_err(CliError::unexpected)?;
-        self.step("write the keys of the backup repository", || {
-            files::write_state(&config.state_dir, SECRETS_FILE, text, &owner)
-        })
     }
 
     /// Records that the cluster exists, so that this member never forms another.
@@ -337,7 +323,10 @@ impl Host {
         }
         Ok(Client::new(ClientConfig {
             endpoints: published.endpoints,
-            token: token_file.map(read_token).transpose()?,
+            token: token_file
+                .map(read_token)
+                .transpose()?
+                .map(|token| shared_secrets::current(&config.state_dir, Kind::AdminToken, token)),
             tls: Some(Tls {
                 authority: published.ca.into_bytes(),
                 identity: None,

@@ -14,15 +14,32 @@ impl Host {
         let Some(Existing { config, .. }) = Existing::read()? else {
             return Ok(());
         };
-        let user = config.postgres.as_ref().map_or("root", |postgres| postgres.user());
+        let user = config
+            .postgres
+            .as_ref()
+            .map_or("root", |postgres| postgres.user());
         for (what, name, text) in [
-            ("write the keys of the backup repository", SECRETS_FILE, &reply.backup_secrets),
-            ("write the private key of the backups", IDENTITY_FILE, &reply.backup_identity),
-            ("write the URLs of the webhooks", shared_secrets::FILE, &reply.webhook_secrets),
+            (
+                "write the keys of the backup repository",
+                SECRETS_FILE,
+                &reply.backup_secrets,
+            ),
+            (
+                "write the private key of the backups",
+                IDENTITY_FILE,
+                &reply.backup_identity,
+            ),
+            (
+                "write the URLs of the webhooks",
+                shared_secrets::FILE,
+                &reply.webhook_secrets,
+            ),
         ] {
             if !text.is_empty() {
                 let owner = Account::by_name(user).map_err(CliError::unexpected)?;
-                self.step(what, || files::write_state(&config.state_dir, name, text, &owner))?;
+                self.step(what, || {
+                    files::write_state(&config.state_dir, name, text, &owner)
+                })?;
             }
         }
         Ok(())

@@ -1,8 +1,7 @@
 //! What `join` prints at the end.
 
 use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::check::REPOSITORY;
-use cluster_core::model::cluster::endpoint::ENDPOINT;
+use cluster_core::model::cluster::finding::Code;
 use cluster_proto::v1;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
 use serde_json::json;
@@ -109,7 +108,7 @@ pub(super) fn warnings(status: &v1::Status, name: &str) -> Vec<String> {
     if status
         .checks
         .iter()
-        .any(|check| check.member == name && check.name == ENDPOINT)
+        .any(|check| check.member == name && check.name == Code::Endpoint.name())
         && let Err(error) = check_version()
     {
         warnings.push(format!(
@@ -119,7 +118,9 @@ pub(super) fn warnings(status: &v1::Status, name: &str) -> Vec<String> {
     }
     // A mount, or credentials that the others have in their config files, cannot be inherited.
     let mut failed = status.failed_checks();
-    if let Some(check) = failed.find(|check| check.member == name && check.name == REPOSITORY) {
+    if let Some(check) =
+        failed.find(|check| check.member == name && check.name == Code::Repository.name())
+    {
         let (cause, remedy) = (&check.message, &check.remedy);
         warnings.push(format!("{name} cannot archive WAL: {cause}; {remedy}"));
     }

@@ -224,6 +224,7 @@ impl Restore<'_> {
                 credentials: source::credentials(),
                 host_role: false,
                 recipient: Vec::new(),
+                identity: None,
                 copy: None,
                 copy_credentials: None,
                 take_over: false,

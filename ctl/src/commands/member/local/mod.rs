@@ -9,6 +9,7 @@ use std::time::Duration;
 use cluster_proto::v1;
 
 use crate::cli::{Global, Leave, Local, LocalCommand};
+use crate::client::absent;
 use crate::commands::Context;
 use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
@@ -117,7 +118,11 @@ async fn may_restart(context: &Context) -> Result<(), CliError> {
         )
         .await?;
     if !response.may {
-        return Err(CliError::new(ExitKind::Refused, response.text));
+        let text = match absent::known(&context.client).await.as_slice() {
+            [] => response.text,
+            down => format!("{} ({})", response.text, absent::describe(down)),
+        };
+        return Err(CliError::new(ExitKind::Refused, text));
     }
     context.write(&Report::single("text", &response.text))
 }

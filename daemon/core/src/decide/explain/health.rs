@@ -1,6 +1,6 @@
 //! The health summary that the leader reports when no rule applies.
 
-use crate::model::cluster::check::is_advisory;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberReport, PostgresStatus};
 
@@ -23,7 +23,10 @@ pub(crate) fn degraded(view: &ClusterView) -> Option<Reason> {
 
 fn problem(view: &ClusterView, kind: MemberKind, report: &MemberReport) -> Option<String> {
     let health = &report.health;
-    let mut checks = health.checks.iter().filter(|(name, _)| !is_advisory(name));
+    let mut checks = health
+        .checks
+        .iter()
+        .filter(|(name, _)| !Code::of(name).is_advisory());
     if let Some((name, _)) = checks.find(|(_, result)| result.problem().is_some()) {
         return Some(format!("check {name} failed"));
     }

@@ -120,7 +120,7 @@ pub fn reported(view: &ClusterView, kind: JobKind, target: &str) -> JobRecord {
     reports(view).map(|report| report.job_record(&id)).collect()
 }
 
-fn has_repository(view: &ClusterView) -> bool {
+pub(super) fn has_repository(view: &ClusterView) -> bool {
     reports(view).any(|report| report.health.has_repository)
 }
 
@@ -156,7 +156,13 @@ fn declared(view: &ClusterView, kind: JobKind, runner: Option<&MemberReport>) ->
     let runner = runner.filter(|report| report.health.feature_version >= Some(SHARED_BACKUP));
     let job = |target| {
         let (id, mut record) = (kind.id(target), reported(view, kind, target));
-        let lacking = runner.filter(|report| !report.health.job_records.contains_key(&id));
+        // Members report the addition or removal of a setting at different times.
+        let mut hosts = reports(view).filter_map(|report| report.health.host.as_ref());
+        let is_in_file = kind != JobKind::Webhook
+            || hosts.any(|host| host.items.contains_key(&format!("webhooks.{target}")));
+        let lacking = runner
+            .filter(|_| is_in_file)
+            .filter(|report| !report.health.job_records.contains_key(&id));
         let why = "this member must run it, but its configuration lacks it";
         let lacking = lacking.map(|report| JobFailure::on(&report.member, why));
         let obstacle = reports(view).find_map(|report| {

@@ -5,6 +5,7 @@
 
 mod checks;
 pub mod fault_tolerance;
+pub mod findings;
 pub(super) mod health;
 pub mod jobs;
 mod reachability;

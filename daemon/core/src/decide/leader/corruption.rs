@@ -22,7 +22,7 @@ use super::schedules;
 use super::{Verdict, propose};
 use crate::decide::member::cloning;
 use crate::decide::reason::Reason;
-use crate::model::cluster::check::REJOIN_CHECK;
+use crate::model::cluster::finding::Code;
 
 /// How many times each step is tried before it is left to an operator.
 const ATTEMPTS: usize = 3;
@@ -208,7 +208,7 @@ fn clone_error(view: &ClusterView, request: &Request, member: &MemberName) -> Op
         .filter(|age| **age > STEP_LIMIT)?;
     let report = view.fresh(member).filter(|report| report.busy.is_none())?;
     let problem = |check| report.health.checks.get(check)?.problem();
-    let problem = problem(REJOIN_CHECK).or_else(|| problem("last-action"))?;
+    let problem = problem(Code::Rejoin.name()).or_else(|| problem(Code::LastAction.name()))?;
     Some(problem.message.clone())
 }
 

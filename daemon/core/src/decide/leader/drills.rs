@@ -9,7 +9,7 @@ use crate::change::{Command, conflicts};
 use crate::decide::explain::{Outcome, checks};
 use crate::decide::reason::Reason;
 use crate::model::backup::drill::{Drill, DrillKind, DrillRequest, DrillResult, DrillRunner};
-use crate::model::cluster::check::is_advisory;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::delayed::apply_delay;
 use crate::model::{
@@ -80,7 +80,7 @@ pub fn plan(view: &ClusterView, request: &DrillRequest) -> Result<DrillCommand, 
 pub fn failed_checks(view: &ClusterView) -> Option<String> {
     let mut found = Vec::new();
     for check in checks(view) {
-        if is_advisory(&check.name) {
+        if Code::of(&check.name).is_advisory() {
             continue;
         }
         let (Outcome::Failed(problem) | Outcome::Warning(problem) | Outcome::Unknown(problem)) =

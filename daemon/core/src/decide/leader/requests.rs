@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::cluster::check::INBOUND_CALLS;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
 use crate::model::{Cause, EpochState, MemberName, MemberReport, PostgresStatus, Request};
@@ -161,7 +161,7 @@ pub(crate) fn best_target(
     let primary = &epoch_state.holder;
     if view
         .fresh(primary)
-        .is_some_and(|report| report.health.fails(INBOUND_CALLS))
+        .is_some_and(|report| report.health.fails(Code::InboundCalls))
     {
         return Err(format!("the Raft leader cannot connect to {primary}"));
     }
@@ -275,7 +275,7 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
                 epoch: epoch_state.epoch,
                 reason: Cause::Switchover,
             },
-            Reason::Switchover(format!("to {to}: primary drained, revoking its epoch")),
+            Reason::Switchover(format!("to {to}: all WAL is sent, stopping the primary")),
         );
     }
     // The primary limits its wait for pooled transactions by itself.
@@ -303,7 +303,7 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
                 epoch: epoch_state.epoch,
                 reason: Cause::from_text(request.kind.verb()),
             },
-            Reason::Switchover(format!("to {to}: revoking the primary's epoch")),
+            Reason::Switchover(format!("to {to}: stopping the primary")),
         );
     }
     if !epoch_state.is_activated {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::decide::member::retry::CANNOT_START;
-use crate::model::cluster::check::LAST_ACTION;
+use crate::model::cluster::finding::Code;
 use crate::model::{MemberReport, PostgresStatus};
 
 /// How long a restart waits for a server. A large standby can take minutes to start.
@@ -26,7 +26,7 @@ pub(super) fn restart_result(report: &MemberReport) -> Option<Result<(), String>
             let problem = report
                 .health
                 .checks
-                .get(LAST_ACTION)
+                .get(Code::LastAction.name())
                 .and_then(|it| it.problem());
             let cause = problem.map_or(&report.verdict, |problem| &problem.message);
             Some(Err(format!("{name} {CANNOT_START}: {cause}")))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::change::command::UpgradeCommand;
 use crate::change::{Command, feature};
-use crate::model::cluster::check::LAST_ACTION;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::upgrade::{Upgrade, UpgradeSpec, UpgradeStage};
 use crate::model::replication::delayed;
@@ -439,7 +439,7 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
                 && described == Some(seal.incarnation)
         });
         !is_sealed
-            && !report.health.fails(LAST_ACTION)
+            && !report.health.fails(Code::LastAction)
             && (is_new || has_old_data(view, upgrade, name))
     };
     let members = copies

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use crate::model::cluster::check::{CheckResult, REJOIN_CHECK};
+use crate::model::cluster::check::CheckResult;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::member::Health;
 use crate::model::cluster::view::{ConflictKind, CopyState, Divergence, MemberView};
 use crate::model::replication::standby_cluster::REMOTE;
@@ -126,7 +127,7 @@ pub fn check(view: &MemberView) -> Option<CheckResult> {
 
 /// Whether a member reports that it has no space for its copy, which a discard would waive.
 pub fn lacks_space(health: &Health) -> bool {
-    let result = health.checks.get(REJOIN_CHECK);
+    let result = health.checks.get(Code::Rejoin.name());
     let problem = result.and_then(CheckResult::problem);
     problem.is_some_and(|problem| problem.remedy.ends_with(DISCARD))
 }

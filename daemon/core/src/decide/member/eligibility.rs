@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::cluster::check::INBOUND_CALLS;
 use crate::model::cluster::collations::PrimaryCollations;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::lease::BootTime;
 use crate::model::cluster::view::{MemberView, ReceivedReport};
 use crate::model::{ClusterState, MemberName, PostgresStatus};
@@ -38,7 +38,7 @@ pub fn promotion_blockers(
         ),
         storage.as_deref(),
         health
-            .fails(INBOUND_CALLS)
+            .fails(Code::InboundCalls)
             .then_some("accepts no connections from the Raft leader"),
         health.is_leaving.then_some("is shutting down"),
     ];

@@ -1,7 +1,7 @@
 //! An operator's requests to a standby: restart, reload and reinit.
 
 use crate::change::Command;
-use crate::model::cluster::check::LAST_ACTION;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::MemberView;
 use crate::model::operations::request::Step;
 use crate::model::{EpochState, PostgresStatus, RequestKind, RequestOutcome};
@@ -84,7 +84,7 @@ pub(super) fn fail_restart(view: &MemberView, verdict: &MemberVerdict) -> Option
         (Action::StartSealed | Action::Attach { .. }, _) if has_reinit() => view
             .health
             .checks
-            .get(LAST_ACTION)?
+            .get(Code::LastAction.name())?
             .problem()?
             .message
             .clone(),

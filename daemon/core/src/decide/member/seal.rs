@@ -2,7 +2,7 @@
 //! end of WAL.
 
 use crate::model::PostgresStatus;
-use crate::model::cluster::check::LAST_ACTION;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::postgres::Standby;
 use crate::model::cluster::view::{DurableState, MemberView};
@@ -46,7 +46,7 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
         PostgresStatus::Stopped(stopped) => match view.seal.filter(|seal| seal.target == target) {
             // A standby's end of WAL comes from its own recovery, unless it cannot start. A former
             // primary's is read from the files first, so that the leader has it while recovery starts.
-            None if stopped.was_in_recovery && !view.health.fails(LAST_ACTION)
+            None if stopped.was_in_recovery && !view.health.fails(Code::LastAction)
                 || view.cannot_read_wal =>
             {
                 act(Action::StartSealed, Reason::StartSealed)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::decide::successor::{self, Fault};
-use crate::model::cluster::check::{ADDRESS_CHANGED, INBOUND_CALLS, REJOIN_CHECK};
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::member::Probe;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_standbys::SyncReport;
@@ -70,7 +70,7 @@ pub(crate) fn standby_facts(
                     .is_some_and(|it| view.state.settings.shares_zone(it, name)),
                 reachability: reachability(name),
                 cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES
-                    || report.is_some_and(|report| report.health.fails(INBOUND_CALLS)),
+                    || report.is_some_and(|report| report.health.fails(Code::InboundCalls)),
                 cannot_acknowledge: report.and_then(|report| cannot_confirm(report, late_for)),
                 is_connected,
                 verified_for: found
@@ -187,10 +187,10 @@ pub(in crate::decide) fn cannot_confirm(
     late_for: Option<Duration>,
 ) -> Option<String> {
     // The primary does not admit the new address yet, which is no fault of its network.
-    if late_for.is_some() && report.health.fails(ADDRESS_CHANGED) {
+    if late_for.is_some() && report.health.fails(Code::AddressChanged) {
         return Some("its address has changed".to_owned());
     }
-    if report.health.fails(REJOIN_CHECK) {
+    if report.health.fails(Code::Rejoin) {
         return Some("it cannot rejoin without an operator".to_owned());
     }
     match &report.postgres {

@@ -6,18 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::settings::endpoint::AddressKind;
 
-/// Name of the check that logs in through a member's pooler, and verifies its services.
-pub const ENDPOINT: &str = "endpoint";
-
-/// Name of the check of the primary's roles and access rules for the endpoint.
-pub const ENDPOINT_ACCESS: &str = "endpoint-access";
-
-/// Name of the check that exactly one member holds the virtual IP address.
-pub const ENDPOINT_VIP: &str = "endpoint-vip";
-
-/// Name of the check that a member holds the primary's and the read address when it should.
-pub const ENDPOINT_ADDRESSES: &str = "endpoint-addresses";
-
 /// The state of the pooler on one database host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -7,18 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::collations::Collations;
 use crate::model::site::FileSettings;
 
-/// Name of the check that tries the locales, collations and libraries that the databases use.
-pub const DATABASE_DEPENDENCIES: &str = "database-dependencies";
-
-/// Name of the check that the configured callbacks and commands can be executed.
-pub const COMMANDS: &str = "commands";
-
-/// Name of the check that compares a member's local configuration with the primary's.
-pub const HOST_DIFFERENCES: &str = "host-differences";
-
-/// Name of the check that finds members with an older minor version of PostgreSQL.
-pub const POSTGRES_VERSION: &str = "postgres-version";
-
 /// For each dependency of the databases: its checksum, and the OID of the first database that has it.
 /// A standby has no statistics of writes, and learns from the primary's list where to look again.
 pub type DependencyIndex = BTreeSet<(u32, u32)>;

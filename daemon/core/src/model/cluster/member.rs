@@ -339,8 +339,8 @@ impl Health {
     }
 
     /// Whether the named check ran and found a problem.
-    pub fn fails(&self, check: &str) -> bool {
-        matches!(self.checks.get(check), Some(CheckResult::Failed(_)))
+    pub fn fails(&self, check: super::finding::Code) -> bool {
+        matches!(self.checks.get(check.name()), Some(CheckResult::Failed(_)))
     }
 }
 

@@ -1,11 +1,11 @@
-//! Lists settings as rows, compares two sets of settings and detects changes that risk data loss.
+//! Lists settings as rows, and compares two sets of settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Settings;
 use super::access;
 use super::descriptor::Listed;
 use super::table::SETTINGS;
-use super::{Mode, Settings};
 
 impl Settings {
     /// Every key that has a value, in display order. Values are formatted as `settings set` accepts
@@ -72,60 +72,6 @@ impl Settings {
                 format!("{key} {} -> {}", value_in(&before), value_in(&after))
             })
             .collect()
-    }
-
-    /// Describes each way in which `next` weakens durability, so that the operator can confirm it.
-    pub fn durability_warnings(&self, next: &Settings) -> Vec<String> {
-        let backups = self.recovery.backup_setup();
-        let mut warnings = backups.warnings(&next.recovery.backup_setup());
-        warnings.extend(super::endpoint::Endpoint::warnings(
-            self.endpoint.as_ref(),
-            next.endpoint.as_ref(),
-        ));
-        match (self.mode, next.mode) {
-            (Mode::Sync | Mode::Strict, Mode::Async) => warnings.push(
-                "mode async: commits no longer wait for a standby, so a failover may lose \
-                 the latest ones"
-                    .to_owned(),
-            ),
-            (Mode::Strict, Mode::Sync) => warnings.push(
-                "mode sync: if no standby is available, commits proceed without one instead \
-                 of waiting"
-                    .to_owned(),
-            ),
-            (Mode::Async, _) | (Mode::Sync, Mode::Sync | Mode::Strict) | (_, Mode::Strict) => {}
-        }
-        if next.mode != Mode::Async && next.wanted_k() < self.wanted_k() {
-            warnings.push(format!(
-                "k {}: fewer standbys acknowledge each commit (previously {})",
-                next.wanted_k(),
-                self.wanted_k()
-            ));
-        }
-        if next.mode == Mode::Strict && self.mode == Mode::Strict && next.k_min < self.k_min {
-            warnings.push(format!(
-                "k_min {}: writes continue with fewer synchronous standbys (previously at \
-                 least {})",
-                next.k_min, self.k_min
-            ));
-        }
-        if self.requires_other_zone() && !next.requires_other_zone() {
-            warnings
-                .push("require_other_zone: commits may be acknowledged within one zone".to_owned());
-        }
-        if let (None, Some(remote)) = (&self.standby_cluster, &next.standby_cluster) {
-            warnings.push(format!(
-                "standby_cluster: the primary is demoted and writes stop; all members follow \
-                 {remote}, and local commits that never reached it are lost"
-            ));
-        }
-        if let (Some(remote), None) = (&self.standby_cluster, &next.standby_cluster) {
-            warnings.push(format!(
-                "standby_cluster: a member is promoted and replication from {remote} stops; \
-                 stop that cluster first, or both will accept writes (split-brain)"
-            ));
-        }
-        warnings
     }
 }
 

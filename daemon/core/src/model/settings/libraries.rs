@@ -28,6 +28,13 @@ pub fn is_plain(name: &str) -> bool {
 
 /// Why a list is not accepted over the network.
 pub(super) fn problem(list: &str) -> Option<String> {
+    // Its parameter `basebackup_to_shell.command` would be a command that arrives over the network.
+    if list.contains("basebackup_to_shell") {
+        return Some(
+            "basebackup_to_shell runs commands, so only a member's config file can preload it"
+                .to_owned(),
+        );
+    }
     let name = split(list).into_iter().find(|name| !is_plain(name))?;
     Some(format!(
         "can execute code, so it takes only comma-separated names from PostgreSQL's library \
@@ -77,7 +84,14 @@ mod tests {
     #[test]
     fn only_plain_names_are_accepted() {
         assert_eq!(problem("pg_cron, \"postgis-3\""), None);
-        for list in ["/tmp/x", "a,../b", "$libdir/a", "a b", ".."] {
+        for list in [
+            "/tmp/x",
+            "a,../b",
+            "$libdir/a",
+            "a b",
+            "..",
+            "basebackup_to_shell",
+        ] {
             assert!(problem(list).is_some(), "{list}");
         }
     }

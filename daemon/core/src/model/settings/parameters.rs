@@ -7,7 +7,7 @@
 const FROM_CONFIG_FILE: &str = "is derived from the member's config file";
 const STREAMING: &str = "controls replication, which follows the current primary";
 const DURABILITY: &str =
-    "affects the durability of acknowledged commits (use the settings mode, k and k_min)";
+    "affects the durability of acknowledged commits (use the settings mode and sync_standbys)";
 const RECOVERY: &str = "controls where recovery ends, which the timeline ledger determines";
 const ARCHIVE: &str = "controls WAL archiving (use [backup] in the config file)";
 const SLOTS: &str = "preserves logical slots across a failover (use the setting slots.NAME)";
@@ -71,7 +71,6 @@ pub const NEEDED_BY_RECOVERY: [&str; 5] = [
 
 /// Parameters that name a command or a library, or contain code to execute.
 const CODE_PARAMETERS: &[&str] = &[
-    "basebackup_to_shell.command",
     "dynamic_library_path",
     "extension_control_path",
     "jit_provider",
@@ -244,7 +243,6 @@ mod tests {
     fn code_executing_parameters_require_a_config_file() {
         for name in [
             "Session_Preload_Libraries",
-            "basebackup_to_shell.command",
             "plperl.on_init",
             "pltcl.start_proc",
         ] {

@@ -108,14 +108,14 @@ fn durability(old: &Settings, next: &Settings) -> Vec<String> {
     }
     if next.mode != Mode::Async && next.wanted_k() < old.wanted_k() {
         warnings.push(format!(
-            "k {}: fewer standbys acknowledge each commit (previously {})",
+            "sync_standbys {}: fewer standbys acknowledge each commit (previously {})",
             next.wanted_k(),
             old.wanted_k()
         ));
     }
     if next.mode == Mode::Strict && old.mode == Mode::Strict && next.k_min < old.k_min {
         warnings.push(format!(
-            "k_min {}: writes continue with fewer synchronous standbys (previously at \
+            "min_sync_standbys {}: writes continue with fewer synchronous standbys (previously at \
              least {})",
             next.k_min, old.k_min
         ));

@@ -59,7 +59,13 @@ pub enum Service {
 
 impl Service {
     /// Every service.
-    pub const ALL: [Service; 5] = [Self::Json, Self::Slack, Self::Pagerduty, Self::Opsgenie, Self::Jsm];
+    pub const ALL: [Service; 5] = [
+        Self::Json,
+        Self::Slack,
+        Self::Pagerduty,
+        Self::Opsgenie,
+        Self::Jsm,
+    ];
 
     /// Returns the name of its format.
     pub fn as_str(self) -> &'static str {
@@ -143,7 +149,11 @@ mod tests {
     fn a_webhook_is_read_as_it_is_shown_and_never_holds_a_url() {
         let text = "slack warning 5f3a9c0e";
         assert_eq!(text.parse::<Webhook>().unwrap().to_string(), text);
-        for bad in ["https://a/hush", "slack info https://a/hush", "hush info 5f3a9c0e"] {
+        for bad in [
+            "https://a/hush",
+            "slack info https://a/hush",
+            "hush info 5f3a9c0e",
+        ] {
             assert!(!bad.parse::<Webhook>().unwrap_err().contains("hush"));
         }
     }

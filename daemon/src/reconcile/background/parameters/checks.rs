@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_host::error_chain;
 use cluster_postgres::parameters::LastPassed;
 use tokio::time::{MissedTickBehavior, sleep};
@@ -12,9 +13,6 @@ use crate::sys::timers::interval;
 
 use super::role;
 
-const STARTABLE_CONFIG: &str = "startable-config";
-const DATA_DIRECTORY: &str = "data-directory";
-
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A problem must still exist after this time: a file may have been read while it was being replaced.
 const CONFIRM_AFTER: Duration = Duration::from_millis(500);
@@ -22,7 +20,7 @@ const CONFIRM_AFTER: Duration = Duration::from_millis(500);
 impl BackgroundTasks {
     pub(super) async fn check_startable(mut self) {
         self.findings
-            .require_check(STARTABLE_CONFIG, CHECK_INTERVAL);
+            .require_check(Code::StartableConfig, CHECK_INTERVAL);
         let mut last = LastPassed::default();
         let mut tick = interval(CHECK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -30,7 +28,7 @@ impl BackgroundTasks {
             tick.tick().await;
             // A server that is down reports the error of its real start.
             if role(&self.postgres_status.borrow()).is_none() {
-                self.findings.forget_check(STARTABLE_CONFIG);
+                self.findings.forget_check(Code::StartableConfig);
                 let started = self.postgres_status.wait_for(|seen| role(seen).is_some());
                 if started.await.is_err() {
                     return;
@@ -44,8 +42,8 @@ impl BackgroundTasks {
                 result = self.startable(&mut last).await;
             }
             match result {
-                Some(_) => self.findings.set_check(STARTABLE_CONFIG, result),
-                None => self.findings.forget_check(STARTABLE_CONFIG),
+                Some(_) => self.findings.set_check(Code::StartableConfig, result),
+                None => self.findings.forget_check(Code::StartableConfig),
             }
         }
     }
@@ -71,7 +69,8 @@ impl BackgroundTasks {
 
     /// Periodic, because a tablespace can be created on a new file system at any time.
     pub(super) async fn check_data_directory(self) {
-        self.findings.require_check(DATA_DIRECTORY, CHECK_INTERVAL);
+        self.findings
+            .require_check(Code::DataDirectory, CHECK_INTERVAL);
         let mut tick = interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
@@ -85,7 +84,7 @@ impl BackgroundTasks {
                     "move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
                 ),
             });
-            self.findings.set_check(DATA_DIRECTORY, result);
+            self.findings.set_check(Code::DataDirectory, result);
         }
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use cluster_core::model::ClusterState;
-use cluster_core::model::cluster::check::{CheckResult, PARAMETER_OVERRIDES};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::settings::effect::SettingsEffect;
 use cluster_core::model::settings::{Role, Settings};
 
@@ -47,7 +48,7 @@ impl BackgroundTasks {
         problems.extend(self.unshared_values(state, &effect));
         let result =
             (!problems.is_empty()).then(|| CheckResult::failed(problems.join("; "), REMEDY));
-        self.findings.set_check(PARAMETER_OVERRIDES, result);
+        self.findings.set_check(Code::ParameterOverrides, result);
         self.findings.lock().settings_effect = effect;
         Ok(())
     }
@@ -77,7 +78,7 @@ impl BackgroundTasks {
 
     /// Nothing is known about a server that is not running.
     pub(super) fn forget_effect(&self) {
-        self.findings.set_check(PARAMETER_OVERRIDES, None);
+        self.findings.set_check(Code::ParameterOverrides, None);
         self.findings.lock().settings_effect = SettingsEffect::default();
     }
 }

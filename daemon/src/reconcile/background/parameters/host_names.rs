@@ -7,7 +7,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::{CheckResult, PAIRED_ADDRESSES};
+use cluster_core::model::cluster::check::CheckResult;
+use cluster_core::model::cluster::finding::Code;
 use cluster_postgres::Error;
 use futures_util::future::join_all;
 use ipnet::IpNet;
@@ -36,12 +37,12 @@ impl BackgroundTasks {
             let paired: BTreeSet<String> = paired.cloned().collect();
             let groups = [
                 (
-                    "member-addresses",
+                    Code::MemberAddresses,
                     &members,
                     "fix DNS or /etc/hosts on this host: it cannot open new connections to that member",
                 ),
                 (
-                    PAIRED_ADDRESSES,
+                    Code::PairedAddresses,
                     &paired,
                     "fix DNS or /etc/hosts on this host, or give the networks to `clusterctl site pair`",
                 ),

@@ -1,12 +1,13 @@
-//! The command that records webhook delivery positions.
+//! The commands that record lasting problems and webhook delivery positions.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::model::MemberName;
+use crate::model::security::webhooks::OpenProblem;
 
-/// A change of the delivery positions.
+/// A change of what the webhooks have been told.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum WebhooksCommand {
@@ -14,6 +15,13 @@ pub enum WebhooksCommand {
     RecordPositions {
         /// By webhook name: the log index up to which no event is left to deliver.
         positions: BTreeMap<String, u64>,
+    },
+    /// Adds a history entry for each problem whose start or end is not recorded yet.
+    RecordProblems {
+        /// The problems that have lasted.
+        started: Vec<OpenProblem>,
+        /// The problems that are gone.
+        ended: Vec<OpenProblem>,
     },
 }
 

@@ -1,18 +1,80 @@
-//! Records webhook delivery positions. It adds no history entry, which would need delivery itself.
+//! Records lasting problems and webhook delivery positions.
 
 use std::collections::BTreeMap;
 
 use crate::change::command::Rejected;
 use crate::change::command::security::webhooks::WebhooksCommand;
-use crate::change::context::{Applied, EntryContext, changed};
-use crate::model::ClusterState;
+use crate::change::context::{Applied, EntryContext, changed, record_history};
+use crate::model::cluster::history::stored_text::encode_problem;
+use crate::model::security::webhooks::{MAX_OPEN_PROBLEMS, OpenProblem};
+use crate::model::{ClusterState, EventKind, MemberName};
 
 pub(super) fn apply(
     state: &mut ClusterState,
     at: EntryContext,
     command: &WebhooksCommand,
 ) -> Result<Applied, Rejected> {
-    let WebhooksCommand::RecordPositions { positions } = command;
+    Ok(match command {
+        WebhooksCommand::RecordPositions { positions } => record_positions(state, at, positions),
+        WebhooksCommand::RecordProblems { started, ended } => {
+            record_problems(state, at, started, ended)
+        }
+    })
+}
+
+fn record_problems(
+    state: &mut ClusterState,
+    at: EntryContext,
+    started: &[OpenProblem],
+    ended: &[OpenProblem],
+) -> Applied {
+    let before = state.security.webhooks.problems.clone();
+    let mut open = before.clone();
+    let is_same = |one: &OpenProblem, other: &OpenProblem| {
+        (&one.code, &one.member) == (&other.code, &other.member)
+    };
+    let mut record = |kind, problem: &OpenProblem, text: String| {
+        let member = problem.member.parse::<MemberName>().ok();
+        record_history(
+            state,
+            at,
+            kind,
+            member.as_ref(),
+            encode_problem(&problem.code, &text),
+        );
+    };
+    for problem in open.extract_if(.., |it| ended.iter().any(|other| is_same(it, other))) {
+        record(
+            EventKind::ProblemEnded,
+            &problem,
+            format!("Resolved: {}", problem.summary),
+        );
+    }
+    for problem in started {
+        if open.len() < MAX_OPEN_PROBLEMS && !open.iter().any(|it| is_same(it, problem)) {
+            let cause: String = problem
+                .cause
+                .iter()
+                .flat_map(|cause| [": ", cause])
+                .collect();
+            record(
+                EventKind::ProblemStarted,
+                problem,
+                format!("{}{cause}", problem.summary),
+            );
+            open.push(problem.clone());
+        }
+    }
+    state.security.webhooks.problems = open;
+    changed(state.security.webhooks.problems != before)
+}
+
+/// Adds no history entry, which would need delivery itself.
+fn record_positions(
+    state: &mut ClusterState,
+    at: EntryContext,
+    positions: &BTreeMap<String, u64>,
+) -> Applied {
     let recorded = &mut state.security.webhooks.positions;
     let mut next = BTreeMap::new();
     for (name, position) in positions {
@@ -22,7 +84,7 @@ pub(super) fn apply(
     }
     let is_changed = *recorded != next;
     *recorded = next;
-    Ok(changed(is_changed))
+    changed(is_changed)
 }
 
 #[cfg(test)]

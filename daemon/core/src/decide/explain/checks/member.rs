@@ -3,10 +3,8 @@
 use crate::decide::explain::reachability::reachable;
 use crate::decide::leader::corruption;
 use crate::decide::limitations::Limitations;
-use crate::model::cluster::check::{
-    DATA_INTEGRITY, DATA_VOLUME, PROMOTABLE, Problem, STATE_VOLUME, is_advisory,
-};
-use crate::model::cluster::host::{HOST_DIFFERENCES, POSTGRES_VERSION};
+use crate::model::cluster::check::Problem;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
@@ -44,45 +42,54 @@ pub(super) fn of_member<'a>(
     kind: MemberKind,
     report: &'a MemberReport,
 ) -> Vec<(&'a str, Outcome)> {
-    let mut found = vec![("daemon", Outcome::Passed)];
+    let mut found = vec![(Code::Daemon.name(), Outcome::Passed)];
     let mut is_up = true;
     if kind == MemberKind::Database {
         let postgres = postgres(view, report);
         is_up = postgres == Outcome::Passed;
-        found.push(("postgres", postgres));
-        found.extend(data_volume(report).map(|outcome| (DATA_VOLUME, outcome)));
-        found.extend(data_integrity(view, report).map(|outcome| (DATA_INTEGRITY, outcome)));
+        found.push((Code::Postgres.name(), postgres));
+        found.extend(data_volume(report).map(|outcome| (Code::DataVolume.name(), outcome)));
+        found.extend(
+            data_integrity(view, report).map(|outcome| (Code::DataIntegrity.name(), outcome)),
+        );
     }
     found.extend(of_host(view, report));
     for (name, result) in &report.health.checks {
         let outcome = match result.problem().cloned() {
             None => Outcome::Passed,
-            Some(problem) if is_advisory(name) => Outcome::Warning(problem),
+            Some(problem) if Code::of(name).is_advisory() => Outcome::Warning(problem),
             Some(problem) => Outcome::Failed(problem),
         };
         found.push((name, outcome));
     }
     // A failed check usually is the obstacle, and has the better remedy.
     if !found.iter().any(|(_, it)| matches!(it, Outcome::Failed(_))) {
-        found.extend(promotable(view, report).map(|outcome| (PROMOTABLE, outcome)));
+        found.extend(promotable(view, report).map(|outcome| (Code::Promotable.name(), outcome)));
     }
     // Most checks cannot run without the server, which is reported already.
     for name in report.health.unknown_checks.iter().filter(|_| is_up) {
         if found.iter().all(|(known, _)| known != name) {
+            let cause = match Code::of(name) {
+                Code::Rechecks => "the results from before its restart apply meanwhile",
+                _ => "the check has not completed yet",
+            };
             let unknown = problem(
-                "the check has not run yet, hangs or cannot complete",
-                "retry in a few seconds; then check the member's log and volumes, and restart clusterd",
+                cause,
+                "wait a minute; if it remains, look for a hung volume or an error in the member's log",
             );
             found.push((name, Outcome::Unknown(unknown)));
         }
     }
     // Every member runs this check, so its absence means that the member reports none at all.
-    if found.iter().all(|(name, _)| *name != STATE_VOLUME) {
+    if found
+        .iter()
+        .all(|(name, _)| *name != Code::StateVolume.name())
+    {
         let unknown = problem(
             "the member has not reported its checks",
             "retry in a few seconds; upgrade clusterd if it is an older release",
         );
-        found.push((STATE_VOLUME, Outcome::Unknown(unknown)));
+        found.push((Code::StateVolume.name(), Outcome::Unknown(unknown)));
     }
     found
 }
@@ -201,11 +208,11 @@ fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outc
         );
         // Not a failure, which would stop a rollout that waits for health after each host.
         found.push((
-            HOST_DIFFERENCES,
+            Code::HostDifferences.name(),
             Outcome::Warning(problem(differences.join("; "), remedy)),
         ));
     } else if report.health.host.is_some() {
-        found.push((HOST_DIFFERENCES, Outcome::Passed));
+        found.push((Code::HostDifferences.name(), Outcome::Passed));
     }
     let others = view
         .state
@@ -221,7 +228,7 @@ fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outc
         let [own, newest] =
             [own, newest].map(|number| format!("{}.{}", number / 10_000, number % 10_000));
         found.push((
-            POSTGRES_VERSION,
+            Code::PostgresVersion.name(),
             Outcome::Warning(problem(
                 format!("PostgreSQL {own} is older than {newest} on {other}"),
                 format!("install {newest} on {name}, then run `clusterctl restart --pending`"),

@@ -4,8 +4,8 @@
 mod member;
 
 use crate::decide::explain::sync_status::sync_status;
-use crate::model::cluster::check::{FAULT_TOLERANCE, Problem, SINGLE_ZONE};
-use crate::model::cluster::endpoint::ENDPOINT_VIP;
+use crate::model::cluster::check::Problem;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::{MemberName, PostgresStatus};
 
@@ -52,16 +52,16 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
     let up = voters.filter(|(name, _)| reachable(view, name).is_some());
     let (up, total) = (up.count(), view.voters.len());
     let has_quorum = up > total / 2;
-    let mut of_cluster = vec![("quorum", quorum(view, up, total))];
+    let mut of_cluster = vec![(Code::Quorum, quorum(view, up, total))];
     if has_quorum && view.state.settings.standby_cluster.is_none() {
         let primary = primary(view);
         let has_primary = primary == Outcome::Passed;
-        of_cluster.push(("primary", primary));
+        of_cluster.push((Code::Primary, primary));
         if has_primary {
-            of_cluster.extend(synchronous(view).map(|found| ("synchronous-standbys", found)));
-            of_cluster.push(("failover", failover(view)));
-            of_cluster.extend(zones(view).map(|found| (SINGLE_ZONE, found)));
-            of_cluster.extend(tolerance(view).map(|found| (FAULT_TOLERANCE, found)));
+            of_cluster.extend(synchronous(view).map(|found| (Code::SynchronousStandbys, found)));
+            of_cluster.push((Code::Failover, failover(view)));
+            of_cluster.extend(zones(view).map(|found| (Code::SingleZone, found)));
+            of_cluster.extend(tolerance(view).map(|found| (Code::FaultTolerance, found)));
             if view
                 .state
                 .settings
@@ -70,7 +70,7 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
                 .is_some_and(|it| it.pooler_vip().is_some())
             {
                 of_cluster.push((
-                    ENDPOINT_VIP,
+                    Code::EndpointVip,
                     vip_problem(view).map_or(Outcome::Passed, Outcome::Failed),
                 ));
             }
@@ -83,13 +83,19 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
     };
     let mut all: Vec<Check> = of_cluster
         .into_iter()
-        .map(|entry| check(None, entry))
+        .map(|(code, outcome)| check(None, (code.name(), outcome)))
         .collect();
     for (name, member) in &view.state.members {
         let found = match reachable(view, name) {
             Some(report) => of_member(view, member.kind, report),
-            None if has_quorum => vec![("daemon", fault(view, name, unreachable(view, name)))],
-            None => vec![("daemon", Outcome::Unknown(unreachable(view, name)))],
+            None if has_quorum => vec![(
+                Code::Daemon.name(),
+                fault(view, name, unreachable(view, name)),
+            )],
+            None => vec![(
+                Code::Daemon.name(),
+                Outcome::Unknown(unreachable(view, name)),
+            )],
         };
         all.extend(found.into_iter().map(|entry| check(Some(name), entry)));
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::change::feature::WAL_COPY;
 use crate::decide::limitations::Limitations;
 use crate::decide::rank::Rank;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_quorum::missing_seals;
@@ -162,7 +163,7 @@ pub(crate) fn rank_candidates(view: &ClusterView, mut assessment: Assessment) ->
 
 fn streams_wal(view: &ClusterView, seal: &SealReport) -> bool {
     let report = view.fresh(&seal.member);
-    seal.is_running && report.is_none_or(|report| !report.health.fails("sql-access"))
+    seal.is_running && report.is_none_or(|report| !report.health.fails(Code::SqlAccess))
 }
 
 /// The most advanced position, if the first candidate will be fast-forwarded to it before its grant.

@@ -6,7 +6,8 @@ use crate::change::command::SiteCommand;
 use crate::change::feature;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
-use crate::model::cluster::check::{CheckResult, UPGRADE_BINARIES};
+use crate::model::cluster::check::CheckResult;
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::site::{RecordedDatabase, SiteDatabase, SiteReport};
 
@@ -57,7 +58,7 @@ fn can_clone(view: &ClusterView) -> bool {
     let state = view.state;
     let reports = state.databases().filter_map(|(name, _)| view.fresh(name));
     let results: Vec<_> = reports
-        .map(|report| report.health.checks.get(UPGRADE_BINARIES))
+        .map(|report| report.health.checks.get(Code::UpgradeBinaries.name()))
         .collect();
     !results.is_empty()
         && results.iter().all(|it| *it == Some(&CheckResult::Passed))

@@ -6,7 +6,7 @@ use super::database::upgrade_gap;
 use crate::decide::explain::{self, Outcome};
 use crate::decide::limitations::Limitations;
 use crate::decide::sync::facts::cannot_confirm;
-use crate::model::cluster::check::{REPLICATION_LOGIN, STREAMING};
+use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::settings::Mode;
@@ -134,7 +134,7 @@ pub(super) fn standby_fault(view: &ClusterView) -> Option<String> {
     };
     let (name, health) = (&report.member, &report.health);
     let failure = |check: &str| Some(&health.checks.get(check)?.problem()?.message);
-    if let Some(cause) = failure(REPLICATION_LOGIN) {
+    if let Some(cause) = failure(Code::ReplicationLogin.name()) {
         return Some(format!("{name} cannot log in for replication: {cause}"));
     }
     let is_streaming = matches!(&report.postgres, PostgresStatus::Standby(standby)
@@ -142,7 +142,7 @@ pub(super) fn standby_fault(view: &ClusterView) -> Option<String> {
             && standby.receiver.as_ref().is_some_and(|it| it.is_streaming)
             && !standby.has_frozen_receiver);
     if !is_streaming {
-        let cause = failure(STREAMING).unwrap_or(&report.verdict);
+        let cause = failure(Code::Streaming.name()).unwrap_or(&report.verdict);
         return Some(format!(
             "{name} does not stream from the active site: {cause}"
         ));

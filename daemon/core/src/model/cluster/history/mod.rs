@@ -164,6 +164,10 @@ pub enum EventKind {
     // Security.
     /// The mode or a CA of built-in TLS changed.
     TlsChanged,
+
+    // Lasting problems, in a cluster that has a webhook.
+    ProblemStarted,
+    ProblemEnded,
 }
 
 /// The state in which an event leaves the operation that it belongs to.
@@ -243,7 +247,7 @@ impl HistoryEntry {
             | HandoffStepCompleted => Some(Outcome::Succeeded),
             QuorumRecovered => Some(Outcome::Succeeded),
             SiteDemotionFailed | HandoffFailed => Some(Outcome::Failed),
-            SiteSuperseded | SiteRejoined => None,
+            SiteSuperseded | SiteRejoined | ProblemStarted | ProblemEnded => None,
             Upgrade | UpgradeUndo => Some(Outcome::Pending),
             UpgradeConfirmed => Some(Outcome::Succeeded),
             UpgradeFailed => Some(Outcome::Failed),
@@ -310,7 +314,9 @@ pub fn message(what: &str, reason: &str) -> String {
         Ok(EventKind::MaintenanceEnded) if reason == Maintenance::BY_EXPIRY => {
             "the maintenance period expired".to_owned()
         }
-        _ => reason.to_owned(),
+        _ => stored_text::problem(what, reason)
+            .map_or(reason, |(_, text)| text)
+            .to_owned(),
     }
 }
 

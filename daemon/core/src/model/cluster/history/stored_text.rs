@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::EventKind;
+use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::site::HandoffStep;
 use crate::model::{Cause, Maintenance, MemberName};
 
@@ -26,8 +27,22 @@ pub(crate) fn encode_grant(cause: &Cause, loss: Option<&str>) -> String {
     )
 }
 
+/// The text for the start or the end of a problem.
+pub fn encode_problem(code: &str, description: &str) -> String {
+    format!("{code}: {description}")
+}
+
+/// The code and the description, if the event is the start or the end of a problem.
+pub fn problem<'a>(what: &str, text: &'a str) -> Option<(&'a str, &'a str)> {
+    let is_problem = matches!(
+        what.parse(),
+        Ok(EventKind::ProblemStarted | EventKind::ProblemEnded)
+    );
+    text.split_once(": ").filter(|_| is_problem)
+}
+
 /// The cause of a grant, and the possible data loss.
-pub(crate) fn grant(text: &str) -> (Cause, Option<&str>) {
+pub fn grant(text: &str) -> (Cause, Option<&str>) {
     let (cause, loss) = text.split_once(MAY_BE_LOST).unzip();
     (Cause::from_text(cause.unwrap_or(text)), loss)
 }
@@ -52,7 +67,7 @@ pub(super) fn loss_period_ms(text: &str) -> Option<u64> {
 }
 
 /// The parts of `rule ID: COUNT of [NAMES]REST`. `rule ID` alone requires no standby.
-pub(super) fn sync_quorum(text: &str) -> Option<(u32, &str, &str)> {
+pub fn sync_quorum(text: &str) -> Option<(u32, &str, &str)> {
     let text = text.strip_prefix("rule ")?;
     if text.parse::<u64>().is_ok() {
         return Some((0, "", ""));
@@ -60,6 +75,16 @@ pub(super) fn sync_quorum(text: &str) -> Option<(u32, &str, &str)> {
     let (count, rest) = text.split_once(": ")?.1.split_once(" of [")?;
     let (names, rest) = rest.split_once(']')?;
     Some((count.parse().ok()?, names, rest))
+}
+
+/// The stage in `PostgreSQL FROM to TO: STAGE (CAUSE)`.
+pub fn upgrade_stage(text: &str) -> Option<UpgradeStage> {
+    text.split_once(": ")?.1.split(' ').next()?.parse().ok()
+}
+
+/// The command that begins the text of a request and of its end.
+pub fn request_verb(text: &str) -> &str {
+    text.split([' ', ':']).next().unwrap_or(text)
 }
 
 pub(super) fn is_site_switchover(text: &str) -> bool {
@@ -91,7 +116,7 @@ pub fn is_failed_test_restore(text: &str) -> bool {
 }
 
 /// A request ends with `VERB: result`, `VERB failed: error` or `reinit of MEMBER …`.
-pub(super) fn is_success(text: &str) -> bool {
+pub fn is_success(text: &str) -> bool {
     text.split_once(": ")
         .is_some_and(|(head, _)| !head.ends_with(" failed") && !head.starts_with("reinit of "))
 }

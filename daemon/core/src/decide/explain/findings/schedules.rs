@@ -1,0 +1,46 @@
+//! Warnings about a repository that nothing fills, verifies or prunes.
+
+use crate::decide::explain::jobs::{has_repository, reported};
+use crate::model::RunKind;
+use crate::model::cluster::finding::{Code, Finding};
+use crate::model::cluster::view::ClusterView;
+
+/// A verification or pruning that an operator's own weekly timer starts counts as scheduled.
+const RECENT_MS: u64 = 8 * 86_400_000;
+
+/// One warning for each missing schedule. `now` is in Unix milliseconds.
+pub fn missing_schedules(view: &ClusterView, now: u64) -> Vec<Finding> {
+    let settings = &view.state.settings;
+    if !has_repository(view) || settings.standby_cluster.is_some() {
+        return Vec::new();
+    }
+    let is_missing = |kind: &RunKind| {
+        let success = reported(view, (*kind).into(), "").success;
+        let is_manual =
+            !kind.is_backup() && success.is_some_and(|at| now.saturating_sub(at) < RECENT_MS);
+        kind.schedule(settings).is_off() && !is_manual
+    };
+    let can_read = view
+        .reports
+        .values()
+        .any(|seen| seen.report.health.reads_repository);
+    let warning = |kind: RunKind| {
+        let (code, key, time) = match kind {
+            RunKind::Backup => (Code::BackupUnscheduled, "backup_schedule", "02:00"),
+            RunKind::Verify => (Code::VerificationUnscheduled, "verify_schedule", "04:00"),
+            RunKind::Prune => (Code::PruningUnscheduled, "prune_schedule", "06:00"),
+        };
+        let mut remedy = format!("run `clusterctl settings set '{key}=daily {time}'`");
+        if !kind.is_backup() && !can_read {
+            remedy = format!(
+                "use clusterd-backup on a host that has the private key, or give a member the key and {remedy}"
+            );
+        }
+        Finding::new(code, "", format!("{key} is off"), remedy)
+    };
+    RunKind::ALL
+        .into_iter()
+        .filter(is_missing)
+        .map(warning)
+        .collect()
+}
