@@ -547,9 +547,7 @@ fn single_mismatch_is_reported_as_inconsistent() {
         ("on timeline 1, but the cluster is on", |member| {
             member.timeline = Some(1)
         }),
-        ("not following epoch", |member| {
-            member.follows_epoch = Some(1)
-        }),
+        ("not following n1", |member| member.follows_epoch = Some(1)),
         ("PostgreSQL is starting", |member| {
             member.state = "starting".to_owned()
         }),

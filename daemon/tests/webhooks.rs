@@ -234,7 +234,13 @@ async fn rejected_events_delay_no_others_and_low_severity_is_skipped() {
     let first = apply_command(&world, pause());
     let second = apply_command(&world, resume());
     assert_eq!(indexes(&endpoint.arrived(2).await), [first, second]);
-    eventually("both rejections", || stats.borrow()[0].dropped == 2).await;
+    eventually("both rejections", || {
+        stats
+            .borrow()
+            .iter()
+            .any(|it| it.name == "told" && it.dropped == 2)
+    })
+    .await;
     let epoch = world.now().state.epoch();
     let reason = Cause::PrimarySilent;
     let lost = apply_command(&world, Command::Revoke { epoch, reason });

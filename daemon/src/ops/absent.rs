@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use cluster_core::decide::leader::absent::Absent;
+use cluster_core::model::MemberName;
+use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::view::ClusterView;
 
 use super::OpError;
@@ -42,4 +44,21 @@ pub(super) async fn check(
     });
     let _ = tokio::time::timeout(REPORT_GRACE, cleared).await;
     refusal.map_or(Ok(()), |why| Err(OpError::Refused(why)))
+}
+
+/// Whether a report from after `since` arrives within a lease. The last report of a member that has
+/// just stopped is still fresh.
+pub(super) async fn reports_again(
+    cluster: &ClusterHandle,
+    name: &MemberName,
+    since: BootTime,
+) -> bool {
+    let (mut updates, lease) = (cluster.subscribe(), cluster.local_status().times.lease);
+    let reported = updates.wait_for(|status| {
+        let seen = status.reports.get(name);
+        status.me == *name || seen.is_some_and(|seen| seen.age < status.merged_at.since(since))
+    });
+    let has_reported = tokio::time::timeout(lease, reported).await.is_ok();
+    // Without news from the leader, the silence proves nothing.
+    has_reported || cluster.local_status().merged_at.since(since) < lease / 2
 }

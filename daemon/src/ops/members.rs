@@ -116,7 +116,10 @@ pub(crate) async fn replace(
         let mut joiners = local_status.joiners.iter();
         let is_wiped =
             joiners.any(|joiner| joiner.name == member && joiner.peer == existing.addresses.peer);
-        if node == Some(existing.node) && !is_wiped {
+        if node == Some(existing.node)
+            && !is_wiped
+            && super::absent::reports_again(cluster, &member, now).await
+        {
             return Err(OpError::Refused(format!(
                 "{member} is running with its Raft store intact. To re-clone its data, run `clusterctl reinit \
                  {member}`; to replace the host, stop clusterd there first"

@@ -1,6 +1,6 @@
 //! `wait`: blocks until the cluster reaches a given state. Intended for scripts.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_core::model::cluster::finding::Code;
 use cluster_proto::v1;
@@ -12,6 +12,9 @@ use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Report, text};
 
+/// With less time left than this, the reports that are there decide.
+const REPORT_TIME: Duration = Duration::from_secs(1);
+
 /// Waits until all conditions hold, then prints the name of the primary.
 ///
 /// # Errors
@@ -19,8 +22,16 @@ use crate::output::{Report, text};
 pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
     // This command changes nothing, so an error of the read itself keeps its exit code.
     let (mut was_answered, mut read_error) = (false, None);
+    let began = Instant::now();
     let poll = async || {
-        let result = check(context, |status| unmet(status, wanted)).await;
+        let age = began.elapsed();
+        let result = check(context, |status| match unmet(status, wanted) {
+            missing if missing.is_empty() && age + REPORT_TIME < wanted.timeout => {
+                outdated(status, wanted, age)
+            }
+            missing => missing,
+        })
+        .await;
         was_answered |= result.is_ok();
         read_error = result.as_ref().err().cloned();
         result
@@ -36,6 +47,17 @@ pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
         );
     }
     write_primary(context, &status)
+}
+
+/// A member that stopped just before this command began still looks well in its last report.
+fn outdated(status: &v1::Status, wanted: &Wait, age: Duration) -> Vec<String> {
+    let members = status
+        .members
+        .iter()
+        .filter(|it| wanted.healthy || wanted.streaming && !it.is_witness());
+    let old = members.filter(|it| it.report_age_ms.map(Duration::from_millis) > Some(age));
+    old.map(|it| format!("a new report from {}", it.name))
+        .collect()
 }
 
 pub(super) fn write_primary(context: &Context, status: &v1::Status) -> Result<(), CliError> {

@@ -19,7 +19,12 @@ use crate::output::confirm;
 /// The editor fails, the operator declines, or the request is refused, reaches no member or times
 /// out.
 pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
-    confirm::require_terminal(false, "settings edit")?;
+    confirm::require_terminal(false, "settings edit").map_err(|_| {
+        CliError::new(
+            ExitKind::Usage,
+            "settings edit needs a terminal; in a script, use `clusterctl settings apply FILE`",
+        )
+    })?;
     let reply = super::settings(context).await?;
     let before = text(&reply);
     let mut file = tempfile::Builder::new()

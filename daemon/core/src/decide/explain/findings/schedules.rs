@@ -26,11 +26,15 @@ pub fn missing_schedules(view: &ClusterView, now: u64) -> Vec<Finding> {
         .any(|seen| seen.report.health.reads_repository);
     let warning = |kind: RunKind| {
         let (code, key, time) = match kind {
-            RunKind::Backup => (Code::BackupUnscheduled, "backup_schedule", "02:00"),
-            RunKind::Verify => (Code::VerificationUnscheduled, "verify_schedule", "04:00"),
-            RunKind::Prune => (Code::PruningUnscheduled, "prune_schedule", "06:00"),
+            RunKind::Backup => (Code::BackupUnscheduled, "backup_schedule", "daily 02:00"),
+            RunKind::Verify => (
+                Code::VerificationUnscheduled,
+                "verify_schedule",
+                "weekly sun 04:00",
+            ),
+            RunKind::Prune => (Code::PruningUnscheduled, "prune_schedule", "daily 05:00"),
         };
-        let mut remedy = format!("run `clusterctl settings set '{key}=daily {time}'`");
+        let mut remedy = format!("run `clusterctl settings set '{key}={time}'`");
         if !kind.is_backup() && !can_read {
             remedy = format!(
                 "use clusterd-backup on a host that has the private key, or give a member the key and {remedy}"
