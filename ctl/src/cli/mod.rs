@@ -681,9 +681,9 @@ pub struct Diff {
 /// Arguments of `settings apply`.
 #[derive(Clone, Debug, Args)]
 pub struct ApplySettings {
-    /// Read KEY = VALUE lines, or the JSON, YAML or TSV of `settings show`, from this file (`-`:
-    /// standard input). By default, a file in PostgreSQL's own form (postgresql.conf, ALTER SYSTEM,
-    /// pgtune) is merged, and any other replaces all settings
+    /// Read KEY = VALUE lines, or the JSON, YAML or TSV of `settings show`, from this file (`-`: stdin)
+    ///
+    /// By default, postgresql.conf or ALTER SYSTEM lines are merged, and any other file replaces all settings.
     pub file: PathBuf,
     /// Keep the settings that the file omits
     #[arg(long, conflicts_with = "replace")]

@@ -77,11 +77,26 @@ fn flatten(prefix: &str, nested: Table, into: &mut Table) -> Result<(), String> 
     Ok(())
 }
 
-/// The line and the cause of an error. The parser's own text quotes the line, which may have a secret.
+/// The line, the key and the cause of an error. It quotes no value, which may be a secret: the error
+/// of a reload reaches the history and the webhooks.
 pub fn syntax_problem(text: &str, error: &toml::de::Error) -> String {
-    match error.span() {
-        Some(span) => format!("line {}: {}", line_at(text, span.start), error.message()),
-        None => error.message().to_owned(),
+    let cause = match error.message().rsplit_once(", expected ") {
+        Some((found, expected)) if found.starts_with("invalid ") => format!("expected {expected}"),
+        _ => error.message().to_owned(),
+    };
+    let Some(number) = error.span().map(|span| line_at(text, span.start)) else {
+        return cause;
+    };
+    let key = text
+        .lines()
+        .nth(number - 1)
+        .and_then(|line| Some(line.split_once('=')?.0.trim()));
+    match key.filter(|key| {
+        key.chars()
+            .all(|c| c.is_ascii_lowercase() || "_.".contains(c))
+    }) {
+        Some(key) => format!("line {number}: {key}: {cause}"),
+        None => format!("line {number}: {cause}"),
     }
 }
 
@@ -121,6 +136,24 @@ pub fn merge(into: &mut Table, more: Table) {
         match (into.get_mut(&key), value) {
             (Some(Value::Table(existing)), Value::Table(more)) => merge(existing, more),
             (_, value) => drop(into.insert(key, value)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_names_the_line_and_the_key_but_no_value() {
+        for value in ["Pw4711", "4711", "https://chat/4711", "\"4711"] {
+            let text = format!("\npassword = {value}\n");
+            let error = toml::from_str::<BTreeMap<String, String>>(&text).unwrap_err();
+            let problem = syntax_problem(&text, &error);
+            assert!(
+                problem.starts_with("line 2: password: ") && !problem.contains("4711"),
+                "{problem}"
+            );
         }
     }
 }

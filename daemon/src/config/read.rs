@@ -33,8 +33,9 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
     let (mut merged, mut permissions) = (Table::new(), Permissions::default());
     for file_path in &files {
         let text = std::fs::read_to_string(file_path).map_err(read_error(file_path))?;
-        let file: ConfigFile =
-            toml::from_str(&text).map_err(|error| syntax_error(file_path, error))?;
+        let file: ConfigFile = toml::from_str(&text).map_err(|error| {
+            syntax_error(file_path, config_files::syntax_problem(&text, &error))
+        })?;
         if let Some(problem) = validate::permission_problem(file_path) {
             let message = match files.len() {
                 1 => format!("(this file): {problem}"),

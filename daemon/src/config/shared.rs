@@ -114,11 +114,13 @@ impl SharedSecrets {
             .map(Secret::new)
     }
 
-    /// A secret whose rotation has begun and not finished.
-    pub(crate) fn unfinished(&self) -> Option<Kind> {
-        Kind::ALL
+    /// The command that completes the rotations which have begun and not finished, if there are any.
+    pub(crate) fn unfinished(&self) -> Option<String> {
+        let staged = Kind::ALL
             .into_iter()
-            .find(|kind| self.staged(*kind).is_some())
+            .filter(|kind| self.staged(*kind).is_some());
+        let names = Vec::from_iter(staged.map(Kind::as_str)).join(" ");
+        (!names.is_empty()).then(|| format!("clusterctl secret rotate {names}"))
     }
 
     /// The file with the value in use, and whether it overrides the configuration.
@@ -340,7 +342,11 @@ mod tests {
         let restart = |value| start(directory.path(), value, None);
         begin(&restart("a"), "b");
         let secrets = restart("a");
-        assert_eq!(secrets.unfinished(), Some(KIND));
+        assert!(
+            secrets
+                .unfinished()
+                .is_some_and(|it| it.ends_with(KIND.as_str()))
+        );
         begin(&secrets, "c");
         assert_eq!(accepted(&secrets), "abc");
         secrets.finish(KIND).unwrap();

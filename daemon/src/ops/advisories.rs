@@ -28,7 +28,6 @@ struct Configured {
 
 /// Finds one member's weak security settings.
 pub struct Advisor {
-    secrets: crate::config::shared::SharedSecrets,
     configured: Configured,
     tls: Tls,
 }
@@ -47,11 +46,7 @@ impl Advisor {
                 !matches!(sslmode, Some("verify-ca" | "verify-full"))
             }),
         };
-        Advisor {
-            secrets: config.shared.clone(),
-            configured,
-            tls,
-        }
+        Advisor { configured, tls }
     }
 
     /// The current findings.
@@ -59,15 +54,6 @@ impl Advisor {
         let now_ms = now_unix_ms();
         let mut advisories = Vec::new();
         advisories.extend(transport(&self.tls));
-        advisories.extend(self.secrets.unfinished().map(|kind| {
-            advisory(
-                "unfinished-rotation",
-                &format!(
-                    "the rotation of the {kind} is unfinished, so the old one may still be valid"
-                ),
-                &format!("repeat `clusterctl secret rotate {kind}`"),
-            )
-        }));
         let mut configured = self.configured;
         if let Some(is_required) = state.settings.security.require_viewer {
             configured.allows_anonymous_reads = !is_required;

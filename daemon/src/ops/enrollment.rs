@@ -83,9 +83,9 @@ pub(crate) async fn enroll(
         )));
     };
     let shared = &enrollment.shared;
-    if let Some(kind) = shared.unfinished() {
+    if let Some(command) = shared.unfinished() {
         return Err(OpError::Refused(format!(
-            "the rotation of the {kind} is unfinished; first repeat `clusterctl secret rotate {kind}`"
+            "a rotation is unfinished; first run `{command}`"
         )));
     }
     if enrollment.is_rotating {

@@ -56,6 +56,13 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
         }
         findings.set_check(Code::Commands, check_commands(&config, &mut items));
         findings.edit_host(|host| host.items = items);
+        let unfinished = config.shared.unfinished().map(|command| {
+            CheckResult::failed(
+                "the old value may still be valid, and the members' files may differ",
+                format!("unless it is still running, run `{command}`"),
+            )
+        });
+        findings.set_check(Code::UnfinishedRotation, unfinished);
         let data_dir = config
             .postgres
             .as_ref()

@@ -227,7 +227,16 @@ impl Validator<'_> {
         if self.absolute(key, path)
             && let Err(error) = std::fs::File::open(path)
         {
-            self.problem(key, format!("could not read {}: {error}", path.display()));
+            let is_hidden = ["/root", "/home"].iter().any(|it| path.starts_with(it));
+            let hint = if is_hidden {
+                " (the service cannot see /root and /home; put the file in /etc/clusterd)"
+            } else {
+                ""
+            };
+            self.problem(
+                key,
+                format!("could not read {}: {error}{hint}", path.display()),
+            );
         }
     }
 

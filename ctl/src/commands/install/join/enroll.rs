@@ -38,7 +38,7 @@ fn explain(error: CliError) -> CliError {
         return error;
     }
     let text = format!(
-        "the join string was refused: {}; run `clusterctl invite` on a member to get a new one",
+        "the join string was refused: {}; if it has expired or was revoked, run `clusterctl invite` on a member to get a new one",
         error.message
     );
     CliError::new(ExitKind::NotAllowed, text)

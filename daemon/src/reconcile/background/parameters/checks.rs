@@ -58,7 +58,7 @@ impl BackgroundTasks {
                     "PostgreSQL would not restart with its current configuration: {}",
                     cluster_core::model::settings::secrets::mask_message(&problem)
                 ),
-                "fix the file, or correct the value with clusterctl settings, in the member's config file or with ALTER SYSTEM RESET",
+                "repair the file or program that it names; for a parameter, correct the value with clusterctl settings, in the member's config file or with ALTER SYSTEM RESET",
             )),
             Err(error) => {
                 tracing::debug!(%error, "could not check whether PostgreSQL would start");

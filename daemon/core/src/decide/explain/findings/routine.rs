@@ -21,6 +21,9 @@ const RELOAD_SETTLING_MS: u64 = 10_000;
 /// How long the members may take to join, or to apply a setting in turn.
 const ROLLOUT_MS: u64 = 60_000;
 
+/// How long after a repository is set up a backup counts as the first.
+const FIRST_BACKUP_MS: u64 = 86_400_000;
+
 /// A request that stays open for longer is no longer routine, unless it copies data.
 const OPEN_LIMIT_MS: u64 = 300_000;
 
@@ -167,15 +170,25 @@ impl Routine {
                 self.add(Work::Settings, state.members.keys());
             }
             // A cluster that had no repository loses nothing while its first backup is taken.
-            let is_first = after.revision == state.settings_revision()
+            let is_first = is_within(after.at_unix_ms, now, FIRST_BACKUP_MS)
                 && setup(old).store().is_none()
                 && setup(new).store().is_some();
             let is_running = || {
+                let mut history = state.history.iter();
                 view.operations()
                     .iter()
                     .any(|it| it.kind == OperationKind::Backup)
+                    && !history.any(|it| {
+                        matches!(
+                            it.kind(),
+                            Some(EventKind::BackupCompleted | EventKind::BackupFailed)
+                        )
+                    })
             };
-            if is_first && state.catalogue.is_empty() && (is_recent(SETTLING_MS) || is_running()) {
+            if is_first
+                && state.catalogue.is_empty()
+                && (is_recent(SETTLING_MS) || is_running() || has_just_completed(state, now))
+            {
                 self.expected.push((Code::NoBackup, String::new()));
             }
         }
@@ -207,6 +220,15 @@ impl Routine {
             .any(|(code, member)| (*code, member) == (found.code, &found.member));
         (by_work || is_listed) && !self.reported.iter().any(|open| open.is(found))
     }
+}
+
+/// The catalog follows a backup after a moment.
+fn has_just_completed(state: &ClusterState, now: u64) -> bool {
+    let first = state
+        .history
+        .iter()
+        .find(|it| it.kind() == Some(EventKind::BackupCompleted));
+    first.is_some_and(|it| is_within(it.at_unix_ms, now, RELOAD_SETTLING_MS))
 }
 
 fn is_under_way(state: &ClusterState, request: &Request, now: u64) -> bool {
