@@ -130,6 +130,10 @@ fn expected_after(before: &Rows, change: &Change) -> Rows {
             Some(member) => format!("members.{member}.{key}"),
             None => key.to_owned(),
         };
+        // A fixed number of synchronous standbys ends the automatic choice.
+        if key == "k" {
+            rows.remove("auto_sync_standbys");
+        }
         match value {
             "" => drop(rows.remove(&key)),
             value => drop(rows.insert(key, value.to_owned())),

@@ -54,6 +54,10 @@ impl ProblemRecorder {
             return None;
         }
         let status = cluster::build(&local, &*self.lease, &*self.forecast);
+        // Without a quorum, a record would be applied only after its problem has ended.
+        if status.is_stale() {
+            return None;
+        }
         let (_, diagnosis, routine) = cluster::diagnose(&local, self.lease.now(), &status);
         tracker.observe(&diagnosis, &routine, INTERVAL)
     }

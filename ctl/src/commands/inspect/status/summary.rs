@@ -2,9 +2,22 @@
 
 use std::fmt::Write as _;
 
+use cluster_core::model::cluster::finding::Code;
 use cluster_proto::v1;
 
 use super::Screen;
+
+/// Adds the name under which the manual lists a check, unless the member is simply down.
+fn title(status: &v1::Status, found: &v1::Problem) -> String {
+    let is_check = !found.member.is_empty() && status.checks.iter().any(|it| it.name == found.code);
+    match Code::of(&found.code) {
+        Code::Daemon | Code::Postgres => found.summary.clone(),
+        _ if is_check && !found.summary.contains(&found.code) => {
+            format!("{} [{}]", found.summary, found.code)
+        }
+        _ => found.summary.clone(),
+    }
+}
 
 impl Screen {
     /// Shows the verdict, each problem with its cause and remedy, and the warnings.
@@ -21,7 +34,7 @@ impl Screen {
         };
         let _ = writeln!(self.text, "{subject} is {verdict}: {}", summary.headline);
         for problem in &summary.problems {
-            let _ = writeln!(self.text, "\n{}", self.paint.bad(&problem.summary));
+            let _ = writeln!(self.text, "\n{}", self.paint.bad(&title(status, problem)));
             self.item(&format!("Cause:  {}", problem.cause));
             self.item(&format!("Remedy: {}", problem.remedy));
         }
@@ -39,7 +52,7 @@ impl Screen {
             self.heading("Warnings");
         }
         for warning in &summary.warnings {
-            let title = self.paint.warn(&warning.summary);
+            let title = self.paint.warn(&title(status, warning));
             self.item(&format!(
                 "{title} ({}). Remedy: {}",
                 warning.cause, warning.remedy
