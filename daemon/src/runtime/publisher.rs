@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use cluster_core::decide::pacing::is_significant_change;
 use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::{MemberKind, MemberReport, NodeId, PostgresStatus};
+use cluster_core::model::cluster::view::ReceivedReport;
+use cluster_core::model::{MemberKind, MemberName, MemberReport, NodeId, PostgresStatus};
 use tokio::sync::watch;
 
 use crate::config::Config;
@@ -207,7 +208,7 @@ impl StatusPublisher {
             postgres_answered_at: answered_at,
             reports: view.as_ref().map_or_else(
                 || Arc::clone(&before.reports),
-                |view| Arc::new(view.reports.clone()),
+                |view| Arc::new(with_recent_reports(view, &before, merged_at)),
             ),
             merged_at,
             verdicts,
@@ -229,6 +230,25 @@ impl StatusPublisher {
                 .collect(),
         }
     }
+}
+
+/// A new leader has no reports at first, which must not make the members look unreachable.
+fn with_recent_reports(
+    view: &MergedView,
+    before: &LocalStatus,
+    merged_at: BootTime,
+) -> BTreeMap<MemberName, ReceivedReport> {
+    let mut reports = view.reports.clone();
+    for (name, seen) in &*before.reports {
+        let age = seen.age + merged_at.since(before.merged_at);
+        if age <= before.times.lease && !reports.contains_key(name) {
+            reports.insert(
+                name.clone(),
+                ReceivedReport::new(Arc::clone(&seen.report), age),
+            );
+        }
+    }
+    reports
 }
 
 fn joiner(request: membership::Joiner) -> Joiner {
