@@ -44,7 +44,7 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     let string = result["join_string"].as_str().context("no join string")?;
     assert_eq!(result["parameters"], serde_json::json!({}));
     assert_eq!(sql(&db1, "SHOW shared_buffers")?, "128MB");
-    db1.sh("pg_lsclusters | grep ' online '; (pg_ctlcluster $(ls /etc/postgresql) main start 2>&1 || true) | grep disabled")?;
+    db1.sh("pg_lsclusters >&2; pg_lsclusters | grep ' online,recovery '; (pg_ctlcluster $(ls /etc/postgresql) main start 2>&1 || true) | grep disabled")?;
     // In `sync` mode, a member without standbys accepts writes.
     sql(&db1, "INSERT INTO orders VALUES (0)")?;
     db1.sh("PGPASSWORD=old-password psql -h 127.0.0.1 -U app postgres -c 'SELECT 1'")?;

@@ -1,9 +1,10 @@
 //! `wait`: blocks until the cluster reaches a given state. Intended for scripts.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_core::model::cluster::finding::Code;
 use cluster_proto::v1;
+use tokio::time::Instant;
 
 use crate::cli::Wait;
 use crate::client::follow::{Deadline, Progress, follow};
