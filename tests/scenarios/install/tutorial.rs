@@ -86,7 +86,13 @@ fn journeys_are_configured_alike(host: &Machine) -> Result<()> {
     let parse = |path| anyhow::Ok(std::fs::read_to_string(path)?.parse::<toml::Table>()?);
     let cluster = ClusterBuilder::standard("alike").make()?;
     let ours = parse(cluster.members[0].config_file())?;
-    let installed = parse(host.root().join("etc/clusterd/clusterd.toml"))?;
+    let mut installed = parse(host.root().join("etc/clusterd/clusterd.toml"))?;
+    // `init` makes the subnet's rule a setting. The journeys have the same rule in their files.
+    let subnet = installed["settings"]["hba"]["9000"].clone();
+    installed["postgres"]["hba"]
+        .as_array_mut()
+        .context("no rules")?
+        .push(subnet);
     for table in ["security", "postgres"] {
         for (key, value) in installed[table].as_table().context(table)? {
             if !key.ends_with("_file") && !key.ends_with("_dir") {
