@@ -35,7 +35,7 @@ pub enum Work {
     Reload,
     /// The server restarts, or follows a new primary.
     Restart,
-    /// The member joins, or copies the data anew.
+    /// The member joins, or is cloned again.
     Clone,
     /// The member may be down.
     Maintenance,
