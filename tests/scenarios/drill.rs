@@ -1,10 +1,11 @@
 //! The test procedure that most scenarios share: run writers, inject a fault, wait for the
 //! failover, repair, and compare the acknowledged rows with the stored ones.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::clients::writer::{clock, require_no_overlap};
+use cluster_tests::clients::writer::{Silence, clock, require_no_overlap_despite};
 use cluster_tests::{Cluster, History, WAIT_TIMEOUT, Writers, wait_until};
 
 /// Length of a lease in preset `lan`.
@@ -30,6 +31,8 @@ pub struct Drill {
     /// One writer pinned to each member, whatever its role.
     canaries: Vec<Writers>,
     began: Duration,
+    /// Set if the primary was replaced while its host was frozen.
+    freeze: OnceLock<Silence>,
 }
 
 impl Drill {
@@ -68,6 +71,7 @@ impl Drill {
             following,
             canaries,
             began: clock(),
+            freeze: OnceLock::new(),
         })
     }
 
@@ -82,6 +86,14 @@ impl Drill {
             Some(row) if row.server == address => Ok(()),
             newest => Err(format!("{newest:?}")),
         })?;
+        let old = &cluster.members[self.primary].host;
+        if old.is_frozen() {
+            self.freeze.get_or_init(|| Silence {
+                server: old.address.clone(),
+                from: clock(),
+                to: clock(),
+            });
+        }
         Ok(new)
     }
 
@@ -125,7 +137,7 @@ impl Drill {
         for group in self.canaries {
             history.merge(group.stop());
         }
-        require_no_overlap(&history)?;
+        require_no_overlap_despite(&history, self.freeze.into_inner().as_slice())?;
         let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
         let missing = cluster.missing(primary, &history)?;
         let newest = history.timelines().into_iter().max().unwrap_or_default();

@@ -114,6 +114,28 @@ pub fn kill_pid(pid: i32) {
     }
 }
 
+/// Sends SIGSTOP to processes in the guard's control group, and returns those that were not stopped
+/// already.
+///
+/// When a frozen host resumes, its backends run until the signal arrives. So nothing is read from
+/// `/proc` before the last signal, and the newest processes, which serve the clients, come first.
+pub fn stop_all(pids: &[i32]) -> Vec<Process> {
+    for pid in pids.iter().rev().copied().filter_map(Pid::from_raw) {
+        let _ = kill_process(pid, Signal::STOP);
+    }
+    // A process takes the signal before it stops. If it was stopped already, the signal stays pending.
+    let was_stopped = |process: &Process| process.is_stopped() && has_pending_stop(process.pid);
+    let found = pids.iter().copied().filter_map(read);
+    found.filter(|process| !was_stopped(process)).collect()
+}
+
+fn has_pending_stop(pid: i32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & 1 << (Signal::STOP.as_raw() - 1) != 0)
+}
+
 /// Gives a killed process the highest priority, so that its exit can be verified promptly on a busy
 /// machine. Best effort.
 pub fn boost_priority(pid: i32) {
@@ -288,6 +310,26 @@ mod tests {
         assert_eq!(is_exiting(&line('Z', 4_194_560, 1)), Some(true));
         let own = i32::try_from(std::process::id()).expect("pid fits in i32");
         assert!(!has_ended(own));
+    }
+
+    #[test]
+    fn a_process_that_was_already_stopped_is_not_reported_for_resuming() {
+        use rustix::process::{WaitOptions, waitpid};
+
+        let spawn = || std::process::Command::new("sleep").arg("600").spawn();
+        let mut children = [spawn().expect("sleep"), spawn().expect("sleep")];
+        let [first, second] = children.each_ref().map(Pid::from_child);
+        let stop = |pids: &[Pid], awaited: Pid| {
+            let pids = Vec::from_iter(pids.iter().map(|pid| pid.as_raw_pid()));
+            let stopped = stop_all(&pids);
+            waitpid(Some(awaited), WaitOptions::UNTRACED).expect("the child stops");
+            Vec::from_iter(stopped.iter().filter_map(|it| Pid::from_raw(it.pid)))
+        };
+        let stopped = [stop(&[first], first), stop(&[first, second], second)];
+        for child in &mut children {
+            child.kill().and_then(|()| child.wait()).expect("it ends");
+        }
+        assert_eq!(stopped, [[first], [second]]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use clap::ValueEnum;
-use cluster_tests::clients::writer::clock;
+use cluster_tests::clients::writer::{Silence, clock};
 use cluster_tests::{Cluster, History};
 
 use crate::history::{Event, operations};
@@ -31,7 +31,6 @@ use crate::nemesis::{Fault, Injection};
 use crate::report::Report;
 use crate::workload::{ACCOUNTS, BALANCE, BULK_ROWS, Isolation};
 
-use one_primary::ClientCut;
 use set_full::Vanishing;
 
 pub use monotonic::Staleness;
@@ -104,15 +103,15 @@ fn wall_time() -> Duration {
     now.unwrap_or_default()
 }
 
-/// The periods in which a server was unreachable for clients.
-fn cuts(cluster: &Cluster, injections: &[Injection]) -> Vec<ClientCut> {
-    let is_cut = |injection: &&Injection| injection.fault == Fault::CutAll;
+/// The periods in which a server could not answer its clients.
+fn cuts(cluster: &Cluster, injections: &[Injection]) -> Vec<Silence> {
+    let is_cut = |it: &&Injection| matches!(it.fault, Fault::CutAll | Fault::FreezeHost);
     let found = injections.iter().filter(is_cut).filter_map(|injection| {
         let member = cluster
             .members
             .iter()
             .find(|candidate| candidate.name == injection.member)?;
-        Some(ClientCut {
+        Some(Silence {
             server: member.host.address.clone(),
             from: injection.at,
             to: injection.at + injection.lasted,

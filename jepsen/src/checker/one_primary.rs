@@ -1,50 +1,29 @@
 //! Detects split-brain: every acknowledgement of an epoch must precede the first of the next epoch.
 //! An epoch is identified by its timeline, which the server returns with each write.
 //!
-//! Acknowledgements are timed on arrival. A reply that was in flight when its server was cut off
-//! from clients is retransmitted after the partition heals. It is reported but is not a violation,
+//! Acknowledgements are timed on arrival. A reply that was in flight when its server was frozen, or
+//! cut off from clients, arrives after the fault has ended. It is reported but is not a violation,
 //! unless the write was *sent* after the next epoch's first acknowledgement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_tests::History;
-use cluster_tests::clients::writer::Row;
+use cluster_tests::clients::writer::{Row, Silence};
 
 use super::{Finding, Verdict};
 
-/// A period in which a server was unreachable for clients.
-#[derive(Clone, Debug)]
-pub struct ClientCut {
-    /// The server's address.
-    pub server: String,
-    /// The start of the partition, on the harness clock.
-    pub from: Duration,
-    /// The end of the partition.
-    pub to: Duration,
-}
-
 /// Checks that epochs do not overlap and that no two servers wrote on the same timeline. Also
 /// returns the longest overlap.
-pub fn check(history: &History, cuts: &[ClientCut]) -> (Verdict, Duration) {
+pub fn check(history: &History, cuts: &[Silence]) -> (Verdict, Duration) {
     let rows = history.rows.len();
     let summary =
         format!("{rows} acknowledged rows, with a write attempted on each member every 20 ms");
     let mut verdict = Verdict::new("one primary", summary);
     let (mut overlapping, mut in_flight): (Vec<(Duration, Row)>, Vec<Row>) = Default::default();
     for row in history.overlap().1 {
-        let newer = history
-            .rows
-            .iter()
-            .filter(|other| other.timeline > row.timeline);
-        let first = newer
-            .map(|other| other.acknowledged)
-            .min()
-            .unwrap_or_default();
-        let is_cut = |cut: &ClientCut| {
-            cut.server == row.server && cut.from <= row.acknowledged && row.invoked <= cut.to
-        };
-        if row.invoked < first && cuts.iter().any(is_cut) {
+        let first = history.superseded(row.timeline).unwrap_or_default();
+        if history.is_delayed(&row, cuts) {
             in_flight.push(row)
         } else {
             overlapping.push((row.acknowledged.saturating_sub(first), row))
@@ -62,7 +41,7 @@ pub fn check(history: &History, cuts: &[ClientCut]) -> (Verdict, Duration) {
     }
     if let Some(row) = in_flight.first() {
         let name = format!(
-            "replies delayed by a client partition, {} rows",
+            "replies delayed by a silent server, {} rows",
             in_flight.len()
         );
         let evidence = [format!("{row:?}")];
@@ -85,7 +64,7 @@ mod tests {
 
     /// Checks rows given as (timeline, sent, acknowledged, server). Returns the numbers of
     /// violations and of allowed findings.
-    fn count_findings(rows: &[(u32, u64, u64, &str)], cuts: &[ClientCut]) -> (usize, usize) {
+    fn count_findings(rows: &[(u32, u64, u64, &str)], cuts: &[Silence]) -> (usize, usize) {
         let row = |(timeline, sent, at, server): &(u32, u64, u64, &str)| Row {
             writer: 1,
             number: 1,
@@ -116,7 +95,7 @@ mod tests {
 
     #[test]
     fn reply_delayed_by_partition_is_allowed_but_later_write_is_not() {
-        let cut = |server: &str| ClientCut {
+        let cut = |server: &str| Silence {
             server: server.to_owned(),
             from: Duration::from_millis(10),
             to: Duration::from_millis(50),

@@ -74,6 +74,17 @@ pub struct Row {
     pub acknowledged: Duration,
 }
 
+/// A period in which a server could not answer its clients, because it was cut off or frozen.
+#[derive(Clone, Debug)]
+pub struct Silence {
+    /// The server's address.
+    pub server: String,
+    /// The start, on [`clock`].
+    pub from: Duration,
+    /// The end, on [`clock`].
+    pub to: Duration,
+}
+
 /// What a group of writers recorded.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -343,6 +354,21 @@ impl History {
         (worst, late)
     }
 
+    /// When a timeline newer than `timeline` first acknowledged a row.
+    pub fn superseded(&self, timeline: u32) -> Option<Duration> {
+        let newer = self.rows.iter().filter(|row| row.timeline > timeline);
+        newer.map(|row| row.acknowledged).min()
+    }
+
+    /// Whether a late row was sent while its server was still the only primary, and a silence held
+    /// up the reply. No fence can withdraw such a reply.
+    pub fn is_delayed(&self, row: &Row, silences: &[Silence]) -> bool {
+        let held_it_up = |it: &Silence| {
+            it.server == row.server && it.from <= row.acknowledged && row.invoked <= it.to
+        };
+        Some(row.invoked) < self.superseded(row.timeline) && silences.iter().any(held_it_up)
+    }
+
     /// The acknowledged rows that a server lacks.
     pub async fn missing(&self, client: &Client) -> Result<Vec<Row>> {
         let sql = "SELECT writer || ' ' || number FROM written";
@@ -386,7 +412,13 @@ impl History {
 
 /// Fails if two primaries acknowledged rows at the same time.
 pub fn require_no_overlap(history: &History) -> Result<()> {
-    let (overlap, late) = history.overlap();
+    require_no_overlap_despite(history, &[])
+}
+
+/// Like [`require_no_overlap`], but allows the replies that `silences` delayed.
+pub fn require_no_overlap_despite(history: &History, silences: &[Silence]) -> Result<()> {
+    let (overlap, mut late) = history.overlap();
+    late.retain(|row| !history.is_delayed(row, silences));
     if late.is_empty() {
         return Ok(());
     }

@@ -112,15 +112,16 @@ impl Host {
             &format!("{}: frozen", self.name),
             Duration::from_secs(10),
             || {
-                let events =
-                    fs::read_to_string(self.cgroup.join("cgroup.events")).unwrap_or_default();
-                if events.contains("frozen 1") {
-                    Ok(())
-                } else {
-                    Err(events)
-                }
+                let frozen = self.is_frozen().then_some(());
+                frozen.ok_or_else(|| "a process still runs".to_owned())
             },
         )
+    }
+
+    /// Whether every process is frozen.
+    pub fn is_frozen(&self) -> bool {
+        fs::read_to_string(self.cgroup.join("cgroup.events"))
+            .is_ok_and(|events| events.contains("frozen 1"))
     }
 
     /// Resumes the frozen processes.

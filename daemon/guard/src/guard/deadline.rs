@@ -145,14 +145,9 @@ impl Guard {
 fn stop_each(group: &Group) -> io::Result<Vec<Process>> {
     let (mut seen, mut stopped) = (BTreeSet::new(), Vec::new());
     for _ in 0..2 {
-        let new = group
-            .processes()?
-            .into_iter()
-            .filter(|pid| seen.insert(*pid));
-        let running = new
-            .filter_map(processes::read)
-            .filter(|it| !it.is_stopped());
-        stopped.extend(running.inspect(Process::stop));
+        let mut new = group.processes()?;
+        new.retain(|pid| seen.insert(*pid));
+        stopped.extend(processes::stop_all(&new));
     }
     Ok(stopped)
 }
