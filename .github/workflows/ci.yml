@@ -16,7 +16,11 @@ concurrency:
 
 jobs:
   unprivileged:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
@@ -25,12 +29,13 @@ jobs:
       - run: cargo test --locked
 
   clusters:
-    runs-on: ubuntu-24.04
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
-        # Every night, four machines share all tests.
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        # Every night, four machines of each architecture share all tests.
         slice: ${{ fromJSON(github.event_name == 'schedule' && '[1, 2, 3, 4]' || '[0]') }}
     # The tests use Debian's packages, and create namespaces, cgroups and loop devices.
     container:
@@ -54,7 +59,7 @@ jobs:
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: test-logs-${{ matrix.slice }}
+          name: test-logs-${{ runner.arch }}-${{ matrix.slice }}
           path: |
             target/test-logs
             target/nextest/*/junit.xml

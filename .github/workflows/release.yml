@@ -9,7 +9,10 @@ permissions:
 
 jobs:
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     # Binaries built on Debian 12 need glibc 2.34, which RHEL 9 has. The next job checks that.
     container: rust:1.95-bookworm
@@ -21,7 +24,7 @@ jobs:
       - run: cargo xtask dist
       - uses: actions/upload-artifact@v4
         with:
-          name: release
+          name: release-${{ runner.arch }}
           if-no-files-found: error
           path: |
             target/dist/*.tar.gz
@@ -31,24 +34,24 @@ jobs:
 
   install:
     needs: build
-    runs-on: ubuntu-24.04
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 15
     strategy:
       matrix:
-        include:
-          - image: debian:12
-            install: apt-get update && apt-get install --yes --no-install-recommends ./*.deb
-          - image: debian:13
-            install: apt-get update && apt-get install --yes --no-install-recommends ./*.deb
-          - image: almalinux:9
-            install: dnf install --assumeyes ./*.rpm
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        image: ["debian:12", "debian:13", "ubuntu:24.04", "almalinux:9"]
     container: ${{ matrix.image }}
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: release
+          name: release-${{ runner.arch }}
       - run: sha256sum --check ./*.sha256
-      - run: ${{ matrix.install }}
+      - run: dnf install --assumeyes ./*.rpm
+        if: startsWith(matrix.image, 'almalinux')
+      - run: apt-get update && apt-get install --yes --no-install-recommends ./*.deb
+        if: ${{ !startsWith(matrix.image, 'almalinux') }}
+        env:
+          DEBIAN_FRONTEND: noninteractive
       - run: for name in clusterctl clusterd clusterd-backup clusterd-guard; do "$name" --version; done
 
   publish:
@@ -63,7 +66,8 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: release
+          pattern: release-*
+          merge-multiple: true
       - name: Create the release unless it exists
         run: >-
           gh release view "$GITHUB_REF_NAME" ||

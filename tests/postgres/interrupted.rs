@@ -32,13 +32,11 @@ pub async fn kill_when(pid: i32, mut is_time: impl FnMut() -> bool + Send + 'sta
 
 /// Stops `pid` just before it sends SIGHUP to `to`, reports that on `held`, and resumes it on `go`.
 /// Returns once attached.
-#[cfg(target_arch = "x86_64")]
 pub async fn hold_before_signal(pid: i32, to: i32, held: Sender<()>, go: Receiver<()>) -> Tracer {
-    const KILL: u64 = 62;
+    let wanted = format!("{} {to:#x} {:#x} ", nix::libc::SYS_kill, nix::libc::SIGHUP);
     let is_time = move |pid| {
-        let registers = ptrace::getregs(pid).context("read the registers")?;
-        let is_to = i32::try_from(registers.rdi).is_ok_and(|target| target == to);
-        Ok(registers.orig_rax == KILL && is_to && registers.rsi == Signal::SIGHUP as u64)
+        let call = std::fs::read_to_string(format!("/proc/{pid}/syscall"));
+        Ok(call.context("read the system call")?.starts_with(&wanted))
     };
     let hold = move |stopped| {
         held.send(())

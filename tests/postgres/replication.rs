@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use cluster_core::model::{Epoch, PostgresStatus, SyncQuorumId, TimelineId};
-#[cfg(target_arch = "x86_64")]
 use cluster_postgres::Error;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-#[cfg(target_arch = "x86_64")]
 use tokio::time::sleep;
 
-#[cfg(target_arch = "x86_64")]
 use crate::interrupted::hold_before_signal;
 use crate::place::{LIMIT, Server, on_every_major};
 
@@ -100,7 +97,6 @@ fn x1_restarted_standby_position_counts_only_once_verified() {
 /// The postmaster signals a configuration change to its children one by one. Stalling it before it
 /// signals the startup process must not delay a detach, because the daemon also signals that
 /// process, which has reloaded before the detach returns.
-#[cfg(target_arch = "x86_64")]
 #[test]
 fn detach_does_not_wait_for_postmaster_to_signal_startup() {
     on_every_major(|bin| async move {
@@ -137,7 +133,6 @@ fn detach_does_not_wait_for_postmaster_to_signal_startup() {
 
 /// Returns whether a process can no longer run. An exiting process releases its memory, and with it
 /// its command line, before it disappears.
-#[cfg(target_arch = "x86_64")]
 fn has_exited(pid: i32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline"));
     arguments.unwrap_or_default().is_empty()
