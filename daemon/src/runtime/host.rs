@@ -20,7 +20,7 @@ use crate::config::{Config, GuardStarter};
 use crate::sys::secret::ClusterSecret;
 use crate::sys::tasks::{auxiliary, blocking};
 use crate::sys::timers::interval;
-use crate::takeover::boot_problems;
+use crate::takeover::{boot_problems, unregister_upgraded_clusters};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -67,6 +67,8 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
             .postgres
             .as_ref()
             .map(|postgres| postgres.data_dir.as_path());
+        let outdated = data_dir.and_then(|it| unregister_upgraded_clusters(Path::new("/"), it));
+        findings.set_check(Code::DebianCluster, outdated);
         let found = boot_problems(Path::new("/"), &units, data_dir).into_iter();
         let (problems, fixes): (Vec<_>, Vec<_>) =
             found.map(|found| (found.description, found.fix)).unzip();

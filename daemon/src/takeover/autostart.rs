@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use cluster_host::files;
 
+use super::debian;
+
 /// A mechanism that starts the old server automatically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Autostart {
@@ -101,19 +103,10 @@ pub fn boot_problems(root: &Path, units: &[String], data_dir: Option<&Path>) -> 
                 .next_back()
                 .is_some_and(is_ours)
     });
-    for version in names("etc/postgresql") {
-        for name in names(&format!("etc/postgresql/{version}")) {
-            let file = root.join(format!("etc/postgresql/{version}/{name}/postgresql.conf"));
-            let parameters =
-                cluster_postgres::parse_conf_file(&files::read_lossy(&file).unwrap_or_default());
-            if parameters
-                .get("data_directory")
-                .is_some_and(|path| is_ours(path))
-            {
-                found.extend(find_autostarts(root, None, &file));
-                rivals.push(format!("postgresql@{version}-{name}.service"));
-            }
-        }
+    for cluster in debian::clusters_in(root, &data_dir) {
+        found.extend(find_autostarts(root, None, &cluster.config_file));
+        let (version, name) = (cluster.version, cluster.name);
+        rivals.push(format!("postgresql@{version}-{name}.service"));
     }
     rivals.retain(|unit| enabled_in(root, unit).is_some());
     found.extend(rivals.iter().map(|unit| Autostart {

@@ -9,6 +9,7 @@
 mod autostart;
 mod checks;
 mod context;
+mod debian;
 mod estimate;
 mod first_start;
 mod handover;
@@ -31,6 +32,7 @@ use crate::reconcile::durable::DurableRecord;
 pub(crate) use autostart::boot_problems;
 use checks::{AssessmentInput, Blocker, Findings};
 pub use context::{RuntimeHold, TakeoverContext};
+pub(crate) use debian::unregister_upgraded_clusters;
 pub use first_start::{RolledBack, StartGuard, remove_rollback_note};
 pub use handover::TakeOver;
 pub use preflight::config_problems;

@@ -72,6 +72,12 @@ fn init_sizes_the_database_and_package_updates_wait_for_a_rolling_restart() -> R
     assert_eq!(sql(&db2, STARTED)?, started);
 
     // After a major upgrade, an adopted Debian cluster of another version names the member's data.
+    db1.sh(
+        "install -d -o postgres /etc/postgresql/98/main
+         echo \"data_directory = '$(echo /var/lib/postgresql/*/main)'\" >/etc/postgresql/98/main/postgresql.conf
+         timeout 60 sh -c 'while pg_lsclusters | grep -q ^98; do sleep 0.2; done'
+         pg_dropcluster --stop 98 main; test -s /var/lib/postgresql/*/main/global/pg_control",
+    )?;
     db2.sh(
         "systemctl stop clusterd; data=$(echo /var/lib/postgresql/*/main)
          pg_createcluster $(ls /etc/postgresql) other; install -d -o postgres /etc/postgresql/99/main

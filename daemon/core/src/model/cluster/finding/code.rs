@@ -61,6 +61,7 @@ codes! {
     FaultTolerance [Advisory] "The cluster could survive more failures",
     CommitOverrides [Advisory] "Some commits bypass synchronous replication",
     SubscriptionDurability [] "A failover could lose rows of a subscription",
+    DisabledSubscriptions [Advisory] "A subscription may be disabled on {}",
 
     // A member's daemon and host.
     Daemon [Public] "{} is unreachable",
@@ -80,6 +81,7 @@ codes! {
     Commands [] "{} cannot execute a configured program",
     CallbackFailed [] "A callback failed on {}",
     SystemdUnits [] "{} would not start correctly after a reboot",
+    DebianCluster [] "Debian's tools could delete the data of {}",
     UnfinishedRotation [Public Advisory] "The rotation of a secret is unfinished on {}",
     Certificates [] "A certificate of {} is not valid",
     CertificateChain [Advisory] "A certificate may not be trusted on {}",
@@ -126,6 +128,7 @@ codes! {
     // Backups and jobs.
     Repository [] "{} cannot use the backup repository",
     BackupConfiguration [Rollout] "{} lacks the cluster's backup configuration",
+    SavedConfiguration [] "{} cannot store the cluster's configuration in the repository",
     ArchiveCommand [] "The archive_command fails on {}",
     ArchiveCommandFailed [] "The last archive_command failed on {}",
     ArchiveFailing [] "WAL archiving is failing on {}",
