@@ -284,6 +284,18 @@ fn new_primary_archives_segments_the_failed_one_missed() -> Result<()> {
     fixture.cluster.finish()
 }
 
+#[test]
+fn a_new_primary_measures_its_rpo_without_waiting_for_archive_timeout() -> Result<()> {
+    let mut fixture = Fixture::new("early-rpo")?;
+    let settings = ["settings", "set", "rpo=2h", "parameters.archive_timeout=1h"];
+    fixture.cluster.ctl(&settings)?;
+    fixture.cluster.ctl(&["backup", "create"])?;
+    fixture.kill_primary()?;
+    fixture.cluster.wait_healthy()?;
+    fixture.cluster.ctl(&["dr", "drill", "restore", "--yes"])?;
+    fixture.cluster.finish()
+}
+
 /// PostgreSQL creates the first segment of a timeline before its history file.
 #[test]
 fn segment_left_by_an_interrupted_promotion_is_not_archived() -> Result<()> {

@@ -127,6 +127,8 @@ impl CopyDrills {
         let mut detail = vec![format!(
             "backup {backup} and the archived WAL were restored, and the copy accepted a write"
         )];
+        // A new primary needs a few seconds for its first measurement.
+        let rpo_ms = rpo_ms.or_else(|| recoverable_unix_ms(&self.status.borrow()).and_then(age_ms));
         if rpo_ms.is_none() {
             detail.push("the RPO is unknown: no primary reports its archiving progress".to_owned());
         }

@@ -112,6 +112,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
         upstream: context.upstream,
         verified: tokio::sync::Mutex::default(),
         stanza_database: tokio::sync::Mutex::default(),
+        unsaved: watch::Sender::default(),
     });
     let report = watch::Sender::new(None);
     let archive = report.subscribe();
@@ -180,9 +181,13 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
     std::thread::Builder::new()
         .name("clusterd-backup".to_owned())
         .spawn(move || {
-            runtime.spawn(auxiliary("archive progress", progress, |it| async move {
-                it.run().await
-            }));
+            runtime.spawn(auxiliary(
+                "archive progress",
+                (progress, sessions.clone()),
+                |(it, sessions)| async move {
+                    tokio::join!(it.run(), it.measure_early(&sessions));
+                },
+            ));
             if !streamer.interval.is_zero() {
                 runtime.spawn(auxiliary(
                     "WAL streaming",

@@ -39,8 +39,7 @@ impl EndpointTasks {
                 continue;
             }
             let key = Some((state.epoch(), state.settings_revision()));
-            // A primary that is being drained must not write WAL.
-            let is_moving = state.moving_request().is_some() || state.site.stops_primary();
+            let is_moving = state.is_draining();
             let is_new = handled.map(|(epoch, _)| epoch) != Some(state.epoch());
             if handled == key && due.is_none_or(|due| Instant::now() < due) || is_moving && !is_new
             {

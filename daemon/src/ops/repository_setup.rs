@@ -210,8 +210,7 @@ impl RepositorySetup {
 
     pub(crate) async fn switch_wal(self: Arc<Self>) -> Result<(), OpError> {
         let state = Arc::clone(&self.status.borrow().state);
-        // A primary that is being drained must not write WAL.
-        if state.moving_request().is_some() || state.site.stops_primary() {
+        if state.is_draining() {
             return Err(OpError::Refused("the primary is changing".to_owned()));
         }
         let runtime = self.io_runtime.clone();

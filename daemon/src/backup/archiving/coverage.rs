@@ -65,6 +65,11 @@ impl Coverage {
         self.recoverable
     }
 
+    /// Whether archiving the current segment would give the first recoverable time.
+    pub fn awaits_first_segment(&self) -> bool {
+        self.recoverable.is_none() && !self.samples.is_empty()
+    }
+
     fn thin(&mut self) {
         let mut index = 0;
         self.samples.retain(|_| {

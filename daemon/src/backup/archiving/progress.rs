@@ -10,6 +10,7 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::cluster::member::{ArchiveFailure, ArchiveReport};
 use cluster_core::model::{Lsn, PostgresStatus};
 use cluster_host::clock::now_unix_ms;
+use cluster_postgres::Sessions;
 use tokio::sync::watch;
 
 use crate::status::model::LocalStatus;
@@ -159,6 +160,26 @@ impl ArchiveProgress {
                 *published = Some(report);
                 is_new
             });
+        }
+    }
+
+    /// The recovery point is unknown until this process has archived a segment of the timeline, which
+    /// can take `archive_timeout`. With an RPO, that would be a problem, so complete a segment now.
+    /// Runs until it is dropped.
+    pub async fn measure_early(&self, sessions: &Sessions) {
+        let mut done_in = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let state = Arc::clone(&self.status.borrow().state);
+            let is_due = done_in != Some(state.epoch())
+                && state.settings.recovery.rpo_ms.is_some()
+                && state.granted().is_some_and(|it| it.is_activated)
+                && !state.is_draining()
+                && self.state().coverage.awaits_first_segment();
+            // A failure is retried, and meanwhile the objective is reported as not measured.
+            if is_due && sessions.switch_wal().await.is_ok() {
+                done_in = Some(state.epoch());
+            }
         }
     }
 

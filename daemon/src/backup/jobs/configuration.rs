@@ -32,6 +32,10 @@ pub(crate) async fn save_changes(verifier: Arc<RepositoryVerifier>) {
     let mut statuses = verifier.status.clone();
     let (mut saved, mut is_failing) = (None, false);
     loop {
+        // The configuration is stored, or another member is the primary now.
+        if version(&statuses.borrow()).is_none_or(|now| Some(now) == saved) {
+            verifier.unsaved.send_replace(None);
+        }
         let changed = statuses.wait_for(|it| version(it).is_some_and(|now| Some(now) != saved));
         let Ok(status) = changed.await.map(|it| Arc::clone(&it)) else {
             return;
@@ -39,8 +43,10 @@ pub(crate) async fn save_changes(verifier: Arc<RepositoryVerifier>) {
         match Box::pin(save(&verifier, &status)).await {
             Ok(()) => (saved, is_failing) = (version(&status), false),
             Err(error) => {
-                if !std::mem::replace(&mut is_failing, true) {
-                    let why = error_chain(&error);
+                let why = error_chain(&error);
+                if std::mem::replace(&mut is_failing, true) {
+                    verifier.unsaved.send_replace(Some(why));
+                } else {
                     tracing::warn!(
                         why,
                         "could not store the configuration in the repository; will retry"

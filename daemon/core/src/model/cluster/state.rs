@@ -440,6 +440,11 @@ impl ClusterState {
             .find(|request| request.is_open() && request.kind.moves_primary())
     }
 
+    /// Whether the primary is about to hand over, so that our own sessions must not write WAL.
+    pub fn is_draining(&self) -> bool {
+        self.moving_request().is_some() || self.site.stops_primary()
+    }
+
     /// The schedule in this slot, if any.
     pub fn scheduled(&self, slot: &ScheduleSlot) -> Option<&Schedule> {
         let mut all = self.schedules.iter();
