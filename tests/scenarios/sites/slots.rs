@@ -14,7 +14,10 @@ fn site(name: &str) -> ClusterBuilder {
 }
 
 fn pair_with_slot(first: ClusterBuilder, second: ClusterBuilder) -> Result<Sites> {
-    let sites = Sites::paired(first.members(1, 0), second)?;
+    with_slot(Sites::paired(first.members(1, 0), second)?)
+}
+
+fn with_slot(sites: Sites) -> Result<Sites> {
     sites.first.sql(0, "CREATE TABLE t (n int)")?;
     let slot = "slots.cdc=logical postgres test_decoding";
     for site in [&sites.first, &sites.second] {
@@ -65,7 +68,28 @@ fn a_lagging_consumer_continues_after_a_switch_there_and_back() -> Result<()> {
 
 #[test]
 fn a_forced_promotion_drops_a_slot_whose_consumer_may_be_ahead() -> Result<()> {
-    let mut sites = pair_with_slot(site("ahead-a"), site("ahead-b").members(1, 0))?;
+    let sites = pair_with_slot(site("ahead-a"), site("ahead-b").members(1, 0))?;
+    promotion_drops_the_slot(sites)
+}
+
+#[test]
+fn an_unpaired_standby_cluster_drops_that_slot_too() -> Result<()> {
+    let [first, second] = ["unpaired-a", "unpaired-b"].map(|name| site(name).members(1, 0));
+    let sites = Sites::start(first, second)?;
+    // PostgreSQL synchronizes slots only to a standby that has a physical slot and can run queries.
+    let login = "hba.12=host postgres replicator all scram-sha-256";
+    let source = format!(
+        "standby_cluster={} slot=second",
+        Sites::address(&sites.first)
+    );
+    sites
+        .first
+        .ctl(&["settings", "set", "slots.second=physical", login])?;
+    sites.second.ctl(&["settings", "set", &source, "--yes"])?;
+    promotion_drops_the_slot(with_slot(sites)?)
+}
+
+fn promotion_drops_the_slot(mut sites: Sites) -> Result<()> {
     synchronize(&sites.first, &sites.second)?;
     sites.cut_link()?;
     sites.first.sql(0, "INSERT INTO t VALUES (1)")?;

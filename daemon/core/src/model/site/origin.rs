@@ -65,12 +65,12 @@ impl ClusterState {
             || self.is_restored() && self.role_setup(epoch) == RoleSetup::AllRoles
     }
 
-    /// Whether the new primary must drop the logical slots that it synchronized from the paired site.
+    /// Whether the new primary must drop the logical slots that it synchronized from its source.
     /// Except in a switchover, a consumer may have read WAL that never arrived here. It would ask to
     /// resume after that position, and skip this site's first changes.
     pub fn has_unsafe_slot_copies(&self) -> bool {
         let promotion = self.site.promotion.as_ref();
-        self.site.pairing.is_some() && promotion.is_some_and(|it| !it.is_other_fenced)
+        promotion.is_some_and(|it| !it.is_other_fenced)
     }
 
     /// What the primary of `epoch` must do about the roles. An earlier epoch may have been lost
