@@ -52,6 +52,7 @@ mod liveness;
 mod lost_wal;
 mod lowering;
 mod major_upgrade;
+mod major_upgrade_combinations;
 mod major_upgrade_hazards;
 mod majors;
 mod member_down;

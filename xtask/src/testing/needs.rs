@@ -58,6 +58,11 @@ const TABLE: &[(&str, &[Need])] = &[
     ("journeys::integrations", &[Chromium, CheckPatroni, Haproxy]),
     ("major_upgrade::a_subscriber", &[Major(16), Major(18)]),
     ("major_upgrade::backups", &[Major(17), Major(18)]),
+    (
+        "major_upgrade_combinations::",
+        &[Major(14), Major(15), Major(16), Major(17), Major(18)],
+    ),
+    ("major_upgrade_combinations::two", &[ObjectStore]),
     ("major_upgrade_hazards::", &[Major(17), Major(18)]),
     ("majors::postgres_14", &[Major(14)]),
     ("majors::postgres_16", &[Major(16)]),

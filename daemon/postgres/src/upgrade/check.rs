@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_backup::local::layout::nested_path;
+use cluster_backup::storage::pgbackrest;
 use cluster_core::model::operations::upgrade::UpgradeFindings;
 use cluster_host::disk_space;
 use cluster_host::files::bytes_below;
@@ -58,7 +59,7 @@ pub(super) fn listing(what: &str, names: &[String]) -> Option<String> {
 
 impl Postgres {
     /// Checks an upgrade to `to`. The source also rehearses it, and a member that `copies` its data
-    /// needs the space for that.
+    /// needs the space for that. The backup `repository` must be able to store the new version.
     ///
     /// # Errors
     /// Why the upgrade would fail.
@@ -67,6 +68,7 @@ impl Postgres {
         to: Major,
         is_source: bool,
         copies: bool,
+        repository: Option<&str>,
     ) -> Result<UpgradeFindings, Error> {
         let new = self.tools_of(to).await?;
         self.volumes().require_replaceable().await?;
@@ -92,8 +94,23 @@ impl Postgres {
         if result.is_ok() {
             result = Box::pin(self.rehearse_start(&new, &obsolete)).await;
         }
+        if result.is_ok() && repository.is_some_and(pgbackrest::is_stanza_location) {
+            result = Box::pin(self.check_pgbackrest(to)).await;
+        }
         self.clear_rehearsal().await?;
         result.map(|()| findings)
+    }
+
+    /// A pgBackRest that is older than the server archives nothing, and `pg_wal` would fill up.
+    async fn check_pgbackrest(&self, to: Major) -> Result<(), Error> {
+        let (data, scratch) = (self.rehearsal_path(), self.upgrade_dir().join("pgbackrest"));
+        let checked = pgbackrest::require_support(&data, &scratch).await;
+        checked.map_err(|error| {
+            refusal(format!(
+                "install a pgBackRest that supports PostgreSQL {}: {error}",
+                to.0
+            ))
+        })
     }
 
     /// Removes what a check has created.

@@ -92,9 +92,11 @@ impl UpgradeRunner {
             Work::Check => {
                 let is_source = spec.source == *me;
                 let copies = spec.keeper == *me || !is_source && !spec.relinked.contains(me);
+                let backup = status.own.health.backup.as_ref();
+                let repository = backup.and_then(|it| Some(&*it.setup.store()?.location));
                 match self
                     .postgres
-                    .check_upgrade(Major(spec.to), is_source, copies)
+                    .check_upgrade(Major(spec.to), is_source, copies, repository)
                     .await
                 {
                     Ok(findings) => UpgradeCommand::Checked(me.clone(), findings),
