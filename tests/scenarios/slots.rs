@@ -266,6 +266,7 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported(
         old,
         "CREATE SUBSCRIPTION feed CONNECTION 'dbname=none' PUBLICATION p WITH (connect = false)",
     )?;
+    wait_status(cluster, "HEALTHY", "receives no changes")?;
     cluster.sql(old, "ALTER SUBSCRIPTION feed ENABLE")?;
     let remedy = "ALTER SUBSCRIPTION feed SET (synchronous_commit = on)";
     wait_status(cluster, "DEGRADED", remedy)?;

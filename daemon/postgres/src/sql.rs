@@ -134,6 +134,12 @@ FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
 WHERE subenabled AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') \
 ORDER BY datname, subname";
 
+/// The disabled subscriptions that still have a slot on their publisher.
+pub(crate) const DISABLED_SUBSCRIPTIONS: &str = "\
+SELECT quote_ident(subname) || ' in database ' || datname AS description \
+FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
+WHERE NOT subenabled AND subslotname IS NOT NULL ORDER BY datname, subname";
+
 /// Creates a physical slot that reserves WAL immediately.
 pub(crate) const CREATE_PHYSICAL_SLOT: &str =
     "SELECT pg_create_physical_replication_slot($1::text::name, true)";

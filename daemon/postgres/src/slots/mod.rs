@@ -229,6 +229,16 @@ impl Slots {
         Ok(found.collect())
     }
 
+    /// The name and database of each disabled subscription that still has a slot on its publisher.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn disabled_subscriptions(&self) -> Result<Vec<String>, Error> {
+        let query = sql::DISABLED_SUBSCRIPTIONS;
+        let rows = self.sessions.query(limits::STATEMENT, query, &[]).await?;
+        Ok(rows.iter().map(|row| row.get::<_, Text>(0).0).collect())
+    }
+
     /// Executes one step.
     ///
     /// # Errors

@@ -188,6 +188,7 @@ impl BackgroundTasks {
             }
             let Some((role, state)) = self.role_and_state() else {
                 for check in [
+                    Code::DisabledSubscriptions,
                     Code::ReplicationCapacity,
                     Code::SlotUnusable,
                     Code::SubscriptionDurability,

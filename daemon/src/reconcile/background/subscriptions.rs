@@ -1,5 +1,5 @@
-//! Reports subscriptions whose rows a failover could lose. A publisher never resends what a
-//! subscriber has confirmed, and subscriptions default to `synchronous_commit = off`.
+//! Reports subscriptions that are disabled, or whose rows a failover could lose. A publisher never
+//! resends what a subscriber has confirmed, and subscriptions default to `synchronous_commit = off`.
 //!
 //! They are not altered: the option is part of the user's schema, and limits their throughput.
 
@@ -13,9 +13,37 @@ use cluster_postgres::UnsafeSubscription;
 
 use super::BackgroundTasks;
 
+const DISABLED_REMEDY: &str = "if a restore or an undone upgrade disabled it, empty its tables and \
+    create it again, because it lacks changes; on a copy, first run `ALTER SUBSCRIPTION name SET \
+    (slot_name = NONE)`, which also ends this warning";
+
 impl BackgroundTasks {
-    /// Applies only where a failover is possible and promises to lose nothing.
     pub(super) async fn check_subscriptions(&self, view: &SlotsView<'_>) {
+        self.check_durability(view).await;
+        let result = match view.role {
+            Role::Primary => self.find_disabled().await,
+            _ => None,
+        };
+        self.findings.set_check(Code::DisabledSubscriptions, result);
+    }
+
+    /// A restore disables subscriptions, and so can an error. Their tables then silently go stale.
+    async fn find_disabled(&self) -> Option<CheckResult> {
+        let describe = |name: &String| {
+            let effect = "receives no changes, while its publisher retains WAL";
+            (
+                format!("subscription {name} {effect}"),
+                DISABLED_REMEDY.to_owned(),
+            )
+        };
+        match self.postgres.slots().disabled_subscriptions().await {
+            Ok(found) => (!found.is_empty()).then(|| combine(found.iter().map(describe))),
+            Err(error) => Some(unreadable(&error)),
+        }
+    }
+
+    /// Applies only where a failover is possible and promises to lose nothing.
+    async fn check_durability(&self, view: &SlotsView<'_>) {
         let applies = view.role == Role::Primary
             && view.state.settings.mode != Mode::Async
             && view.successors().next().is_some();
@@ -25,14 +53,18 @@ impl BackgroundTasks {
         }
         let result = match self.postgres.slots().unsafe_subscriptions().await {
             Ok(found) => combine(found.iter().map(|it| describe(it, view.me.as_str()))),
-            Err(error) => CheckResult::failed(
-                format!("could not read pg_subscription: {}", error.short_message()),
-                "check the server log",
-            ),
+            Err(error) => unreadable(&error),
         };
         self.findings
             .set_check(Code::SubscriptionDurability, Some(result));
     }
+}
+
+fn unreadable(error: &cluster_postgres::Error) -> CheckResult {
+    CheckResult::failed(
+        format!("could not read pg_subscription: {}", error.short_message()),
+        "check the server log",
+    )
 }
 
 fn describe(subscription: &UnsafeSubscription, primary: &str) -> (String, String) {

@@ -74,7 +74,7 @@ fn unchecked_faults(member: &v1::MemberStatus, findings: &mut Vec<Finding>) {
             Code::CommitOverrides,
             name,
             member.commit_overrides.join("; "),
-            "reset synchronous_commit for these roles and databases, unless this is intended",
+            "reset synchronous_commit where it is lowered, unless this is intended",
         ));
     }
     // The check does not cover older releases and passive sites.
