@@ -1194,6 +1194,9 @@ pub struct Probe {
     /// Send it to this HTTP address
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8008")]
     pub address: String,
+    /// Wait this long for the response, e.g. 500ms, 5s
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1s")]
+    pub timeout: Duration,
 }
 
 /// Arguments of `local log-level`.

@@ -39,6 +39,7 @@ pub(super) async fn check(vip: IpAddr, daemon: SocketAddr) -> Result<(), CliErro
         let request = Probe {
             path: path.to_owned(),
             address: daemon.to_string(),
+            timeout: Duration::from_secs(1),
         };
         let Err(failure) = probe::run(&request).await else {
             return Ok(());
@@ -139,8 +140,9 @@ pub(super) fn files(
             "",
         ),
         // The claim of a daemon that has died lasts until its suspended server has been killed.
+        // A slow daemon keeps its claim, and a newer epoch preempts that of one that hangs.
         AddressKind::Primary | AddressKind::Read => (
-            format!("local probe /liveness --address {probe}"),
+            format!("local probe /liveness --address {probe} --timeout 8s"),
             2,
             8,
             format!(

@@ -1,14 +1,11 @@
 //! `local probe`: an HTTP health check for keepalived, which cannot send one itself.
 
-use std::time::Duration;
-
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
 use crate::cli::Probe;
 use crate::exit::{CliError, ExitKind};
 
-const TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STATUS_BYTES: u64 = 256;
 
 /// Succeeds only if the path returns 200.
@@ -33,7 +30,7 @@ pub async fn run(args: &Probe) -> Result<(), CliError> {
     };
     let unreachable =
         |cause: String| CliError::new(ExitKind::Unreachable, format!("{address}: {cause}"));
-    let line = match tokio::time::timeout(TIMEOUT, request).await {
+    let line = match tokio::time::timeout(args.timeout, request).await {
         Ok(result) => result.map_err(|error| unreachable(error.to_string()))?,
         Err(_elapsed) => return Err(unreachable("no response".to_owned())),
     };
