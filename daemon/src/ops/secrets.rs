@@ -101,12 +101,7 @@ impl SecretOperations {
         let status = Arc::clone(&self.status.borrow());
         let is_primary = matches!(status.own.postgres, PostgresStatus::Primary(_));
         let is_settled = match step {
-            // A primary that is being drained must not write WAL.
-            Step::AlterRole => {
-                is_primary
-                    && status.state.moving_request().is_none()
-                    && !status.state.site.stops_primary()
-            }
+            Step::AlterRole => is_primary && !status.state.is_draining(),
             Step::Activate => !is_primary,
             Step::Stage | Step::Finish => true,
         };

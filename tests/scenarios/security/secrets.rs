@@ -103,5 +103,12 @@ fn rotated_secrets_and_a_new_webhook_survive_a_restart_and_a_switchover() -> Res
         ),
         0,
     )?;
+
+    // A host that is lost for good must not block a rotation, because its successor could not join.
+    let lost = (cluster.wait_replicating(WAIT_TIMEOUT)? + 1) % 3;
+    cluster.members[lost].wipe_disk()?;
+    let replace = format!("members replace {} --yes", cluster.members[lost].name);
+    run(&cluster, TOKEN, &replace, 0)?;
+    run(&cluster, TOKEN, "secret rotate rewind-password --yes", 0)?;
     cluster.finish()
 }

@@ -78,7 +78,7 @@ async fn require_all(
         // A read has a short timeout, so a frozen member does not hold the command up.
         let checked = match Box::pin(member.client.status_of(&member.peer)).await {
             Err(error) if error.kind == ExitKind::Unreachable => Err(refused(format!(
-                "{} is unreachable and would miss the secret; start or remove it ({})",
+                "{} is unreachable and would miss the secret; start, replace or remove it ({})",
                 member.name, error.message
             ))),
             Ok(_) | Err(_) => Box::pin(check(member)).await,

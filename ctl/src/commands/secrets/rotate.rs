@@ -79,7 +79,16 @@ async fn plan(context: &Context, args: &Rotate) -> Result<Vec<Rotation>, CliErro
         kind.check(&value).map_err(usage)?;
         values.push((kind, value));
     }
-    let status = context.status().await?;
+    let mut status = context.status().await?;
+    // No host can join during a rotation, so waiting for one would never end.
+    let joining = status.members.iter().filter(|it| it.is_joining);
+    let awaited = joining.map(|it| it.name.clone());
+    for name in Vec::from_iter(awaited.filter(|name| !status.is_reachable(name))) {
+        status.members.retain(|it| it.name != name);
+        eprintln!(
+            "{name} has not joined yet and is left out; `clusterctl join` gives it the new values."
+        );
+    }
     let mut rotations = Vec::new();
     for (kind, value) in values {
         let mut members = Member::all(&context.client, &status);
@@ -166,9 +175,17 @@ async fn rotate(
     rotations: &mut [Rotation],
     is_generated: bool,
 ) -> Result<(), CliError> {
+    // Even after a failure, so that the remedy in `status` names every secret that was asked for.
+    let mut staged = Ok(());
+    for rotation in &*rotations {
+        for member in &rotation.members {
+            staged = staged.and(rotation.send(member, Step::Stage, false).await.map(drop));
+        }
+    }
+    staged?;
     for rotation in &mut *rotations {
         eprintln!("Rotating the {} …", rotation.kind);
-        Box::pin(rotation.begin()).await?;
+        Box::pin(rotation.activate()).await?;
         rotation.is_shown = is_generated && Box::pin(rotation.is_needed_here(context)).await?;
     }
     // The operator must have the new token before any member refuses the old one.
@@ -227,11 +244,8 @@ impl Rotation {
         require_all(&self.members, check).await
     }
 
-    /// Makes every member use the value.
-    async fn begin(&mut self) -> Result<(), CliError> {
-        for member in &self.members {
-            self.send(member, Step::Stage, false).await?;
-        }
+    /// Makes every member use the staged value.
+    async fn activate(&mut self) -> Result<(), CliError> {
         for member in &self.members {
             let reply = self.send(member, self.activation(member), false).await?;
             let place = self.places.entry((reply.file, reply.is_override));
