@@ -176,6 +176,18 @@ fn waits_for_a_member_whose_report_predates_the_settings() {
 }
 
 #[test]
+fn waits_for_a_member_that_last_checked_before_the_request() {
+    let mut fixture = waiting();
+    let requested = fixture.state.requests[&roll()].index;
+    for (index, waits) in [(requested - 1, true), (requested, false)] {
+        let pending = &mut fixture.report("c").health.pending_restart;
+        pending.as_mut().expect("pending restart").after_index = Some(index);
+        let delay = fixture.with_view(&[], rolling_restart::delay);
+        assert_eq!(delay.is_some(), waits, "{delay:?}");
+    }
+}
+
+#[test]
 fn waits_for_all_reports_and_another_synchronous_standby() {
     let mut fixture = waiting();
     // The new postmaster has not reported its pending changes yet.

@@ -29,6 +29,16 @@ impl ConfigFiles {
         is_plain(name) && has_library(&self.binaries.dir(), name) == Some(false)
     }
 
+    /// The libraries of the settings that a server which starts now would be without.
+    pub fn omitted_libraries(&self) -> Vec<String> {
+        let inputs = self.inputs();
+        let parameters = self.user_parameters(&inputs);
+        let used = parameters.get(PARAMETER).map(|list| split(list));
+        let wanted = inputs.libraries().unwrap_or_default().into_iter();
+        let omitted = wanted.filter(|name| !used.iter().flatten().any(|it| it == name));
+        omitted.map(str::to_owned).collect()
+    }
+
     /// Replaces the list in `all`, which are the merged parameters.
     pub(super) fn combine_libraries(
         &self,

@@ -71,6 +71,7 @@ impl Postgres {
         Ok(PendingRestartReport {
             of_unix_ms: u64::try_from(started).unwrap_or_default(),
             what: changes,
+            after_index: None,
             runs_with: runs_with
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value))

@@ -29,15 +29,40 @@ fn server(status: &PostgresStatus) -> Option<(bool, u64)> {
     }
 }
 
+/// The libraries that the running server could not preload. Installing one does not load it.
+#[derive(Default)]
+struct OmittedLibraries {
+    started_unix_ms: u64,
+    names: BTreeSet<String>,
+}
+
+impl OmittedLibraries {
+    /// Only the first look at a server tells what it started without.
+    fn observe(&mut self, started_unix_ms: u64, omitted: Vec<String>) {
+        if std::mem::replace(&mut self.started_unix_ms, started_unix_ms) != started_unix_ms {
+            self.names = BTreeSet::from_iter(omitted);
+        }
+    }
+
+    fn problems(&self, configured: &BTreeSet<String>) -> Vec<String> {
+        let names = self.names.intersection(configured);
+        let describe = |name| format!("the server started before the library {name} was installed");
+        names.map(describe).collect()
+    }
+}
+
 impl BackgroundTasks {
     /// Runs until the runtime ends. A failure stays while the server is down.
     pub(super) async fn check_dependencies(mut self) {
         self.findings
             .require_check(Code::DatabaseDependencies, CHECK_INTERVAL);
         let mut found = Dependencies::new(self.postgres.sessions());
-        let mut tested = None;
+        let (mut tested, mut omitted) = (None, OmittedLibraries::default());
         loop {
             let running = server(&self.postgres_status.borrow());
+            if let Some((_, started_unix_ms)) = running {
+                omitted.observe(started_unix_ms, self.postgres.config().omitted_libraries());
+            }
             let mut pause = RETRY_INTERVAL;
             if let Some((is_primary, _)) = running.filter(|_| !self.is_primary_moving()) {
                 if std::mem::replace(&mut tested, running) != running {
@@ -49,7 +74,10 @@ impl BackgroundTasks {
                     .await
                 {
                     Ok(()) => {
-                        if let Some(problems) = found.problems() {
+                        if let Some(mut problems) = found.problems() {
+                            if problems.is_empty() {
+                                problems = omitted.problems(&self.configured_libraries());
+                            }
                             self.findings.edit_host(|host| {
                                 host.collations = found.collations();
                                 host.dependencies = index.is_none().then(|| found.index());
@@ -107,5 +135,22 @@ impl BackgroundTasks {
         let merged = self.merged.borrow();
         let seen = merged.get(primary).filter(|_| *primary != self.me)?;
         seen.report.health.host.as_ref()?.dependencies.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_omitted_library_is_a_problem_until_the_restart_or_until_it_is_not_wanted() {
+        let (mut omitted, name) = (OmittedLibraries::default(), "pg_cron".to_owned());
+        let wanted = BTreeSet::from([name.clone()]);
+        omitted.observe(1, vec![name]);
+        omitted.observe(1, Vec::new());
+        assert_eq!(omitted.problems(&wanted).len(), 1);
+        assert!(omitted.problems(&BTreeSet::new()).is_empty());
+        omitted.observe(2, Vec::new());
+        assert!(omitted.problems(&wanted).is_empty());
     }
 }

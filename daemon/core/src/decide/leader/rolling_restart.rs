@@ -211,7 +211,24 @@ fn next_in_standby_cluster(
     Ok(next.cloned().map_or(NextStep::Finished, NextStep::Restart))
 }
 
+/// A package may have been installed just before the request, so each member must look again.
+fn require_recent_checks(view: &ClusterView) -> Result<(), NotReady> {
+    let requested = open_request(view).map(|request| request.index);
+    let is_outdated = |name: &MemberName| {
+        let report = view.fresh(name);
+        let checked = report.and_then(|it| it.health.pending_restart.as_ref()?.after_index);
+        checked.is_some_and(|index| Some(index) < requested)
+    };
+    match view.state.databases().find(|(name, _)| is_outdated(name)) {
+        Some((name, _)) => Err(NotReady::Temporary(format!(
+            "{name} is checking whether it needs a restart"
+        ))),
+        None => Ok(()),
+    }
+}
+
 fn next(view: &ClusterView, asked: &[&Request], down: &Absent) -> Result<NextStep, NotReady> {
+    require_recent_checks(view)?;
     if view.state.settings.standby_cluster.is_some() {
         return next_in_standby_cluster(view, asked, down);
     }

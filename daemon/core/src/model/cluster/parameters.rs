@@ -16,6 +16,9 @@ pub struct PendingRestartReport {
     /// The running values of the parameters that a standby must not set lower than its primary.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub runs_with: BTreeMap<String, u32>,
+    /// The log index that the member had applied before it looked. Earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_index: Option<u64>,
 }
 
 /// The name of the pending change that represents a newer installed minor version.
