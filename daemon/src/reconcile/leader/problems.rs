@@ -49,7 +49,7 @@ impl ProblemRecorder {
         let local = Arc::clone(&self.status.borrow());
         let is_wanted =
             !local.webhooks.is_empty() || !local.state.security.webhooks.problems.is_empty();
-        if !is_wanted || !local.raft.is_ready_leader || local.state.last_primary.is_some() {
+        if !is_wanted || local.state.last_primary.is_some() {
             *tracker = Tracker::default();
             return None;
         }
@@ -59,6 +59,8 @@ impl ProblemRecorder {
             return None;
         }
         let (_, diagnosis, routine) = cluster::diagnose(&local, self.lease.now(), &status);
-        tracker.observe(&diagnosis, &routine, INTERVAL)
+        // Every member keeps the timers, so that changes of leader cannot postpone a report.
+        let command = tracker.observe(&diagnosis, &routine, INTERVAL);
+        command.filter(|_| local.raft.is_ready_leader)
     }
 }

@@ -19,7 +19,7 @@ struct Timer {
     absent: Duration,
 }
 
-/// What the Raft leader remembers. A new leader starts the timers again.
+/// How long each problem has been present or absent.
 #[derive(Default)]
 pub struct Tracker {
     timers: BTreeMap<(String, String), Timer>,
