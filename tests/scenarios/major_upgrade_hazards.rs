@@ -85,6 +85,35 @@ fn a_used_cluster_is_upgraded_whole_and_an_undo_stops_its_subscriptions() -> Res
 }
 
 #[test]
+fn an_undo_finds_binaries_in_any_directory_and_is_refused_without_them() -> Result<()> {
+    let builder = ClusterBuilder::new("upgrade-binaries").major(14);
+    let mut cluster = builder.members(1, 0).make()?;
+    // A path without a version, as that of a build from source. The new version is the distribution's.
+    let (link, old) = (cluster.folder.join("pgsql"), cluster.members[0].bin.clone());
+    let install = || std::os::unix::fs::symlink(&old, &link);
+    install()?;
+    cluster.edit_config(0, &old.to_string_lossy(), &link.to_string_lossy())?;
+    cluster.start_all()?;
+    cluster.wait_healthy()?;
+    let packaged = cluster_tests::programs::postgres_bin(None)?;
+    let to = packaged.iter().nth_back(1).context("a version")?;
+    cluster.ctl(&["upgrade", "--to", &to.to_string_lossy(), "--yes"])?;
+
+    std::fs::remove_file(&link)?;
+    crate::hosts::eventually("the refusal", || {
+        let undo = format!("{:?}", cluster.ctl(&["upgrade", "undo", "--dry-run"]));
+        ensure!(undo.contains("14 is no longer installed"), "{undo}");
+        Ok(())
+    })?;
+    install()?;
+    cluster.ctl(&["reload"])?;
+    cluster.ctl(&["upgrade", "undo", "--yes"])?;
+    let major = "SELECT left(current_setting('server_version'), 2)";
+    wait_value(&cluster, 0, major, "14")?;
+    cluster.finish()
+}
+
+#[test]
 fn a_write_or_a_crash_during_pg_upgrade_leaves_one_primary_of_the_old_version() -> Result<()> {
     let mut cluster = ClusterBuilder::new("upgrade-disturbed")
         .major(17)

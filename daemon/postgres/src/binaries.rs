@@ -31,21 +31,6 @@ impl Binaries {
         }
     }
 
-    /// The installation of another major version.
-    pub(crate) async fn of(&self, major: Major, owner: Owner) -> Result<Binaries, Error> {
-        let missing = || {
-            let path = installation::sibling_name(&self.dir(), major.0);
-            let path = path.unwrap_or_else(|| installation::debian_bin_dir(major.0));
-            let why = format!("PostgreSQL {major} is not installed in {}", path.display());
-            Error::Upgrade { why }
-        };
-        let bin_dir = installation::find(&self.dir(), major.0).ok_or_else(missing)?;
-        let found = Binaries::open(&bin_dir, owner).await?;
-        (found.major() == major)
-            .then_some(found)
-            .ok_or_else(missing)
-    }
-
     pub(crate) fn dir(&self) -> PathBuf {
         lock(&self.0).0.clone()
     }
@@ -57,5 +42,46 @@ impl Binaries {
     pub(crate) fn replace(&self, other: &Binaries) {
         let new = lock(&other.0).clone();
         *lock(&self.0) = new;
+    }
+}
+
+/// Finds the binaries of a major version, starting from the configured `bin_dir`. The directory in use
+/// is no guide: after an upgrade from a custom build to a package, it does not lead back.
+pub(crate) struct Installations {
+    configured: PathBuf,
+    /// `None` if those binaries have been removed since an upgrade.
+    configured_major: Option<Major>,
+}
+
+impl Installations {
+    pub(crate) async fn new(configured: &Path, in_use: &Binaries, owner: Owner) -> Installations {
+        let binaries = match configured == in_use.dir() {
+            true => Ok(in_use.clone()),
+            false => Binaries::open(configured, owner).await,
+        };
+        Installations {
+            configured: configured.to_owned(),
+            configured_major: binaries.ok().map(|it| it.major()),
+        }
+    }
+
+    pub(crate) fn find(&self, major: Major) -> Option<PathBuf> {
+        if self.configured_major == Some(major) && installation::has_server(&self.configured) {
+            return Some(self.configured.clone());
+        }
+        installation::find(&self.configured, major.0)
+    }
+
+    pub(crate) async fn open(&self, major: Major, owner: Owner) -> Result<Binaries, Error> {
+        let missing = || {
+            let path = installation::sibling_name(&self.configured, major.0);
+            let path = path.unwrap_or_else(|| installation::debian_bin_dir(major.0));
+            let why = format!("PostgreSQL {major} is not installed in {}", path.display());
+            Error::Upgrade { why }
+        };
+        let found = Binaries::open(&self.find(major).ok_or_else(missing)?, owner).await?;
+        (found.major() == major)
+            .then_some(found)
+            .ok_or_else(missing)
     }
 }

@@ -50,7 +50,7 @@ use cluster_host::user::Owner;
 
 pub use analyze::{AnalyzePass, InheritedCounts, analyze_tables, stop_analyze};
 pub use backup::{BaseBackup, mode::BackupMode};
-use binaries::Binaries;
+use binaries::{Binaries, Installations};
 pub use cluster_host::Secret;
 pub use conf::ConfigFiles;
 pub use conf::builtin_tls::BuiltInCertificates;
@@ -152,6 +152,7 @@ struct Inner {
     is_rewound: AtomicBool,
     /// Whether a file access by `observe` has not returned yet.
     is_reading_files: Arc<AtomicBool>,
+    installations: Installations,
     /// Serializes parameter validation, which writes a file.
     validating: tokio::sync::Mutex<()>,
 }
@@ -166,6 +167,7 @@ impl Postgres {
         let owner = Owner::look_up(&options.os_user)?;
         durable_file::make_directory(&options.state_dir, owner)?;
         let binaries = &Binaries::open(&options.bin_dir, owner).await?;
+        let installations = Installations::new(&options.configured_bin_dir, binaries, owner).await;
         let options = Arc::new(options);
         let state_dir = StateDir::new(&options.state_dir, owner);
         let wal = WalDir::new(&options.data_dir.join("pg_wal"), owner);
@@ -218,6 +220,7 @@ impl Postgres {
             is_opening: AtomicBool::default(),
             is_rewound: AtomicBool::new(is_rewound),
             is_reading_files: Arc::default(),
+            installations,
             validating: tokio::sync::Mutex::default(),
         });
         Ok(Postgres { inner })

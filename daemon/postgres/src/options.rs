@@ -118,6 +118,8 @@ pub struct PostgresOptions {
     pub member: MemberName,
     /// The directory of `postgres`, `initdb`, `pg_rewind` and the other binaries.
     pub bin_dir: PathBuf,
+    /// The `bin_dir` of the configuration, which differs after a major upgrade.
+    pub configured_bin_dir: PathBuf,
     /// PGDATA.
     pub data_dir: PathBuf,
     /// A separate directory for WAL; `pg_wal` is then a symbolic link to it.
@@ -197,6 +199,7 @@ impl PostgresOptions {
     ) -> Self {
         Self {
             member,
+            configured_bin_dir: bin_dir.clone(),
             bin_dir,
             data_dir,
             wal_dir: None,

@@ -64,6 +64,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ),
     ("major_upgrade_combinations::two", &[ObjectStore]),
     ("major_upgrade_hazards::", &[Major(17), Major(18)]),
+    ("major_upgrade_hazards::an_undo_finds", &[Major(14)]),
     ("majors::postgres_14", &[Major(14)]),
     ("majors::postgres_16", &[Major(16)]),
     ("majors::postgres_17", &[Major(17)]),

@@ -65,13 +65,13 @@ const NO_WORKERS: &str = "--max_worker_processes=0";
 impl Postgres {
     /// The programs of another major version.
     async fn tools_of(&self, major: Major) -> Result<Tools, Error> {
-        let binaries = self.tools().binaries.of(major, self.owner()).await?;
+        let binaries = self.inner.installations.open(major, self.owner()).await?;
         Ok(self.tools().using(binaries))
     }
 
     /// Whether a server of this major version is installed.
     pub fn has_binaries(&self, major: Major) -> bool {
-        cluster_host::installation::find(&self.tools().binaries.dir(), major.0).is_some()
+        self.inner.installations.find(major).is_some()
     }
 
     /// Runs the binaries of `major` from now on. The data directory must have that version, or be empty.

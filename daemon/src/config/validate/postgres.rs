@@ -98,6 +98,7 @@ impl Validator<'_> {
         };
         let table = self.valid("postgres", table)?;
         let state_dir = &file.state_dir;
+        let configured_bin_dir = table.bin_dir.clone();
         let socket_dir = self.directories(table, state_dir);
         let os_user = self.os_user(table.os_user.as_deref());
         table.os_user = Some(os_user.clone());
@@ -150,6 +151,7 @@ impl Validator<'_> {
         Some(PostgresOptions {
             member: member.clone(),
             bin_dir: table.bin_dir.clone(),
+            configured_bin_dir,
             data_dir: table.data_dir.clone(),
             wal_dir: table.wal_dir.clone(),
             tablespace_map: self.tablespace_map(table),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_core::decide::Reason;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::finding::Code;
+use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::{ClusterState, MemberReport, PostgresStatus};
 use cluster_postgres::{Major, Postgres};
 
@@ -122,6 +123,21 @@ impl MemberLoop {
             )
         });
         self.findings.set_check(Code::UpgradeBinaries, result);
+    }
+
+    /// The old version's package is easily removed too early.
+    pub(super) fn check_undo_binaries(&self, state: &ClusterState) {
+        let upgrade = state.upgrade_in(UpgradeStage::Unconfirmed);
+        let old = upgrade.map(|it| Major(it.spec.from));
+        let missing = old.zip(self.executor.as_ref());
+        let missing = missing.filter(|(major, actor)| !actor.postgres.has_binaries(*major));
+        let result = missing.map(|(major, _)| {
+            CheckResult::failed(
+                format!("PostgreSQL {major} is no longer installed"),
+                "install it again, or run `clusterctl upgrade confirm`",
+            )
+        });
+        self.findings.set_check(Code::UndoBinaries, result);
     }
 
     /// Adds the state of the volumes to an observation. A directory without its WAL is unusable, so

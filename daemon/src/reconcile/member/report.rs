@@ -73,6 +73,7 @@ impl MemberLoop {
                 &applied.state,
             );
             self.check_binaries(&applied.state);
+            self.check_undo_binaries(&applied.state);
         }
         // The leader judges a restart by the first report that shows the new server.
         let is_new = role(&observation.postgres) != role(&self.outputs.postgres.borrow());

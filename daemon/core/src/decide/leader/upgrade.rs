@@ -372,6 +372,13 @@ pub fn cannot_undo(view: &ClusterView) -> Option<String> {
         UpgradeStage::Starting | UpgradeStage::Unconfirmed
     );
     let keeper = &upgrade.spec.keeper;
+    let report = view.fresh(keeper);
+    if report.is_some_and(|it| it.health.fails(Code::UndoBinaries)) {
+        let from = upgrade.spec.from;
+        return Some(format!(
+            "PostgreSQL {from} is no longer installed on {keeper}, which has the old data"
+        ));
+    }
     // Files that are shared with the new database change as soon as it is promoted.
     let can_promote = |name: &&MemberName| {
         let is_shared = upgrade.copies.contains_key(*name) && *name != keeper;

@@ -90,6 +90,7 @@ codes! {
     // A member's PostgreSQL.
     Postgres [Transient] "PostgreSQL on {} is not ready",
     PostgresVersion [Advisory] "{} runs an older minor version of PostgreSQL",
+    UndoBinaries [Advisory] "{} lacks the PostgreSQL version that `upgrade undo` needs",
     CommitProbe [] "{} cannot commit",
     SqlAccess [] "clusterd cannot query PostgreSQL on {}",
     ConnectionSlots [Advisory Notifies] "{} refuses new connections",
