@@ -227,6 +227,15 @@ fn a_library_is_checked_and_then_preloaded_on_every_member(cluster: &mut Cluster
             wait_shown(cluster, member, NAME, list)?;
         }
         cluster.wait_healthy()?;
+        if !list.is_empty() {
+            // A password verifier must not show up for monitoring roles.
+            cluster.ctl(&["secret", "rotate", "rewind-password", "--yes"])?;
+            let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
+            let tracked = "CREATE EXTENSION pg_stat_statements; \
+                SELECT query FROM pg_stat_statements WHERE query ~* '^ *alter role.*password'";
+            assert_eq!(cluster.sql(primary, tracked)?, [""; 0]);
+            cluster.sql(primary, "DROP EXTENSION pg_stat_statements")?;
+        }
     }
     Ok(())
 }

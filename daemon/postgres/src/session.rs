@@ -26,7 +26,8 @@ pub(crate) const USER_OPTIONS: &str = "\
 -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
 -c synchronous_commit=local -c standard_conforming_strings=on";
 
-/// The startup options of a superuser session.
+/// The startup options of a superuser session. Its statements can contain password verifiers, so they
+/// are neither logged nor tracked.
 pub(crate) fn superuser_options(major: Major, statement_limit: Duration) -> String {
     let mut options = format!(
         "{USER_OPTIONS} -c statement_timeout={} -c lock_timeout=2000 \
@@ -34,7 +35,7 @@ pub(crate) fn superuser_options(major: Major, statement_limit: Duration) -> Stri
          -c quote_all_identifiers=off -c jit=off -c max_parallel_workers_per_gather=0 \
          -c temp_file_limit=-1 -c client_min_messages=error -c log_statement=none \
          -c log_duration=off -c log_min_duration_statement=-1 -c log_min_duration_sample=-1 \
-         -c log_transaction_sample_rate=0",
+         -c log_transaction_sample_rate=0 -c pg_stat_statements.track=none",
         statement_limit.as_millis()
     );
     for (name, value) in major.session_overrides() {
