@@ -68,12 +68,17 @@ fn resolves(event: &v1::Event) -> bool {
     resolves_outage(event) || event.what.parse::<EventKind>() == Ok(EventKind::ProblemEnded)
 }
 
-/// Whether the event completes a switchover or a restart in which nothing failed.
+/// Whether the event completes a planned change of primary in which nothing failed.
 pub fn ends_planned_change(event: &v1::Event, changes: &[PrimaryChange]) -> bool {
     changes.iter().any(|change| {
         matches!(
             change.kind,
-            ChangeKind::Switchover | ChangeKind::Restart | ChangeKind::Bootstrap
+            ChangeKind::Switchover
+                | ChangeKind::Restart
+                | ChangeKind::Bootstrap
+                | ChangeKind::Upgrade
+                | ChangeKind::Restore
+                | ChangeKind::SiteSwitchover
         ) && change.failure_index.is_none()
             && change
                 .activation

@@ -13,6 +13,9 @@ use crate::model::security::webhooks::{END_AFTER, MAX_OPEN_PROBLEMS, OpenProblem
 /// How long a member in maintenance or a new one may be down unreported. This covers a reboot.
 const PLANNED_START_AFTER: Duration = Duration::from_secs(600);
 
+/// The same for a [`Property::Slow`] problem. The shipped alert waits as long.
+const SLOW_START_AFTER: Duration = Duration::from_secs(120);
+
 #[derive(Default)]
 struct Timer {
     present: Duration,
@@ -53,6 +56,8 @@ impl Tracker {
                     .any(|work| routine.concerns(*work, &found.member));
             let delay = if is_planned {
                 PLANNED_START_AFTER
+            } else if found.code.has(Property::Slow) {
+                SLOW_START_AFTER
             } else {
                 START_AFTER
             };

@@ -112,3 +112,11 @@ fn maintenance_allows_for_a_reboot() {
     assert_eq!(watch(tracker, routine, 590, &LOST), "");
     assert_eq!(watch(tracker, routine, 20, &LOST), "+daemon");
 }
+
+#[test]
+fn a_new_standby_gets_time_to_synchronize_its_slots() {
+    let (tracker, routine) = (&mut Tracker::default(), &mut Routine::default());
+    let unusable = [(Code::SlotUnusable, "n3")];
+    assert_eq!(watch(tracker, routine, 110, &unusable), "");
+    assert_eq!(watch(tracker, routine, 20, &unusable), "+slot-unusable");
+}

@@ -19,6 +19,8 @@ pub enum Property {
     Transient,
     /// It is expected anywhere while the members apply a change one after another.
     Rollout,
+    /// After routine work, PostgreSQL can need over a minute to end it, so webhooks wait longer.
+    Slow,
 }
 
 macro_rules! codes {
@@ -89,6 +91,7 @@ codes! {
 
     // A member's PostgreSQL.
     Postgres [Transient] "PostgreSQL on {} is not ready",
+    RepeatedCrashes [Advisory Notifies Public] "PostgreSQL on {} keeps crashing",
     PostgresVersion [Advisory] "{} runs an older minor version of PostgreSQL",
     UndoBinaries [Advisory] "{} lacks the PostgreSQL version that `upgrade undo` needs",
     CommitProbe [] "{} cannot commit",
@@ -117,7 +120,7 @@ codes! {
     Promotable [Transient] "{} is not ready to be promoted",
     ReplayBacklog [Advisory] "A failover to {} would be delayed by WAL replay",
     ReplicationCapacity [] "{} has too few replication slots or WAL senders",
-    SlotUnusable [] "A replication slot is not usable on {}",
+    SlotUnusable [Slow] "A replication slot is not usable on {}",
     UnmanagedSlots [Advisory] "{} has replication slots that do not follow the primary",
 
     // Poolers and virtual IP addresses.
