@@ -217,3 +217,34 @@ fn routine_work_is_no_problem(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 step!(routine_work_is_no_problem);
+
+#[test]
+fn a_standby_that_keeps_crashing_is_reported_but_one_that_is_restarted_is_not() -> Result<()> {
+    let cluster = ClusterBuilder::new("crash-loop").start()?;
+    let standby = &cluster.members[(cluster.wait_replicating(WAIT_TIMEOUT)? + 1) % 3];
+    let is_reported = || {
+        anyhow::Ok(
+            cluster
+                .wait_healthy()?
+                .warnings()
+                .contains("repeated-crashes"),
+        )
+    };
+    for _ in 0..3 {
+        cluster.ctl(&["restart", &standby.name, "--yes"])?;
+    }
+    for _ in 0..3 {
+        ensure!(!is_reported()?, "it was reported too early");
+        let killed = standby.postmaster_pid()?;
+        standby.kill_postmaster()?;
+        eventually("a new server", || {
+            ensure!(standby.postmaster_pid()? != killed, "it has not started");
+            cluster.wait_replicating(WAIT_TIMEOUT).map(drop)
+        })?;
+    }
+    eventually("the warning", || {
+        ensure!(is_reported()?, "there is none");
+        Ok(())
+    })?;
+    cluster.finish()
+}

@@ -78,6 +78,8 @@ impl MemberLoop {
         let rejoin = remedy.map(|remedy| CheckResult::failed(reason.to_string(), remedy));
         let rejoin = memory.source_check.clone().or(rejoin);
         self.findings.set_check(Code::Rejoin, rejoin);
+        let crashes = memory.crashes.observe(postgres, reason, now());
+        self.findings.set_check(Code::RepeatedCrashes, crashes);
         self.findings
             .set_check(Code::CallbackFailed, self.callbacks.check());
         self.findings

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::fencing::lease::now;
 use crate::status::model::VerdictLine;
 
+use super::crashes::Crashes;
 use super::diverged::DivergedCopies;
 use super::running::action_name;
 use crate::reconcile::background::sync_quorum::QuorumStatus;
@@ -52,6 +53,7 @@ pub(crate) struct LoopState {
     pub(crate) failure: Option<String>,
     /// When the server log was last searched for a streaming error.
     pub(crate) log_read_at: Option<BootTime>,
+    pub(crate) crashes: Crashes,
     /// Observations of the standbys while this member is the primary.
     pub(crate) standbys: Option<StandbyWatch>,
     /// The WAL position at the last iteration, and whether it had barely moved since the one
