@@ -23,6 +23,8 @@ use crate::sys::timers::interval;
 use crate::takeover::{boot_problems, unregister_upgraded_clusters};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while a unit is not enabled. An adoption enables them only after the daemon has started.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 type Items = BTreeMap<String, BTreeSet<u16>>;
 
@@ -78,19 +80,21 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
             Code::SystemdUnits,
             applies.then(|| CheckResult::of(&problems, &remedy)),
         );
+        problems.is_empty()
     });
     subsystems.io_runtime.spawn(auxiliary(
         "host checks",
         (check, shared),
         |(check, shared)| async move {
-            let mut tick = interval(CHECK_INTERVAL);
+            let (mut tick, mut would_boot) = (interval(CHECK_INTERVAL), true);
             loop {
                 tokio::select! {
                     _ = tick.tick() => {}
+                    () = tokio::time::sleep(RETRY_INTERVAL), if !would_boot => {}
                     () = shared.changed() => {}
                 }
                 let check = Arc::clone(&check);
-                blocking(move || check()).await;
+                would_boot = blocking(move || check()).await;
             }
         },
     ));
