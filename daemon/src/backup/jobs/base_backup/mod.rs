@@ -99,7 +99,9 @@ impl Backups {
                 at_unix_ms: now_unix_ms(),
                 is_resumable: has_advanced && error.is_interruption(),
             }));
-        let stored = result?;
+        let stored = result.inspect_err(|error| {
+            tracing::warn!(by, why = error_chain(error), "base backup did not finish");
+        })?;
         let entry = &stored.entry;
         self.catalog_updates.stored(entry.clone());
         tracing::info!(id = entry.id, by, end = %entry.end, kind = entry.kind, "base backup stored");

@@ -100,7 +100,8 @@ impl Log {
         let errors = self.errors.join("; ");
         if errors.contains("pg_tblspc") || self.missing_tablespace().is_some() {
             return format!(
-                "{errors}; a tablespace was created after the backup: take another backup, and restore from that"
+                "{errors}; a tablespace was created after the backup: for a new cluster, create its \
+                 directory and repeat the command; otherwise take another backup, and restore from that"
             );
         }
         errors
