@@ -1,6 +1,5 @@
 //! The application's writers and a logical consumer. They know only a connection string.
 
-use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use crate::clients::rows::Rows;
 use crate::debian::Machine;
 use crate::debian::admin::BIN;
 use crate::orphans;
@@ -21,9 +21,6 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(40);
 /// The pause before a client reconnects, and between the consumer's reads.
 const IDLE_INTERVAL: Duration = Duration::from_millis(400);
 const END_OF_RESULT: &str = "end-of-result";
-
-/// The ids of rows in the table `entries`.
-pub type Rows = BTreeSet<u64>;
 
 /// What the clients are configured with, and what they have seen.
 #[derive(Default)]

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use self::load::{Load, Rows};
+use self::load::Load;
 use self::pair::{Pair, Site};
+use crate::clients::rows::Rows;
 use crate::debian::admin::keep_evidence;
 use crate::wait_until;
 

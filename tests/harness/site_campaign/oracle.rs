@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::load::{Rows, SLOT, WRITERS};
-use super::pair::{READ_ROWS, Site, parse_rows};
+use super::load::{SLOT, WRITERS};
+use super::pair::{READ_ROWS, Site};
 use super::{Run, eventually};
+use crate::clients::rows::{Rows, parse_rows, require_all};
 use crate::debian::admin::{archive_wal, psql, read_restored};
 use crate::status::Status;
 
@@ -172,13 +173,4 @@ impl Run {
             &restored,
         )
     }
-}
-
-fn require_all(holder: &str, rows: &Rows, required: &Rows) -> Result<()> {
-    let missing: Vec<&u64> = required.difference(rows).collect();
-    if let (Some(first), Some(last)) = (missing.first(), missing.last()) {
-        let (count, total) = (missing.len(), required.len());
-        bail!("{holder} lacks {count} of {total} rows, from id {first} to {last}");
-    }
-    Ok(())
 }

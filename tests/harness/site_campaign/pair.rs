@@ -4,7 +4,8 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use super::load::{CONSUMER, Rows, SLOT};
+use super::load::{CONSUMER, SLOT};
+use crate::clients::rows::{Rows, parse_rows};
 use crate::debian::admin::{self, ctl, psql};
 use crate::debian::{Machine, Machines};
 use crate::status::Status;
@@ -185,10 +186,6 @@ impl Pair {
         parse_rows(&psql(&self.outside, &connection, READ_ROWS)?)
             .with_context(|| format!("read the rows on {}", host.name()))
     }
-}
-
-pub fn parse_rows(text: &str) -> Result<Rows> {
-    Ok(text.lines().map(str::parse).collect::<Result<_, _>>()?)
 }
 
 /// Channel binding requires SCRAM over TLS.
