@@ -32,9 +32,14 @@ pub fn ctl(host: &Machine, arguments: &str) -> Result<String> {
 
 /// Makes `host` the member `name` of the cluster of `inviter`.
 pub fn join(host: &Machine, name: &str, inviter: &Machine) -> Result<()> {
+    join_with(host, name, inviter, "")
+}
+
+/// Like [`join`], with more options.
+pub fn join_with(host: &Machine, name: &str, inviter: &Machine, options: &str) -> Result<()> {
     let (invitation, address) = (ctl(inviter, "invite")?, host.address());
     let string = invitation.trim();
-    let join = format!("join {string} --name {name} --address {address} --timeout 2min");
+    let join = format!("join {string} --name {name} --address {address} --timeout 2min {options}");
     ctl(host, &join).map(drop)
 }
 
@@ -69,14 +74,24 @@ pub fn read_restored<T>(
     options: &str,
     read: impl FnOnce(&str) -> Result<T>,
 ) -> Result<T> {
+    read_restored_with(host, BIN, options, read)
+}
+
+/// Like [`read_restored`], with the PostgreSQL in the directory `bin`.
+pub fn read_restored_with<T>(
+    host: &Machine,
+    bin: &str,
+    options: &str,
+    read: impl FnOnce(&str) -> Result<T>,
+) -> Result<T> {
     let restored = host.sh(&format!(
         "timeout 120 {AS_POSTGRES} clusterd-backup restore {options} --into {COPY} --latest \
-         --start --bin-dir {BIN}"
+         --start --bin-dir {bin}"
     ));
     let contents = restored.and_then(|_| read(&format!("host={COPY}")));
     // After a failed restore there may be no server to stop.
     host.sh(&format!(
-        "{AS_POSTGRES} {BIN}/pg_ctl -D {COPY} -m immediate stop || true; rm -rf {COPY}"
+        "{AS_POSTGRES} {bin}/pg_ctl -D {COPY} -m immediate stop || true; rm -rf {COPY}"
     ))?;
     contents
 }

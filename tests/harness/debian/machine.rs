@@ -91,6 +91,11 @@ impl Machine {
         &self.host.address
     }
 
+    /// The host's cgroup and network namespace.
+    pub(crate) fn host(&self) -> &Host {
+        &self.host
+    }
+
     /// The host's root directory, as seen from outside.
     pub fn root(&self) -> &Path {
         &self.root

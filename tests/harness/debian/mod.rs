@@ -137,6 +137,13 @@ impl Machines {
 
     /// Fails if any host has logged a panic or an ERROR that [`Self::expect_error`] did not allow.
     pub fn require_no_errors(&self) -> Result<()> {
+        let errors = self.unexpected_errors()?;
+        ensure!(errors.is_empty(), "unexpected ERROR lines: {errors:#?}");
+        Ok(())
+    }
+
+    /// The lines for which [`Self::require_no_errors`] fails, each with its host.
+    pub(crate) fn unexpected_errors(&self) -> Result<Vec<String>> {
         let mut errors = Vec::new();
         // The other hosts have inherited its journal.
         for machine in self.list().iter().filter(|it| it.name() != TEMPLATE) {
@@ -147,8 +154,7 @@ impl Machines {
                     .map(|line| format!("{}: {line}", machine.name())),
             );
         }
-        ensure!(errors.is_empty(), "unexpected ERROR lines: {errors:#?}");
-        Ok(())
+        Ok(errors)
     }
 
     /// Ends a successful test with [`Self::require_no_errors`].
@@ -200,6 +206,11 @@ impl Machines {
     /// A command that runs a program of the test machine on the hosts' network.
     pub fn outside(&self, program: &str) -> Command {
         self.clients.command(Path::new(program))
+    }
+
+    /// The test machine's place on the hosts' network.
+    pub(crate) fn clients(&self) -> &Host {
+        &self.clients
     }
 
     fn list(&self) -> MutexGuard<'_, Vec<Machine>> {

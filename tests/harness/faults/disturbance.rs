@@ -53,9 +53,14 @@ impl Disturbance {
 
 /// Changes all members at once. One after another, the first would look like a failed member.
 fn on_all(cluster: &Cluster, change: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
+    at_once(cluster.members.len(), change)
+}
+
+/// Calls `change` with each number below `count`, in parallel.
+pub(crate) fn at_once(count: usize, change: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
     std::thread::scope(|scope| {
         let change = &change;
-        let threads: Vec<_> = (0..cluster.members.len())
+        let threads: Vec<_> = (0..count)
             .map(|member| scope.spawn(move || change(member)))
             .collect();
         let mut threads = threads.into_iter();
@@ -77,7 +82,23 @@ fn stall_hosts(cluster: &Cluster, length: Duration) -> Result<Duration> {
 }
 
 /// Processes that are killed when this is dropped.
-struct BusyLoops(Vec<Child>);
+pub(crate) struct BusyLoops(Vec<Child>);
+
+impl BusyLoops {
+    /// Occupies every CPU of the machine.
+    pub(crate) fn start(host: &Host) -> Result<Self> {
+        let mut loops = Self(Vec::new());
+        for _ in 0..BUSY_LOOPS_PER_CPU * std::thread::available_parallelism()?.get() {
+            // Linux shares CPU time between sessions. The loops begin together, when their stdin closes.
+            let mut command = host.command(Path::new("setsid"));
+            command.args(["sh", "-c", "read -r line; while :; do :; done"]);
+            let child = orphans::spawn(command.stdin(Stdio::piped()));
+            loops.0.push(child.context("start a busy loop")?);
+        }
+        loops.0.iter_mut().for_each(|child| child.stdin = None);
+        Ok(loops)
+    }
+}
 
 impl Drop for BusyLoops {
     fn drop(&mut self) {
@@ -88,15 +109,7 @@ impl Drop for BusyLoops {
 }
 
 fn starve(cluster: &Cluster, primary: usize, length: Duration) -> Result<Duration> {
-    let mut loops = BusyLoops(Vec::new());
-    for _ in 0..BUSY_LOOPS_PER_CPU * std::thread::available_parallelism()?.get() {
-        // Linux shares CPU time between sessions. The loops begin together, when their stdin closes.
-        let mut command = cluster.clients.command(Path::new("setsid"));
-        command.args(["sh", "-c", "read -r line; while :; do :; done"]);
-        let child = orphans::spawn(command.stdin(Stdio::piped()));
-        loops.0.push(child.context("start a busy loop")?);
-    }
-    loops.0.iter_mut().for_each(|child| child.stdin = None);
+    let loops = BusyLoops::start(&cluster.clients)?;
     sleep(length / 4);
     reload(cluster, primary)?;
     sleep(length * 3 / 4);

@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
@@ -109,6 +109,51 @@ impl Store {
         ));
         Ok(store)
     }
+
+    /// The text of a credentials file, with the proxy as the endpoint.
+    pub(crate) fn credentials(&self) -> String {
+        self.credentials_of(USERS[0])
+    }
+
+    fn credentials_of(&self, user: &str) -> String {
+        format!(
+            "aws_endpoint = \"http://{}\"\naws_allow_http = true\naws_region = \"us-east-1\"\n\
+             aws_access_key_id = \"{user}\"\naws_secret_access_key = \"only-for-tests\"\n",
+            self.address
+        )
+    }
+
+    /// Sets the fault for all requests from now on.
+    pub(crate) fn set_fault(&self, fault: StoreFault) {
+        self.fault.send_replace(fault);
+    }
+
+    /// The key and the size of every object, according to the server.
+    pub(crate) fn objects(&self, runtime: &Runtime) -> Result<Vec<(String, u64)>> {
+        let server = format!("{}:{}", self.address.ip(), PORTS[0]);
+        let path = format!("/{BUCKET}?list-type=2&max-keys=1000000");
+        let list = async move { http::get(&server, &path, WAIT_TIMEOUT).await };
+        let reply = runtime.block_on(runtime.spawn(list))??;
+        ensure!(
+            element(&reply.body, "IsTruncated") == Some("false"),
+            "the listing is incomplete: {}",
+            reply.head
+        );
+        let parse = |entry: &str| {
+            let size = element(entry, "Size")?.parse().ok()?;
+            Some((element(entry, "Key")?.to_owned(), size))
+        };
+        let entries = reply.body.split("<Contents>").skip(1);
+        entries
+            .map(|entry| parse(entry).with_context(|| format!("invalid object: {entry}")))
+            .collect()
+    }
+}
+
+/// The text of the first XML element with this name.
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once('<')?.0)
 }
 
 async fn serve(
@@ -263,12 +308,7 @@ impl Cluster {
 
     fn write_credentials(&self, store: &Store, user: &str) -> Result<()> {
         let file = self.store_credentials();
-        let text = format!(
-            "aws_endpoint = \"http://{}\"\naws_allow_http = true\naws_region = \"us-east-1\"\n\
-             aws_access_key_id = \"{user}\"\naws_secret_access_key = \"only-for-tests\"\n",
-            store.address
-        );
-        write_private(&file, &text)?;
+        write_private(&file, &store.credentials_of(user))?;
         chown_to_postgres(&file)
     }
 
@@ -295,7 +335,7 @@ impl Cluster {
     /// Sets the fault for all requests to the object store from now on.
     pub fn set_store_fault(&self, fault: StoreFault) -> Result<()> {
         let store = self.store.as_ref().context("there is no object store")?;
-        store.fault.send_replace(fault);
+        store.set_fault(fault);
         Ok(())
     }
 }
