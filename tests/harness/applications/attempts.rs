@@ -75,6 +75,16 @@ pub fn longest_stall<'a>(
     longest.max(length(failing_since.unwrap_or(next_start), to.0))
 }
 
+/// The longest time between `from` and `to` in which no worker committed.
+pub fn longest_gap(attempts: &[Attempt], from: Mark, to: Mark) -> Duration {
+    let commits = attempts.iter().filter(|attempt| attempt.error.is_none());
+    let mut times = vec![from.0, to.0];
+    times.extend(commits.map(|it| it.end).filter(|end| *end > from.0));
+    times.sort();
+    let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
+    gaps.max().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

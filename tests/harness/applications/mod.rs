@@ -7,6 +7,7 @@ mod attempts;
 mod frameworks;
 mod installation;
 mod prober;
+mod steady;
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -22,6 +23,7 @@ pub use self::attempts::Mark;
 pub use self::frameworks::Frameworks;
 pub use self::installation::quote;
 pub use self::prober::Prober;
+pub(crate) use self::steady::{Outage, SteadyLoad, Tail};
 
 /// The names of the drivers, in the order of every result.
 pub const DRIVERS: [&str; 4] = ["psycopg", "asyncpg", "node-postgres", "JDBC"];

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::attempts::{Attempt, Mark};
+use super::attempts::{Attempt, Mark, longest_gap};
 use super::installation::Installation;
 use crate::debian::Machine;
 use crate::wait_until;
@@ -49,12 +49,8 @@ impl Prober {
 
     /// The longest time without a commit since `mark`.
     pub fn outage_since(&self, mark: &Mark) -> Result<Duration> {
-        let mut times = vec![mark.0, Mark::now().0];
-        let ends = self.commits()?.into_iter().map(|commit| commit.end);
-        times.extend(ends.filter(|end| *end > mark.0));
-        times.sort();
-        let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
-        Ok(gaps.max().unwrap_or_default())
+        let now = Mark::now();
+        Ok(longest_gap(&self.commits()?, *mark, now))
     }
 
     /// Stops probing.

@@ -6,6 +6,7 @@ mod oracle;
 mod plan;
 mod site;
 mod verdict;
+pub mod whole_product;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
