@@ -79,7 +79,7 @@ enum Command {
     Mutants(mutants::Options),
     /// Test the HEALTHY verdict on installed hosts, under random actions and host differences.
     Health {
-        /// Pass arguments to the tool, such as `--seed 7 --steps 100 --keep-going`.
+        /// Pass arguments to the tool, such as `--seed 7 --steps 100` or `--whole-product --for 2h`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
@@ -243,7 +243,7 @@ fn main() -> ExitCode {
         } => tools::benchmark("bench-throughput", &arguments),
         Command::Mutants(args) => return mutants::campaign(&args),
         Command::Dist(options) => dist::make(&options),
-        Command::Health { arguments } => tools::on_package("health", &arguments),
+        Command::Health { arguments } => tools::health(&arguments),
         Command::Sites { arguments } => tools::on_package("sites", &arguments),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),
         Command::Storm { arguments } => tools::release_tool("storm", &arguments),

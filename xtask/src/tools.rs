@@ -27,6 +27,14 @@ pub fn long_simulation() -> String {
     format!("sim --seeds {RELEASE_SEEDS}")
 }
 
+/// The arguments of `health` that a release needs.
+const WHOLE_PRODUCT: [&str; 3] = ["--whole-product", "--for", "2h"];
+
+/// The command that runs them, as the record of results names it.
+pub fn whole_product() -> String {
+    format!("health {}", WHOLE_PRODUCT.join(" "))
+}
+
 /// Formats the code and applies clippy's fixes.
 pub fn fix() -> Result<()> {
     run(cargo(&["fmt", "--all"]))?;
@@ -104,7 +112,15 @@ pub fn demo(kill_primary: bool, backup: bool, preset: &str) -> Result<()> {
 /// What `tool` needs when it runs with `arguments`.
 fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
     let mut needs = vec![Need::Postgres, Need::Hosts];
+    let is_whole_product = arguments.iter().any(|it| it.as_ref() == WHOLE_PRODUCT[0]);
     match tool {
+        "health" if is_whole_product => needs.extend([
+            Need::Packaging,
+            Need::Debian13Image,
+            Need::Major(17),
+            Need::Major(18),
+            Need::ObjectStore,
+        ]),
         "bench-failover" => needs.extend([Need::LibpqHeaders, Need::Haproxy]),
         "bench-roles" => needs.extend([Need::LibpqHeaders, Need::RecentPatroni]),
         "bench-backup" => needs.extend([Need::Pgbackrest, Need::SeaweedFs]),
@@ -192,6 +208,33 @@ pub fn on_package(tool: &str, arguments: &[String]) -> Result<()> {
     run(command)
 }
 
+/// Runs the health campaign. A release's run of the whole product uses the shipped binaries, and is
+/// recorded.
+pub fn health(arguments: &[String]) -> Result<()> {
+    if !is_release_run(arguments) {
+        return on_package("health", arguments);
+    }
+    let mut long_run = LongRun::begin()?;
+    let folder = build_shipped("health", arguments)?;
+    let mut command = built_tool(&folder, "health");
+    command.env(dist::PACKAGE_VARIABLE, dist::package_of(&folder)?);
+    command.args(arguments);
+    root::use_memory(&mut command);
+    let result = run(command);
+    long_run.record(&whole_product(), result.is_ok())?;
+    result
+}
+
+/// Whether `arguments` run every kind of step of the whole product, for long enough.
+fn is_release_run(arguments: &[impl AsRef<str>]) -> bool {
+    let words = Vec::from_iter(arguments.iter().flat_map(|it| it.as_ref().splitn(2, '=')));
+    let [mode, flag, length] = WHOLE_PRODUCT;
+    let parse = |text: &str| humantime::parse_duration(text).ok();
+    let is_long = |pair: &[&str]| pair[0] == flag && parse(pair[1]) >= parse(length);
+    let is_partial = |word: &&str| ["--mix", "--dry-run", "--help", "-h"].contains(word);
+    words.contains(&mode) && words.windows(2).any(is_long) && !words.iter().any(is_partial)
+}
+
 fn built_tool(folder: &Path, tool: &str) -> Command {
     let (binary, subcommand) = binary_of(tool);
     let path = folder.join(binary);
@@ -214,7 +257,25 @@ pub fn bench_idle(seconds: u64, preset: &str, beside_release: bool) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use super::{Need, needs};
+    use super::{Need, WHOLE_PRODUCT, is_release_run, needs};
+
+    #[test]
+    fn only_a_full_run_of_the_whole_product_counts_for_a_release() {
+        assert!(is_release_run(&WHOLE_PRODUCT));
+        let counts = |rest: &str| {
+            let line = format!("--whole-product {rest}");
+            is_release_run(&Vec::from_iter(line.split(' ')))
+        };
+        assert!(counts("--seed 7 --for=150min --keep-going"));
+        for rest in [
+            "--for 1h",
+            "--steps 500",
+            "--for 2h --dry-run",
+            "--for 2h --mix=blip",
+        ] {
+            assert!(!counts(rest), "{rest}");
+        }
+    }
 
     #[test]
     fn chaos_installs_only_what_its_arguments_need() {

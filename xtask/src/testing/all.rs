@@ -141,7 +141,11 @@ impl<'a> Suite<'a> {
                 println!("{:9}  {}", state.label(), item.name);
             }
             let sources = phases.record(Sources::of_long_run())?;
-            let others = [mutants::COMMAND.to_owned(), tools::long_simulation()];
+            let others = [
+                mutants::COMMAND.to_owned(),
+                tools::long_simulation(),
+                tools::whole_product(),
+            ];
             for command in others.into_iter().chain(campaign::commands()) {
                 let state = results.state(&command, &sources.code);
                 if state != State::Passed {
