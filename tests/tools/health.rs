@@ -8,7 +8,7 @@ use cluster_tests::health_campaign::whole_product::{self, Length, Plan};
 use cluster_tests::health_campaign::{self, Kind};
 
 /// The time that a dry run assumes for a step of the whole product.
-const TYPICAL_STEP: Duration = Duration::from_secs(40);
+const TYPICAL_STEP: Duration = Duration::from_secs(20);
 
 /// Apply random actions and host differences to installed hosts, and test every verdict.
 #[derive(Debug, Parser)]

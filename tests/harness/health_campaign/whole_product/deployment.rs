@@ -214,12 +214,15 @@ impl Deployment {
         )
     }
 
-    /// Runs `clusterd-backup` on a host that has the keys.
-    pub fn backup_tool(host: &Machine, verb: &str) -> Result<String> {
-        let options = Self::repository_options();
+    /// Lists the backups and audits the archive, on a host that has the keys.
+    pub fn inspect_repository(host: &Machine) -> Result<()> {
+        let tool = format!("timeout 180 {AS_POSTGRES} clusterd-backup");
+        let (repository, options) = (Cluster::store_url(), Self::repository_options());
         host.sh(&format!(
-            "timeout 180 {AS_POSTGRES} clusterd-backup {verb} {options}"
-        ))
+            "{tool} list --repository {repository} --credentials {KEYS}/s3.toml
+             {tool} audit {options}"
+        ))?;
+        Ok(())
     }
 
     fn write_keys(&self, host: &Machine, folder: &str) -> Result<()> {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::{Run, within};
 use crate::Cut;
 use crate::applications::Mark;
+use crate::clients::sql::SWITCH_WAL;
 use crate::debian::admin::psql;
 use crate::faults::disturbance::{BusyLoops, at_once};
 use crate::health_campaign::verdict::LIMIT;
@@ -34,7 +35,10 @@ impl Run {
 
     pub(super) fn break_store(&mut self, member: usize, length: Duration) -> Result<()> {
         self.site.store.set_fault(StoreFault::Refuses);
-        let endured = self.endure(member, length, STORE_LIMIT);
+        // A segment that is due during the outage must be restorable afterwards.
+        let primary = &self.site.hosts[self.primary.member];
+        let switched = psql(primary, "dbname=postgres", SWITCH_WAL);
+        let endured = switched.and_then(|_| self.endure(member, length, STORE_LIMIT));
         self.site.store.set_fault(StoreFault::Healthy);
         endured
     }

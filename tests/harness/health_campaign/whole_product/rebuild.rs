@@ -55,8 +55,7 @@ impl Run {
         self.site.boot_members("-rebuilt")?;
         let site = &self.site;
         site.give_keys(&site.hosts[0])?;
-        Deployment::backup_tool(&site.hosts[0], "list")?;
-        Deployment::backup_tool(&site.hosts[0], "audit")?;
+        Deployment::inspect_repository(&site.hosts[0])?;
         let (repository, keys) = (Cluster::store_url(), Deployment::key_options());
         let printed = site.init(&format!("--restore {repository} --take-over {keys}"))?;
         ensure!(

@@ -16,6 +16,8 @@ use crate::debian::majors::NAMES;
 const UNITS: [&str; 2] = ["clusterd", "clusterd-guard"];
 /// The manual gives these their own limits, 64 MiB and 4 GB, which a run does not reach.
 const CAPPED: &str = "--exclude='postgresql.log*' --exclude=divergent-wal";
+/// By design, the repository keeps these small objects for every change that an operator makes.
+const NEVER_PRUNED: [&str; 2] = ["/audit/", "/configuration/"];
 
 /// A unit of measurement, and the rise of a floor that is not yet growth.
 type Scale = (&'static str, u64);
@@ -61,8 +63,8 @@ pub fn read(site: &Deployment) -> Result<Vec<Reading>> {
     let objects = site.objects()?;
     let bytes: u64 = objects.iter().map(|(_, size)| size).sum();
     add("repository".to_owned(), REPOSITORY, "", bytes >> 10);
-    // The repository keeps the whole audit log.
-    let count = objects.iter().filter(|it| !it.0.contains("/audit")).count();
+    let is_pruned = |key: &str| !NEVER_PRUNED.iter().any(|folder| key.contains(folder));
+    let count = objects.iter().filter(|(key, _)| is_pruned(key)).count();
     add("repository".to_owned(), OBJECTS, "", count as u64);
     Ok(readings)
 }
