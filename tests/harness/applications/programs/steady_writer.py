@@ -1,4 +1,4 @@
-"""Inserts numbers, and reconnects after an error. The arguments are the first number and the stride."""
+"""Inserts numbers, and reconnects after errors. The arguments are the first one and the stride."""
 
 import itertools
 import sys
