@@ -92,7 +92,9 @@ fn run_row(cluster: &Cluster, down: usize, expected: &str, line: &str) -> Result
     let line = expand(cluster, down, line)?;
     let words: Vec<&str> = line.split_whitespace().chain(["--yes"]).collect();
     let began = Instant::now();
-    let output = orphans::output(cluster.ctl_command(&words)?.env("VISUAL", "true"))?;
+    let mut command = cluster.ctl_command(&words)?;
+    // Some commands write a file to the current directory.
+    let output = orphans::output(command.current_dir(&cluster.folder).env("VISUAL", "true"))?;
     let (code, took) = (output.status.code().unwrap_or(-1), began.elapsed());
     eprintln!("{took:>8.1?} {code} {line}");
     let errors = String::from_utf8_lossy(&output.stderr);
