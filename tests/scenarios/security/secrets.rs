@@ -105,7 +105,7 @@ fn rotated_secrets_and_a_new_webhook_survive_a_restart_and_a_switchover() -> Res
     )?;
 
     // A host that is lost for good must not block a rotation, because its successor could not join.
-    let lost = (cluster.wait_replicating(WAIT_TIMEOUT)? + 1) % 3;
+    let lost = 1 - cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.members[lost].wipe_disk()?;
     let replace = format!("members replace {} --yes", cluster.members[lost].name);
     run(&cluster, TOKEN, &replace, 0)?;
