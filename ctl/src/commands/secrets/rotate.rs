@@ -80,15 +80,7 @@ async fn plan(context: &Context, args: &Rotate) -> Result<Vec<Rotation>, CliErro
         values.push((kind, value));
     }
     let mut status = context.status().await?;
-    // No host can join during a rotation, so waiting for one would never end.
-    let joining = status.members.iter().filter(|it| it.is_joining);
-    let awaited = joining.map(|it| it.name.clone());
-    for name in Vec::from_iter(awaited.filter(|name| !status.is_reachable(name))) {
-        status.members.retain(|it| it.name != name);
-        eprintln!(
-            "{name} has not joined yet and is left out; `clusterctl join` gives it the new values."
-        );
-    }
+    Box::pin(omit_awaited_hosts(context, &mut status)).await;
     let mut rotations = Vec::new();
     for (kind, value) in values {
         let mut members = Member::all(&context.client, &status);
@@ -128,6 +120,22 @@ async fn plan(context: &Context, args: &Rotate) -> Result<Vec<Rotation>, CliErro
         });
     }
     Ok(rotations)
+}
+
+/// No host can join during a rotation, so waiting for one would never end. The status is no evidence
+/// that a replaced member runs, because it may still have the last report of the lost host.
+async fn omit_awaited_hosts(context: &Context, status: &mut v1::Status) {
+    for member in std::mem::take(&mut status.members) {
+        if member.is_joining
+            && let Err(error) = Box::pin(context.client.status_of(&member.addresses().peer)).await
+            && error.kind == ExitKind::Unreachable
+        {
+            let name = member.name;
+            eprintln!("{name} has not joined yet and is left out; `join` gives it the new values.");
+        } else {
+            status.members.push(member);
+        }
+    }
 }
 
 /// The members of the other site, which has the same roles.
