@@ -125,6 +125,8 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
     ensure!(printed.contains("cluster shop"), "{printed}");
     join(&second, "second", &first)?;
     ctl(&first, "switchover")?;
+    // The former primary has none of the application's access rules until it streams again.
+    ctl(&first, "wait --healthy --timeout 2min")?;
     require_restored_configuration(&first, &recipient)?;
     require_restored_configuration(&second, &recipient)?;
     sql(&second, "INSERT INTO orders VALUES ('c')")?;
