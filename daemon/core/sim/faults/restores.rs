@@ -224,15 +224,24 @@ impl World {
         if !host.postgres.set_is_empty() {
             return None;
         }
-        let previous_data = host.durable.previous_data.take()?;
+        host.durable.previous_data.as_ref()?;
         let (data, unusable) = host.postgres.previous_data.take().unzip();
         (host.postgres.data, host.postgres.unusable) = (data, unusable.flatten());
+        self.record_return(node);
+        None
+    }
+
+    /// Records that the previous data directory is back in place.
+    pub fn record_return(&mut self, node: usize) {
+        let host = &mut self.nodes[node];
+        let Some(previous_data) = host.durable.previous_data.take() else {
+            return;
+        };
         host.durable.incarnation = previous_data.incarnation;
         host.durable.promoted = previous_data.promoted;
         host.durable.line = previous_data.line;
         host.durable.marker = previous_data.marker;
         self.on_data_replaced(node);
-        None
     }
 
     /// Resets the daemon's knowledge of the previous data directory.

@@ -327,17 +327,25 @@ impl World {
         match part {
             0 => return self.stop_for_swap(node, 0),
             1 if host.postgres.runs() => return None,
+            1 if previous.is_returning => {}
             1 => {
                 host.postgres.data = None;
                 host.daemon.memory.void_seal();
             }
             2 => (host.durable.incarnation, previous.is_returning) = (None, true),
             3 => host.durable.major = previous.major,
-            _ => {
+            4 if host.postgres.runs() => return None,
+            4 => {
+                if let Some((data, unusable)) = host.postgres.previous_data.take() {
+                    (host.postgres.data, host.postgres.unusable) = (Some(data), unusable);
+                }
                 if std::mem::take(&mut host.postgres.upgrade).is_spoiled {
                     self.violated("U2: old data returns after its shared files have changed");
                 }
-                return self.take_back(node, part);
+            }
+            _ => {
+                self.record_return(node);
+                return None;
             }
         }
         Some(SHORT)

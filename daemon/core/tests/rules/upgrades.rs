@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::UpgradeCommand;
-use cluster_core::decide::Verdict;
 use cluster_core::decide::leader::upgrade::{advance, plan};
+use cluster_core::decide::{Action, Verdict, decide_member};
+use cluster_core::model::cluster::member::Health;
 use cluster_core::model::cluster::postgres::Follows;
-use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::cluster::view::{ClusterView, DurableState, MemberView, PreRestoreData};
 use cluster_core::model::operations::upgrade::{
-    Converted, UpgradeFindings, UpgradeSpec, UpgradeStage,
+    Converted, Upgrade, UpgradeFindings, UpgradeSpec, UpgradeStage,
 };
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, Incarnation, Lsn, PostgresStatus, RequestId};
 
+use crate::clone::with_view;
 use crate::cluster::{commit, must_apply, name, revoke, set};
 use crate::decisions::Fixture;
 
@@ -210,5 +212,44 @@ fn a_refusal_names_the_open_upgrade_or_its_undo() {
         let (member, by) = (name("a"), String::new());
         let refusal = commit(&mut state, Command::Dissolve { member, by }).expect_err("a refusal");
         assert!(refusal.to_string().contains(text), "{refusal}");
+    }
+}
+
+#[test]
+fn an_interrupted_return_of_the_old_data_is_finished_after_a_redo() {
+    let mut fixture = streaming();
+    let id = RequestId("u".to_owned());
+    let spec = planned(&fixture, 18, false).expect("a plan");
+    fixture.state.upgrades.major = Some(18);
+    fixture.state.upgrades.latest = Some(Upgrade {
+        stage: UpgradeStage::Unconfirmed,
+        ..Upgrade::new(id.clone(), spec, 0, 0)
+    });
+    let durable = DurableState {
+        previous_data: Some(PreRestoreData {
+            restore: id,
+            incarnation: Some(Incarnation(1)),
+            promoted: Epoch::NONE,
+            line: Some(Epoch(1)),
+            marker: None,
+            is_returning: true,
+            major: Some(17),
+            is_linked: false,
+        }),
+        ..DurableState::default()
+    };
+    // The member may have failed before or after it changed its binaries.
+    for major in [17, 18] {
+        let decide = |view: &MemberView| {
+            decide_member(&MemberView {
+                durable: &durable,
+                major,
+                ..*view
+            })
+        };
+        let (state, reports) = (&fixture.state, &fixture.reports);
+        let (postgres, health) = (PostgresStatus::Empty, Health::default());
+        let verdict = with_view(state, &postgres, None, false, reports, &health, decide);
+        assert_eq!(verdict.action, Action::ReinstatePreviousData, "{major}");
     }
 }

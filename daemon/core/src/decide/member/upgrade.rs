@@ -108,7 +108,9 @@ fn change_version(view: &MemberView, upgrade: &Upgrade) -> Option<MemberVerdict>
     };
     let returns = |it: &PreRestoreData| {
         let is_intact = wanted.is_some() && durable.intact_previous_data() == wanted.as_ref();
-        it.major == Some(major) && (it.is_returning || is_intact)
+        // An interrupted return is finished even if the cluster has changed its version again,
+        // because the directory may already be in place.
+        it.major.is_some() && it.is_returning || it.major == Some(major) && is_intact
     };
     // An applied state that is older than the data must not exchange the directories again.
     let is_stale =
