@@ -213,6 +213,12 @@ fn a_long_backup_releases_its_wal_and_survives_changes_of_the_server() -> Result
     let killed = killed.wait_with_output()?;
     ensure!(killed.status.code() == Some(3), "{killed:?}");
     ensure!(String::from_utf8(killed.stderr)?.contains("repeating the command continues"));
+    wait_until("the failure is reported", WAIT_TIMEOUT, || {
+        match cluster.status() {
+            Ok(text) if text.contains("DEGRADED") && text.contains("SIGKILL") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
 
     let last = start()?;
     wait_slot("true")?;

@@ -45,11 +45,22 @@ pub enum BackupError {
     NotPrimary(MemberName),
     #[error("pgBackRest can back up only the primary, and there is none")]
     NoPrimary,
+    /// pgBackRest's backup failed.
+    #[error(transparent)]
+    PgBackRest(cluster_backup::Error),
     #[error("pgBackRest does not list the backup that it just took")]
     NotListed,
 }
 
 impl BackupError {
+    /// Whether a backup began and failed. A refusal has a cause that `status` reports by itself.
+    pub(crate) fn is_failed_attempt(&self) -> bool {
+        matches!(
+            self,
+            Self::Capture(_) | Self::Promoted | Self::PgBackRest(_) | Self::NotListed
+        )
+    }
+
     /// Whether the next backup can use what this one stored.
     pub(crate) fn is_interruption(&self) -> bool {
         matches!(self, Self::Cancelled(_))

@@ -101,7 +101,11 @@ pub(super) fn create(
                 }
             }
         };
-        drop(job);
+        match &result {
+            Err(error) if error.is_failed_attempt() => job.keep_result(Some(&error_chain(error))),
+            // The catalog records a success.
+            Ok(_) | Err(_) => drop(job),
+        }
         let last = result.map(|stored| v1::Backup {
             findings: stored.findings,
             ..backup(&stored.entry)

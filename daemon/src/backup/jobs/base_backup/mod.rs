@@ -215,7 +215,8 @@ impl Backups {
             &earlier,
             now_signed_ms(),
         );
-        stanza.back_up(&server, kind).await?;
+        let taken = stanza.back_up(&server, kind).await;
+        taken.map_err(BackupError::PgBackRest)?;
         let mut backups = self.backups_of(repository, state).await?;
         backups.retain(|backup| known.iter().all(|known| known.id != backup.id));
         backups.pop().ok_or(BackupError::NotListed)
