@@ -256,7 +256,8 @@ impl Driver {
         Ok(())
     }
 
-    /// A pool gives every client the time zone and the date style of its first server connection.
+    /// A pool gives every client the time zone and the date style of its first server connection, and
+    /// the statements that other clients have prepared.
     async fn follow_defaults(&mut self, session: &Session, plan: &Plan) -> Result<(), Error> {
         let Some(profile) = &plan.profile else {
             return Ok(());

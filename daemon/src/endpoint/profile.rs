@@ -2,6 +2,7 @@
 //! limits that they are configured from.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
@@ -22,7 +23,7 @@ const DIRECT_SHARE: u32 = 5;
 impl EndpointTasks {
     pub(super) async fn maintain_profile(self: Arc<Self>) {
         let mut updates = self.status.clone();
-        // The epoch and the settings that were last handled, and when to repeat that.
+        // The epoch and the inputs that were last handled, and when to repeat that.
         let (mut handled, mut due, mut has_failed) = (None, None::<Instant>, false);
         while !matches!(timeout(CHECK_INTERVAL, updates.changed()).await, Ok(Err(_))) {
             let status = Arc::clone(&updates.borrow_and_update());
@@ -38,14 +39,15 @@ impl EndpointTasks {
                 }
                 continue;
             }
-            let key = Some((state.epoch(), state.settings_revision()));
+            let stale_plans = self.findings.stale_plans.load(Ordering::Relaxed);
+            let key = Some((state.epoch(), (state.settings_revision(), stale_plans)));
             let is_moving = state.is_draining();
             let is_new = handled.map(|(epoch, _)| epoch) != Some(state.epoch());
             if handled == key && due.is_none_or(|due| Instant::now() < due) || is_moving && !is_new
             {
                 continue;
             }
-            let result = Box::pin(self.publish_profile(&status)).await;
+            let result = Box::pin(self.publish_profile(&status, stale_plans)).await;
             let delay = match &result {
                 Ok(true) => state.settings.pooler().is_some().then_some(CHECK_INTERVAL),
                 Ok(false) => Some(RETRY_DELAY),
@@ -74,7 +76,11 @@ impl EndpointTasks {
     }
 
     /// Returns false if the server is not ready for the poolers yet.
-    async fn publish_profile(&self, status: &LocalStatus) -> Result<bool, cluster_postgres::Error> {
+    async fn publish_profile(
+        &self,
+        status: &LocalStatus,
+        stale_plans: u64,
+    ) -> Result<bool, cluster_postgres::Error> {
         let settings = &status.state.settings;
         if settings.pooler().is_none() {
             self.coordinator.set_profile(None);
@@ -98,11 +104,15 @@ impl EndpointTasks {
         let Some((auth_database, connections)) = prepared.filter(|_| admits_poolers) else {
             return Ok(false);
         };
+        // PgBouncer shares a prepared statement among its clients, so it fails even for new ones
+        // until the server connection is replaced. Any change of the hash causes that.
+        let defaults_hash = self.postgres.sessions().defaults_hash().await?;
+        let defaults_hash = defaults_hash.wrapping_add(stale_plans as i32);
         self.coordinator.set_profile(Some(PoolerProfile {
             hba: rules.lines,
             connections: connections - connections / DIRECT_SHARE,
             auth_database,
-            defaults_hash: self.postgres.sessions().defaults_hash().await?,
+            defaults_hash,
         }));
         self.findings.set_check(
             Code::EndpointAccess,

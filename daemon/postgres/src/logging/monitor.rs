@@ -1,4 +1,4 @@
-//! Follows the log to count cancelled waits for synchronous replication, and rotates what it has read.
+//! Follows the log to count the messages that the daemon reacts to, and rotates what it has read.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -13,6 +13,8 @@ use crate::ServerLog;
 
 /// The warning for a commit that was reported to its client without a standby's acknowledgement.
 const CANCELLED: &str = "canceling wait for synchronous replication";
+/// The error for a prepared statement whose result columns have changed.
+const STALE_PLAN: &str = "cached plan must not change result type";
 /// Longer lines are read in parts.
 const LINE_BYTES: u64 = 1 << 20;
 /// How often a log that keeps growing is read again before it is truncated.
@@ -28,6 +30,7 @@ pub struct LogMonitor {
     /// By inode, because another tool may rename the collector's files.
     offsets: BTreeMap<u64, u64>,
     cancelled_waits: u64,
+    stale_plans: u64,
 }
 
 impl LogMonitor {
@@ -40,12 +43,18 @@ impl LogMonitor {
             collector: None,
             offsets: BTreeMap::new(),
             cancelled_waits: 0,
+            stale_plans: 0,
         }
     }
 
     /// The number of cancelled waits found so far.
     pub fn cancelled_waits(&self) -> u64 {
         self.cancelled_waits
+    }
+
+    /// The number of prepared statements that failed because their result columns had changed.
+    pub fn stale_plans(&self) -> u64 {
+        self.stale_plans
     }
 
     /// Advances to the end of the log. New messages are skipped unless `count` is set.
@@ -134,12 +143,15 @@ impl LogMonitor {
                 return Ok(offset);
             }
             offset += length;
-            let is_cancelled = format
-                .parse(&String::from_utf8_lossy(&line))
-                .is_some_and(|entry| {
-                    entry.severity == "WARNING" && entry.message.starts_with(CANCELLED)
-                });
-            self.cancelled_waits += u64::from(is_cancelled);
+            let text = String::from_utf8_lossy(&line);
+            let Some(entry) = format.parse(&text) else {
+                continue;
+            };
+            let is = |severity: &str, message: &str| {
+                u64::from(entry.severity == severity && entry.message.starts_with(message))
+            };
+            self.cancelled_waits += is("WARNING", CANCELLED);
+            self.stale_plans += is("ERROR", STALE_PLAN);
         }
     }
 }
@@ -165,6 +177,7 @@ mod tests {
             collector: None,
             offsets: BTreeMap::new(),
             cancelled_waits: 0,
+            stale_plans: 0,
         }
     }
 

@@ -5,6 +5,7 @@
 //! succeed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
@@ -99,6 +100,9 @@ impl BackgroundTasks {
             let before = monitor.cancelled_waits();
             let (outcome, polled) = tasks::blocking(move || (monitor.poll(count), monitor)).await;
             monitor = polled;
+            self.findings
+                .stale_plans
+                .store(monitor.stale_plans(), Ordering::Relaxed);
             let cancelled = monitor.cancelled_waits() - before;
             if cancelled > 0 {
                 tracing::warn!(

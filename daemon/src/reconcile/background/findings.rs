@@ -1,6 +1,7 @@
 //! Collects the results of the background tasks for the member's report.
 
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ pub struct Findings {
     pub(super) backs_up_primary_only: bool,
     pub(super) written: Notify,
     pub(super) remote_changed: Notify,
+    /// How many prepared statements have failed on this primary because their columns had changed.
+    pub stale_plans: AtomicU64,
     /// The outcomes of jobs.
     pub job_store: JobStore,
 }

@@ -60,11 +60,16 @@ fn busy_pools_take_up_changes_and_a_hung_pooler_is_restarted() -> Result<()> {
         site.password,
         site.dsn("--pooled")?
     );
-    site.application.sh(&prepared)?;
-    site.query("", "ALTER TABLE t ADD b int; SET search_path = nowhere")?;
-    eventually("a new plan and search path", || {
-        site.application.sh(&prepared).map(drop)
-    })?;
+    let is_prepared = || site.application.sh(&prepared).map(drop);
+    // A stale plan must not depend on the age of its connection.
+    let without_expiry = "SET server_lifetime = 3600; SET server_idle_timeout = 3600;";
+    admin::psql(&site.members[0], CONSOLE, without_expiry)?;
+    is_prepared()?;
+    site.query("", "ALTER TABLE t ADD b int")?;
+    eventually("a new plan", is_prepared)?;
+    admin::psql(&site.members[0], CONSOLE, "RELOAD;")?;
+    site.query("", "SET search_path = nowhere")?;
+    eventually("a new search path", is_prepared)?;
     site.sql("ALTER ROLE app SET TimeZone = 'Asia/Tokyo'")?;
     answers(&site, "SHOW TimeZone", "Asia/Tokyo")?;
 
