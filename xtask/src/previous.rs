@@ -23,7 +23,7 @@ pub const RELEASES: [(&str, &str); 3] = [
 
 /// Whether a test runs the binaries of the release `version`. Its name says so.
 pub fn is_needed(version: &str, test: &Test) -> bool {
-    test.binary == "upgrade" && test.name.contains(&format!("from_{version}"))
+    test.is_privileged && test.name.contains(&format!("from_{version}"))
 }
 
 /// Returns the directory with a release's binaries, building them unless the environment `variable`

@@ -8,6 +8,7 @@ mod lost_clients;
 mod partitions;
 mod planned;
 mod pools;
+mod released;
 mod sites;
 
 use anyhow::{Context as _, Result, ensure};
@@ -35,7 +36,12 @@ struct Site {
 impl Site {
     /// The hosts, without a cluster.
     fn boot(names: &[&str]) -> Result<Site> {
-        let machines = Machines::debian_13(&format!("{} pgbouncer keepalived", install_package()))?;
+        Site::boot_with(names, &install_package())
+    }
+
+    /// Like [`Self::boot`], with another `apt-get install` command.
+    fn boot_with(names: &[&str], install: &str) -> Result<Site> {
+        let machines = Machines::debian_13(&format!("{install} pgbouncer keepalived"))?;
         // The pooler's driver learns from these refusals that PAUSE or RESUME is in effect. On an
         // application host, PgBouncer logs them to the journal.
         machines.expect_error("ERROR already suspended/paused");

@@ -7,7 +7,11 @@ use cluster_tests::{WAIT_TIMEOUT, wait_until};
 use super::{Site, expect_errors};
 
 /// Runs `work`, and fails if any driver on any path has had an error.
-fn unnoticed(paths: &[Applications], event: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(super) fn unnoticed(
+    paths: &[Applications],
+    event: &str,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let marks: Vec<_> = paths.iter().map(Applications::mark).collect();
     work().context(event.to_owned())?;
     paths
