@@ -208,6 +208,11 @@ impl Site {
 
     /// Attaches the application host, and starts the four drivers on its own pooler.
     fn through_own_pooler(&self) -> Result<Applications> {
+        self.start(self.attach()?)
+    }
+
+    /// Attaches the application host, and returns the strings that this prints.
+    fn attach(&self) -> Result<[String; 3]> {
         let string = self.ctl("endpoint invite shop")?;
         self.application.sh(&format!(
             "printf '*:*:app:app:{}\\r\\n' >/root/pgpass",
@@ -223,7 +228,7 @@ impl Site {
             text.replace("dbname=postgres", "dbname=app")
                 .replace("/postgres?", "/app?")
         };
-        self.start(["dsn", "url", "jdbc"].map(for_app))
+        Ok(["dsn", "url", "jdbc"].map(for_app))
     }
 
     fn start(&self, [libpq, url, jdbc]: [String; 3]) -> Result<Applications> {

@@ -115,7 +115,12 @@ fn an_upgrade_from_0_3_0_keeps_the_endpoint_and_the_backups_working() -> Result<
         site.dsn("--form url")?,
         site.dsn("--form jdbc")?,
     ];
-    let paths = [site.start(printed)?, site.through_own_pooler()?];
+    // asyncpg rejects the options in the release's URLs.
+    let start = |[libpq, mut url, jdbc]: [String; 3]| {
+        url.truncate(url.find('?').unwrap_or(url.len()));
+        site.start([libpq, url, jdbc])
+    };
+    let paths = [start(printed)?, start(site.attach()?)?];
     site.sql("CREATE TABLE steps (number int)")?;
     let primary = site.primary()?;
     let mut hosts = Vec::from_iter(&site.members);
