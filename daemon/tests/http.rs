@@ -686,7 +686,7 @@ async fn the_dsn_finds_the_primary_by_itself() {
     let running = serve(&world, None, None).await;
     let dsn = get(running.http, "/dsn").await.body;
     let timeouts =
-        "connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=45000";
+        "connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=35000";
     assert_eq!(
         dsn,
         format!(

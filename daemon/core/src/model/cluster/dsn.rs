@@ -10,12 +10,12 @@ use super::address::Address;
 /// libpq's options for noticing a silent host while all sent data is acknowledged.
 pub const KEEPALIVES: [(&str, &str); 2] = [("keepalives_idle", "2"), ("keepalives_interval", "1")];
 /// With several servers, this notices a silent host in the other cases.
-pub const USER_TIMEOUT: (&str, &str) = ("tcp_user_timeout", "45000");
+pub const USER_TIMEOUT: (&str, &str) = ("tcp_user_timeout", "35000");
 /// The JDBC driver has no option for either.
 const SOCKET_TIMEOUT: (&str, &str) = ("socketTimeout", "300");
 /// What the timeouts of a string with several servers cost.
 pub const LIST_WARNING: &str = "to notice a silent host, a string with several hosts has a timeout. It \
-    also ends a COPY that is blocked for 45 s, and with JDBC a statement that is silent for 5 minutes. \
+    also ends a COPY that is blocked for 35 s, and with JDBC a statement that is silent for 5 minutes. \
     A single address needs none (see `clusterctl endpoint enable --help`)";
 
 /// What a connection string looks for among its servers.
@@ -197,12 +197,12 @@ mod tests {
         assert_eq!(
             dsn.libpq(),
             "host=a,fd00::2 port=5432,5433 dbname='it\\'s a/b' user='u@x' target_session_attrs=read-write \
-             connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=45000"
+             connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=35000"
         );
         assert_eq!(
             dsn.url(),
             "postgresql://u%40x@a:5432,[fd00::2]:5433/it%27s%20a%2Fb?target_session_attrs=read-write\
-             &connect_timeout=3&keepalives_idle=2&keepalives_interval=1&tcp_user_timeout=45000"
+             &connect_timeout=3&keepalives_idle=2&keepalives_interval=1&tcp_user_timeout=35000"
         );
         assert_eq!(
             dsn.jdbc(),
