@@ -37,7 +37,7 @@ pub(super) fn daemon_state(scrape: &mut Scrape, local_status: &LocalStatus, leas
         .map_or(0, |identity| identity.generation.0);
     scrape.gauge(
         "clusterd_generation",
-        "Cluster generation; changes with each in-place restore or undo.",
+        "Cluster generation; changes with each in-place restore, major upgrade, undo or quorum recovery.",
         number(generation),
     );
     scrape.flag(
