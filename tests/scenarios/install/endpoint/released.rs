@@ -110,11 +110,8 @@ fn require_backups(site: &Site, host: &Machine, row: usize) -> Result<()> {
 #[test]
 fn an_upgrade_from_0_3_0_keeps_the_endpoint_and_the_backups_working() -> Result<()> {
     let site = start_released_cluster()?;
-    let printed = [
-        site.dsn("")?,
-        site.dsn("--form url")?,
-        site.dsn("--form jdbc")?,
-    ];
+    let dsn = |form| site.dsn(&format!("--pooled --form {form}"));
+    let printed = [dsn("libpq")?, dsn("url")?, dsn("jdbc")?];
     // asyncpg rejects the options in the release's URLs.
     let start = |[libpq, mut url, jdbc]: [String; 3]| {
         url.truncate(url.find('?').unwrap_or(url.len()));
