@@ -203,9 +203,10 @@ fn backups_avoid_corrupt_members_or_name_the_verified_backup() -> Result<()> {
     ensure!(scrub(&cluster, &[])? == (Some(8), vec!["corrupt".into(); 3]));
     set(&cluster, &["corruption_policy=repair"])?;
     let doctor = || {
-        Ok(String::from_utf8(
-            orphans::output(&mut cluster.ctl_command(&["doctor"])?)?.stdout,
-        )?)
+        let output = orphans::output(&mut cluster.ctl_command(&["doctor"])?)?;
+        // Long lines are wrapped.
+        let text = String::from_utf8(output.stdout)?;
+        Ok(Vec::from_iter(text.split_whitespace()).join(" "))
     };
     let report = wait_text("the newest verified backup is 2", doctor)?;
     ensure!(!report.contains(unverified), "{report}");
