@@ -196,6 +196,7 @@ fn documented_paths_are_writable(booted: &SystemdContainer) -> Result<()> {
         booted.run(&["install", "-D", "/dev/null", &path])
     };
     for path in [
+        "/etc/clusterd/probe",
         "/etc/pgbouncer/clusterd/primary.ini",
         "/srv/matriarch/probe",
         "/var/log/clusterd/probe",
@@ -203,7 +204,7 @@ fn documented_paths_are_writable(booted: &SystemdContainer) -> Result<()> {
     ] {
         create(path)?;
     }
-    ensure!(create("/etc/clusterd/probe").is_err(), "/etc is writable");
+    ensure!(create("/etc/probe").is_err(), "/etc is writable");
     Ok(())
 }
 
