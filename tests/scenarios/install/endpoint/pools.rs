@@ -49,25 +49,27 @@ pub(super) fn check_console_states(site: &Site) -> Result<()> {
 fn busy_pools_take_up_changes_and_a_hung_pooler_is_restarted() -> Result<()> {
     let site = Site::with_addresses(&["db1"])?;
     site.query("", "CREATE TABLE t AS SELECT 1 AS a")?;
-    site.application.sh(&format!(
-        "echo 'SELECT 1' >/tmp/busy; echo 'TABLE t' >/tmp/read
-         PGPASSWORD={} pgbench -n -R 5 -T 600 -f /tmp/busy '{}' >/dev/null 2>&1 </dev/null &",
-        site.password,
-        site.dsn("--pooled")?
-    ))?;
+    site.application.sh("echo 'TABLE t' >/tmp/read")?;
     let prepared = format!(
         "PGPASSWORD={} pgbench -n -M prepared -f /tmp/read '{}'",
         site.password,
         site.dsn("--pooled")?
     );
     let is_prepared = || site.application.sh(&prepared).map(drop);
-    // A stale plan must not depend on the age of its connection.
+    // The pool has one server connection, which never expires.
     let without_expiry = "SET server_lifetime = 3600; SET server_idle_timeout = 3600;";
     admin::psql(&site.members[0], CONSOLE, without_expiry)?;
     is_prepared()?;
     site.query("", "ALTER TABLE t ADD b int")?;
     eventually("a new plan", is_prepared)?;
     admin::psql(&site.members[0], CONSOLE, "RELOAD;")?;
+
+    site.application.sh(&format!(
+        "echo 'SELECT 1' >/tmp/busy
+         PGPASSWORD={} pgbench -n -R 5 -T 600 -f /tmp/busy '{}' >/dev/null 2>&1 </dev/null &",
+        site.password,
+        site.dsn("--pooled")?
+    ))?;
     site.query("", "SET search_path = nowhere")?;
     eventually("a new search path", is_prepared)?;
     site.sql("ALTER ROLE app SET TimeZone = 'Asia/Tokyo'")?;
