@@ -335,5 +335,5 @@ fn an_encrypted_chain_is_scheduled_without_the_key_and_a_damaged_page_fails_it()
         )),
         "{error}"
     );
-    cluster.finish_with(&["data-integrity"])
+    cluster.finish_with(&["data-integrity", "backup-failed"])
 }
