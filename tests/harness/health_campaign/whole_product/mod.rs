@@ -215,7 +215,9 @@ impl Run {
 
     /// Judges the last phase, in which no daemon was restarted.
     fn judge_resources(&mut self, elapsed: Duration, length: Length) {
-        let is_due = matches!(length, Length::Time(time) if time >= FULL_LENGTH);
+        // A run that has stopped early has a finding already.
+        let is_due =
+            matches!(length, Length::Time(time) if (FULL_LENGTH..=elapsed).contains(&time));
         println!("Resources in the last third of the run:");
         for (trend, text) in self.resources.trends(elapsed.mul_f64(LAST_PHASE)) {
             println!("    {text}");
