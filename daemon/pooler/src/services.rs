@@ -47,7 +47,7 @@ pub fn runs_keepalived(kind: AddressKind) -> bool {
     PathBuf::from(format!("/run/{}/vrrp.pid", vip_service(kind))).exists()
 }
 
-/// The file in which the daemon tells keepalived whether to hold a direct address.
+/// The file in which the daemon tells keepalived whether to hold an address, and with what priority.
 pub fn claim_file(kind: AddressKind) -> PathBuf {
     format!("/run/clusterd-{}.claim", kind.as_str()).into()
 }

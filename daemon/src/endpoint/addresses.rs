@@ -1,4 +1,4 @@
-//! Runs keepalived for the addresses that lead straight to PostgreSQL, and tells it when to hold them.
+//! Runs keepalived for the addresses that lead straight to PostgreSQL, and passes it the claims to all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
@@ -187,8 +187,19 @@ impl EndpointTasks {
                 claims.primary(&facts),
                 &facts,
             );
-            let read = claims::read(&facts, serves_reads);
+            let read = claims::read(
+                &facts,
+                serves_reads,
+                claims.shared(AddressKind::Read, &facts),
+            );
             let followed = primary.and(restarts.apply(&endpoint, AddressKind::Read, read, &facts));
+            // The pooler's own check decides whether this host is fit, so its claim is only a priority.
+            let pooler = claims.shared(AddressKind::Pooler, &facts);
+            if claim_file(AddressKind::Pooler).exists()
+                && let Err(error) = write_claim(AddressKind::Pooler, pooler)
+            {
+                tracing::debug!(%error, "could not write the claim to the pooler's address");
+            }
             for request in previous.requests(&status, &self.listeners(&endpoint), &held) {
                 send_in_background(
                     request,

@@ -1,4 +1,4 @@
-//! Decides whether this host should have the primary's address and the read address.
+//! Decides which virtual IP addresses this host should have, and with what priority.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,14 @@ use crate::status::topology::is_streaming;
 
 /// VRRP has 254 priorities.
 const EPOCH_PRIORITIES: u64 = 250;
+/// Lowers every configured priority to the minimum, but is not yet [`NO_CLAIM`].
+const LOWEST_PRIORITY: i64 = -250;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
     Release,
+    /// Keep the address, unless another host has taken it while this one was cut off.
+    Keep,
     /// Have the address unless another host does.
     Hold,
     /// Take it even from the primary of an earlier epoch, whose daemon may hang.
@@ -30,6 +34,7 @@ impl Claim {
     pub fn priority(self) -> i64 {
         match self {
             Claim::Release => NO_CLAIM.into(),
+            Claim::Keep => LOWEST_PRIORITY,
             Claim::Hold => 0,
             Claim::Preempt(epoch) => (1 + epoch.0 % EPOCH_PRIORITIES).cast_signed(),
         }
@@ -49,9 +54,34 @@ pub(super) struct Facts<'a> {
 pub(super) struct Claims {
     primary_at: Option<BootTime>,
     replicating_at: Option<BootTime>,
+    /// The addresses that an earlier holder may still have.
+    contested: BTreeSet<AddressKind>,
 }
 
 impl Claims {
+    /// The claim to an address that any fit host may have. When two holders meet, the later one must
+    /// win, because the clients have moved to it. It therefore outranks a host that returns, until every
+    /// other host is known not to have the address.
+    pub fn shared(&mut self, kind: AddressKind, facts: &Facts) -> Claim {
+        let (status, now) = (facts.status, facts.lease.now());
+        let working = Vec::from_iter(working_others(status, now).into_iter().flatten());
+        let is_only_holder = status.state.databases().all(|(name, _)| {
+            *name == status.me
+                || working
+                    .iter()
+                    .any(|it| it.member == *name && !it.health.holds(kind))
+        });
+        if !facts.held.contains(&kind) {
+            self.contested.insert(kind);
+        } else if is_only_holder {
+            self.contested.remove(&kind);
+        }
+        match self.contested.contains(&kind) {
+            true => Claim::Hold,
+            false => Claim::Keep,
+        }
+    }
+
     /// A former primary keeps the address until its successor takes it. Its sessions then survive a
     /// suspension, and after a stop its clients are refused at once instead of waiting.
     pub fn primary(&mut self, facts: &Facts) -> Claim {
@@ -110,7 +140,8 @@ impl Claims {
 }
 
 /// Every member chooses the same standby, preferably the holder. Without one, the primary serves reads.
-pub(super) fn read(facts: &Facts, serves_reads: bool) -> Claim {
+/// The chosen member makes `claim`.
+pub(super) fn read(facts: &Facts, serves_reads: bool, claim: Claim) -> Claim {
     let (status, now) = (facts.status, facts.lease.now());
     let holds = facts.held.contains(&AddressKind::Read);
     let is_primary = status
@@ -128,16 +159,19 @@ pub(super) fn read(facts: &Facts, serves_reads: bool) -> Claim {
                     .as_ref()
                     .is_some_and(|it| it.serves_reads)
             });
-            let others = others.map(|it| (!it.health.holds(AddressKind::Read), &it.member));
-            let first = others
-                .chain(serves_reads.then_some((!holds, &status.me)))
-                .min();
+            // Of two holders, the later one stays.
+            let rank = |holds, claim| match (holds, claim) {
+                (true, Some(Claim::Hold)) => 0,
+                (true, None) => 1,
+                (true, Some(_)) => 2,
+                (false, _) => 3,
+            };
+            let others =
+                others.map(|it| (rank(it.health.holds(AddressKind::Read), None), &it.member));
+            let own = serves_reads.then_some((rank(holds, Some(claim)), &status.me));
+            let first = others.chain(own).min();
             first.map_or(is_primary, |(_, name)| *name == status.me)
         }
     };
-    if is_chosen {
-        Claim::Hold
-    } else {
-        Claim::Release
-    }
+    if is_chosen { claim } else { Claim::Release }
 }

@@ -92,7 +92,7 @@ impl Machine {
     }
 
     /// The host's cgroup and network namespace.
-    pub(crate) fn host(&self) -> &Host {
+    pub fn host(&self) -> &Host {
         &self.host
     }
 

@@ -16,7 +16,7 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 use super::{keepalived, reset};
 use crate::commands::install::host::layout::Layout;
-use crate::commands::install::host::systemd::{self, POOLER, VIP, systemctl};
+use crate::commands::install::host::systemd::{self, POOLER, systemctl};
 use crate::commands::install::host::{files, pgbouncer, process, refused};
 use crate::exit::{CliError, ExitKind};
 
@@ -68,14 +68,14 @@ fn handle() -> Result<(), CliError> {
         Request::Run { port, vip } => {
             start_pooler(port, &user)?;
             match vip {
-                Some(vip) => start_vip(AddressKind::Pooler, &vip),
-                None => stop(VIP),
+                Some(vip) => start_vip(AddressKind::Pooler, &vip, &owner),
+                None => stop_vip(AddressKind::Pooler),
             }
         }
         Request::Stop => {
             // Clients that await a reply are reset only while this host still has the address.
             stop(POOLER)?;
-            stop(VIP)?;
+            stop_vip(AddressKind::Pooler)?;
             // These are in a directory of another user, so that user removes them.
             let mut remove = process::command_as(&user, "find")?;
             process::run(remove.args([DIRECTORY, "-mindepth", "1", "-delete"])).map(drop)
@@ -95,18 +95,9 @@ fn lock() -> Result<File, CliError> {
 }
 
 fn run_addresses(wanted: &[(AddressKind, Vip)], owner: &Account) -> Result<(), CliError> {
-    let results = AddressKind::DIRECT.map(|kind| {
-        let claim = claim_file(kind);
-        let Some((_, vip)) = wanted.iter().find(|(of, _)| *of == kind) else {
-            stop(vip_service(kind))?;
-            return files::remove(&claim);
-        };
-        if !claim.exists() {
-            files::write(&claim, &NO_CLAIM.to_string(), 0o644)?;
-        }
-        std::os::unix::fs::chown(&claim, Some(owner.uid.as_raw()), None)
-            .map_err(|cause| files::error("change the owner of", &claim, cause))?;
-        start_vip(kind, vip)
+    let results = AddressKind::DIRECT.map(|kind| match wanted.iter().find(|(of, _)| *of == kind) {
+        Some((_, vip)) => start_vip(kind, vip, owner),
+        None => stop_vip(kind),
     });
     results.into_iter().collect()
 }
@@ -146,7 +137,23 @@ fn start_pooler(port: u16, user: &str) -> Result<(), CliError> {
     start("start", POOLER)
 }
 
-fn start_vip(kind: AddressKind, vip: &Vip) -> Result<(), CliError> {
+fn stop_vip(kind: AddressKind) -> Result<(), CliError> {
+    stop(vip_service(kind))?;
+    files::remove(&claim_file(kind))
+}
+
+fn start_vip(kind: AddressKind, vip: &Vip, owner: &Account) -> Result<(), CliError> {
+    let claim = claim_file(kind);
+    if !claim.exists() {
+        // The pooler's address needs only its check, also with the daemon of an earlier release.
+        let initial = match kind {
+            AddressKind::Pooler => 0,
+            AddressKind::Primary | AddressKind::Read => NO_CLAIM,
+        };
+        files::write(&claim, &initial.to_string(), 0o644)?;
+    }
+    std::os::unix::fs::chown(&claim, Some(owner.uid.as_raw()), None)
+        .map_err(|cause| files::error("change the owner of", &claim, cause))?;
     check_vip(vip.address)?;
     let interfaces = services::interfaces().map_err(CliError::unexpected)?;
     let clusterctl = systemd::binary_dir()?.join("clusterctl");

@@ -131,25 +131,14 @@ pub(super) fn files(
         }
     };
     let (address, probe, clusterctl) = (IpNet::from(vip.address), vip.probe, clusterctl.display());
-    let (check, interval, fall, claim, track_claim) = match kind {
-        AddressKind::Pooler => (
-            format!("endpoint check {} {probe}", vip.address),
-            1,
-            1,
-            String::new(),
-            "",
-        ),
+    let (check, interval, fall) = match kind {
+        AddressKind::Pooler => (format!("endpoint check {} {probe}", vip.address), 1, 1),
         // The claim of a daemon that has died lasts until its suspended server has been killed.
         // A slow daemon keeps its claim, and a newer epoch preempts that of one that hangs.
         AddressKind::Primary | AddressKind::Read => (
             format!("local probe /liveness --address {probe} --timeout 8s"),
             2,
             8,
-            format!(
-                "track_file claim {{\n    file {}\n}}\n",
-                claim_file(kind).display()
-            ),
-            "    track_file {\n        claim weight 1\n    }\n",
         ),
     };
     // Renaming an instance would move its address in an upgrade.
@@ -167,6 +156,8 @@ global_defs {{
     # A former holder that is cut off must rarely announce the address, and has released it by then.
     vrrp_garp_master_delay 16
     vrrp_garp_master_refresh 300
+    # When two holders meet, the one that yields makes the other announce the address again.
+    vrrp_higher_prio_send_advert true
 }}
 
 # keepalived would ignore a check whose program is missing, hence `env`.
@@ -178,13 +169,20 @@ vrrp_script endpoint {{
     rise 1
     init_fail
 }}
-{claim}
+
+track_file claim {{
+    file {}
+}}
+
 vrrp_instance {instance} {{
     interface {interface}
     virtual_router_id {}
     state BACKUP
     {election}
-{peers}{track_claim}    track_script {{
+{peers}    track_file {{
+        claim weight 1
+    }}
+    track_script {{
         endpoint
     }}
     virtual_ipaddress {{
@@ -192,6 +190,7 @@ vrrp_instance {instance} {{
     }}
 }}
 ",
+        claim_file(kind).display(),
         router_id(vip.address)
     );
     // keepalived stays bound to this host's old address across a reload. A change of this file restarts it.

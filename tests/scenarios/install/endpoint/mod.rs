@@ -9,6 +9,7 @@ mod partitions;
 mod planned;
 mod pools;
 mod released;
+mod returning;
 mod sites;
 
 use anyhow::{Context as _, Result, ensure};
