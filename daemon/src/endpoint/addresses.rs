@@ -15,7 +15,7 @@ use cluster_pooler::services::{self, Request, claim_file, runs_keepalived};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::claims::{self, Claim, Claims, Facts};
+use super::claims::{Claim, Claims, Facts};
 use super::previous_clients::{self, Listeners, PreviousClients};
 use super::services::Services;
 use super::{EndpointTasks, connections};
@@ -47,6 +47,11 @@ fn is_started() -> bool {
     AddressKind::DIRECT
         .iter()
         .any(|kind| claim_file(*kind).exists())
+}
+
+fn pass_claim(kind: AddressKind, claim: Claim) -> Result<(), String> {
+    write_claim(kind, claim)
+        .map_err(|error| format!("could not write {}: {error}", claim_file(kind).display()))
 }
 
 /// Overwrites the file in place, because keepalived would read an empty one as a claim.
@@ -93,8 +98,7 @@ impl Restarts {
         let Some(vip) = endpoint.address(kind).vip else {
             return Ok(());
         };
-        write_claim(kind, claim)
-            .map_err(|error| format!("could not write {}: {error}", claim_file(kind).display()))?;
+        pass_claim(kind, claim)?;
         let problem = match (claim != Claim::Release, facts.held.contains(&kind)) {
             _ if !runs_keepalived(kind) => {
                 return Err(format!("keepalived is not running for {vip}"));
@@ -187,19 +191,14 @@ impl EndpointTasks {
                 claims.primary(&facts),
                 &facts,
             );
-            let read = claims::read(
-                &facts,
-                serves_reads,
-                claims.shared(AddressKind::Read, &facts),
-            );
+            let read = claims.read(&facts, serves_reads);
             let followed = primary.and(restarts.apply(&endpoint, AddressKind::Read, read, &facts));
             // The pooler's own check decides whether this host is fit, so its claim is only a priority.
             let pooler = claims.shared(AddressKind::Pooler, &facts);
-            if claim_file(AddressKind::Pooler).exists()
-                && let Err(error) = write_claim(AddressKind::Pooler, pooler)
-            {
-                tracing::debug!(%error, "could not write the claim to the pooler's address");
-            }
+            let followed = followed.and(match claim_file(AddressKind::Pooler).exists() {
+                true => pass_claim(AddressKind::Pooler, pooler),
+                false => Ok(()),
+            });
             for request in previous.requests(&status, &self.listeners(&endpoint), &held) {
                 send_in_background(
                     request,

@@ -1,6 +1,7 @@
 //! Decides which virtual IP addresses this host should have, and with what priority.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::settings::endpoint::AddressKind;
@@ -56,6 +57,8 @@ pub(super) struct Claims {
     replicating_at: Option<BootTime>,
     /// The addresses that an earlier holder may still have.
     contested: BTreeSet<AddressKind>,
+    /// Since when this host and another both have the read address.
+    rival_since: Option<BootTime>,
 }
 
 impl Claims {
@@ -137,41 +140,90 @@ impl Claims {
         }
         is_fit || was_fit
     }
+
+    /// Every member chooses the same standby, preferably the holder. Without one, the primary serves reads.
+    pub fn read(&mut self, facts: &Facts, serves_reads: bool) -> Claim {
+        let (status, now) = (facts.status, facts.lease.now());
+        let claim = self.shared(AddressKind::Read, facts);
+        let holds = facts.held.contains(&AddressKind::Read);
+        let is_primary = status
+            .state
+            .granted()
+            .is_some_and(|it| it.holder == status.me && (it.is_activated || holds))
+            && !facts.is_leaving
+            && !is_isolated(status, now);
+        let is_chosen = match working_others(status, now) {
+            None => holds && (serves_reads || is_primary),
+            Some(others) => {
+                let others = others.filter_map(|it| {
+                    let is_fit = it.health.addresses.as_ref()?.serves_reads;
+                    is_fit.then(|| (Rank::of(it.health.holds(AddressKind::Read)), &it.member))
+                });
+                let other = others.min();
+                let has_rival = other.is_some_and(|(rank, _)| rank == Rank::Holder);
+                let rank = self.own_rank(holds, has_rival, claim, now, status.times.lease);
+                let own = serves_reads.then_some((rank, &status.me));
+                let first = other.into_iter().chain(own).min();
+                first.map_or(is_primary, |(_, name)| *name == status.me)
+            }
+        };
+        if is_chosen { claim } else { Claim::Release }
+    }
+
+    /// Of two holders of the read address, the later one stays. Each may take itself for the later one, and VRRP
+    /// may be blocked, so after `limit` the name decides.
+    fn own_rank(
+        &mut self,
+        holds: bool,
+        has_rival: bool,
+        claim: Claim,
+        now: BootTime,
+        limit: Duration,
+    ) -> Rank {
+        self.rival_since = (holds && has_rival).then(|| self.rival_since.unwrap_or(now));
+        let is_undecided = self.rival_since.is_some_and(|at| now.since(at) > limit);
+        match (holds, claim) {
+            (false, _) => Rank::Other,
+            (true, Claim::Hold) if is_undecided => Rank::Holder,
+            (true, Claim::Hold) => Rank::LaterHolder,
+            (true, _) => Rank::EarlierHolder,
+        }
+    }
 }
 
-/// Every member chooses the same standby, preferably the holder. Without one, the primary serves reads.
-/// The chosen member makes `claim`.
-pub(super) fn read(facts: &Facts, serves_reads: bool, claim: Claim) -> Claim {
-    let (status, now) = (facts.status, facts.lease.now());
-    let holds = facts.held.contains(&AddressKind::Read);
-    let is_primary = status
-        .state
-        .granted()
-        .is_some_and(|it| it.holder == status.me && (it.is_activated || holds))
-        && !facts.is_leaving
-        && !is_isolated(status, now);
-    let is_chosen = match working_others(status, now) {
-        None => holds && (serves_reads || is_primary),
-        Some(others) => {
-            let others = others.filter(|it| {
-                it.health
-                    .addresses
-                    .as_ref()
-                    .is_some_and(|it| it.serves_reads)
-            });
-            // Of two holders, the later one stays.
-            let rank = |holds, claim| match (holds, claim) {
-                (true, Some(Claim::Hold)) => 0,
-                (true, None) => 1,
-                (true, Some(_)) => 2,
-                (false, _) => 3,
-            };
-            let others =
-                others.map(|it| (rank(it.health.holds(AddressKind::Read), None), &it.member));
-            let own = serves_reads.then_some((rank(holds, Some(claim)), &status.me));
-            let first = others.chain(own).min();
-            first.map_or(is_primary, |(_, name)| *name == status.me)
-        }
-    };
-    if is_chosen { claim } else { Claim::Release }
+/// The order of preference for the read address. A member knows only of itself whether it is the later holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    LaterHolder,
+    Holder,
+    EarlierHolder,
+    Other,
+}
+
+impl Rank {
+    fn of(holds: bool) -> Rank {
+        if holds { Rank::Holder } else { Rank::Other }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_later_holders_of_the_read_address_do_not_both_keep_it() {
+        let mut claims = Claims::default();
+        let mut rank = |has_rival, claim, second| {
+            let now = BootTime(Duration::from_secs(second));
+            claims.own_rank(true, has_rival, claim, now, Duration::from_secs(3))
+        };
+        assert_eq!(rank(false, Claim::Hold, 0), Rank::LaterHolder);
+        assert_eq!(rank(true, Claim::Hold, 60), Rank::LaterHolder);
+        assert_eq!(rank(true, Claim::Hold, 63), Rank::LaterHolder);
+        assert_eq!(rank(true, Claim::Hold, 64), Rank::of(true));
+        assert_eq!(rank(true, Claim::Keep, 65), Rank::EarlierHolder);
+        // The next meeting starts afresh.
+        assert_eq!(rank(false, Claim::Hold, 66), Rank::LaterHolder);
+        assert_eq!(rank(true, Claim::Hold, 120), Rank::LaterHolder);
+    }
 }
