@@ -209,7 +209,7 @@ fn documented_paths_are_writable(booted: &SystemdContainer) -> Result<()> {
 }
 
 #[test]
-fn daemon_unit_restart_or_crash_does_not_interrupt_clients() -> Result<()> {
+fn daemon_unit_restart_or_crash_ends_no_session() -> Result<()> {
     let wanted = ClusterBuilder::new("unit-restart");
     let cluster = wanted.under_systemd(BOOTED).start()?;
     make_primary(&cluster)?;
@@ -225,7 +225,12 @@ fn daemon_unit_restart_or_crash_does_not_interrupt_clients() -> Result<()> {
         "handed over"
     );
     session.require_the_same(&cluster)?;
+    let unknown = drill.end(&cluster)?.0.unknown;
+    ensure!(unknown.is_empty(), "statements without answer: {unknown:?}");
 
+    // A busy host can need this long to start the daemon. A silent host is replaced sooner.
+    let drill = Drill::begin(&cluster)?;
+    delay_restarts(booted, "2s")?;
     signal(second, Signal::SIGKILL)?;
     drill.wait_writing(clock() + 2 * crate::drill::LEASE)?;
     ensure!(
@@ -235,11 +240,25 @@ fn daemon_unit_restart_or_crash_does_not_interrupt_clients() -> Result<()> {
     session.require_the_same(&cluster)?;
     ensure!(booted.property("clusterd", "NRestarts")? == "1");
 
+    // A daemon that does not return is still replaced.
+    delay_restarts(booted, "1h")?;
+    signal(cluster.members[BOOTED].daemon_pid()?, Signal::SIGKILL)?;
+    let successor = drill.wait_takeover(&cluster)?;
+    booted.run(&["systemctl", "restart", "clusterd"])?;
     let (history, _) = drill.end(&cluster)?;
-    ensure!(history.timelines().len() == 1, "a new epoch began");
-    let unknown = &history.unknown;
-    ensure!(unknown.is_empty(), "statements without answer: {unknown:?}");
+    ensure!(history.timelines().len() == 2, "{:?}", history.timelines());
+    let lost = cluster.missing(successor, &history)?;
+    ensure!(lost.is_empty(), "acknowledged rows were lost: {lost:?}");
     cluster.finish()
+}
+
+/// Makes systemd wait before it restarts a crashed daemon.
+fn delay_restarts(booted: &SystemdContainer, delay: &str) -> Result<()> {
+    let script =
+        "mkdir -p \"$0\" && printf '[Service]\\nRestartSec=%s\\n' \"$1\" >\"$0/delay.conf\"";
+    let directory = "/run/systemd/system/clusterd.service.d";
+    booted.run(&["sh", "-c", script, directory, delay])?;
+    booted.run(&["systemctl", "daemon-reload"]).map(drop)
 }
 
 #[test]

@@ -199,15 +199,23 @@ impl ClusterStore {
 
     /// The members that have called this one recently.
     pub fn callers(&self) -> BTreeSet<MemberName> {
-        let (applied, since) = (
-            self.state(),
-            super::boottime().before(self.shared.call_timeout()),
-        );
-        let callers = self.shared.quorum_monitor.callers();
-        callers
-            .since(since)
-            .filter_map(|node| Some(applied.state.member_of(NodeId(node))?.0.clone()))
-            .collect()
+        let since = super::boottime().before(self.shared.call_timeout());
+        let nodes = Vec::from_iter(self.shared.quorum_monitor.callers().since(since));
+        self.names(&nodes)
+    }
+
+    /// The members whose host has refused a connection within the last lease. That covers the time between
+    /// a starting daemon's first connection and its first report.
+    pub fn refused_by(&self) -> BTreeSet<MemberName> {
+        let since = super::boottime().before(self.state().state.settings.times().lease);
+        let nodes = Vec::from_iter(self.shared.quorum_monitor.callers().refusing_since(since));
+        self.names(&nodes)
+    }
+
+    fn names(&self, nodes: &[u64]) -> BTreeSet<MemberName> {
+        let applied = self.state();
+        let name = |node: &u64| Some(applied.state.member_of(NodeId(*node))?.0.clone());
+        nodes.iter().filter_map(name).collect()
     }
 
     /// Starts an election for this member, at most every 30 s, and returns whether it did.

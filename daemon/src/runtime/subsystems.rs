@@ -17,7 +17,7 @@ use super::from_config::followed_programs;
 use super::hold::run_when_released;
 use super::publisher::StatusPublisher;
 use crate::backup;
-use crate::config::Config;
+use crate::config::{Config, GuardStarter};
 use crate::fencing::guard_client::Guard;
 use crate::fencing::lease::{LeaseKeeper, now};
 use crate::fencing::supervisor::GuardSupervisor;
@@ -308,6 +308,7 @@ impl Subsystems<'_> {
             view: self.view.clone(),
             is_current: self.is_current.clone(),
             limit: (times.renew * 2).max(Duration::from_millis(300)),
+            is_supervised: self.config.guard.started_by == GuardStarter::Service,
         };
         tokio::spawn(essential(
             "reporter",

@@ -632,6 +632,17 @@ impl World {
             .filter(probes)
             .map(|it| self.names[it].clone())
             .collect();
+        let refuses = |other: &usize| {
+            let host = &self.nodes[*other];
+            let is_running = host.host_up && !host.host_frozen;
+            node == leader && is_running && !host.daemon_up && self.network.can_call(node, *other)
+        };
+        health.refused_by = (0..self.nodes.len())
+            .filter(refuses)
+            .map(|it| self.names[it].clone())
+            .collect();
+        // Hosts with and without a service manager.
+        health.is_supervised = node.is_multiple_of(2);
 
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),

@@ -6,6 +6,7 @@ use cluster_core::change::Command;
 use cluster_core::decide::Verdict;
 use cluster_core::decide::leader::failover::candidate::assess;
 use cluster_core::decide::leader::failover::primary_lost;
+use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{NodeId, PostgresStatus, Tags};
@@ -104,4 +105,50 @@ fn repeated_failovers_make_leader_wait_out_the_full_lease() {
     // failover.
     let longer = lease + Duration::from_millis(1);
     assert_eq!(ask(&[minute; 3], longer), "primary-silent");
+}
+
+#[test]
+fn crashed_daemon_gets_two_leases_only_while_its_host_and_server_run() {
+    let ask = |leases: u32, change: fn(&mut Fixture)| {
+        let mut fixture = Fixture::new();
+        fixture.report("a").health.is_supervised = true;
+        fixture.report("b").health.refused_by.insert(name("a"));
+        follow(&mut fixture, "a");
+        change(&mut fixture);
+        fixture.silent("a");
+        fixture.with_view(&[], |view| {
+            let view = ClusterView {
+                base_age: view.times.lease * leases + Duration::from_millis(1),
+                ..view.clone()
+            };
+            match primary_lost(&view) {
+                Verdict::Wait(reason) | Verdict::Propose(_, reason) => reason.code(),
+                other => panic!("{other:?}"),
+            }
+        })
+    };
+    assert_eq!(ask(1, |_| ()), "awaiting-primary");
+    assert_eq!(ask(2, |_| ()), "primary-silent");
+    let not_awaited: [fn(&mut Fixture); 4] = [
+        |it| it.report("a").health.is_supervised = false,
+        |it| it.report("b").health.refused_by.clear(),
+        |it| follow(it, "c"),
+        |it| {
+            if let PostgresStatus::Standby(standby) = &mut it.report("b").postgres {
+                standby.receiver = None;
+            }
+        },
+    ];
+    for (index, change) in not_awaited.into_iter().enumerate() {
+        assert_eq!(ask(1, change), "primary-silent", "{index}");
+    }
+}
+
+/// Makes `b` stream from `upstream`.
+fn follow(fixture: &mut Fixture, upstream: &str) {
+    let (member, epoch) = (name(upstream), fixture.state.granted().unwrap().epoch);
+    let PostgresStatus::Standby(standby) = &mut fixture.report("b").postgres else {
+        panic!("b is not a standby")
+    };
+    standby.follows = Some(Follows { member, epoch });
 }

@@ -87,6 +87,11 @@ impl QuorumMonitor {
         self.callers().called(node, boottime());
     }
 
+    /// Records that the host of `node` refused a connection.
+    pub fn refused(&self, node: u64) {
+        self.callers().refused(node, boottime());
+    }
+
     /// Suspends heartbeats although a quorum acknowledges them, so that another leader is elected.
     pub fn suspend(&self, now: Instant) {
         self.lock().suspension = Some(self.suspension_from(now));

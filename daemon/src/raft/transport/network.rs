@@ -299,7 +299,12 @@ impl PeerClient {
         let (limit, sent) = (limit + transfer.unwrap_or_default(), Instant::now());
         let reply = match tokio::time::timeout(limit, self.send(method, payload)).await {
             Err(_elapsed) => return Err(self.timed_out(method, limit)),
-            Ok(Err(error)) => return Err(unreachable(&error)),
+            Ok(Err(error)) => {
+                if is_refusal(&error) {
+                    self.links.quorum_monitor.refused(self.target);
+                }
+                return Err(unreachable(&error));
+            }
             Ok(Ok(reply)) => reply,
         };
         if !self.links.delivers(self.target, own) {
@@ -392,6 +397,13 @@ impl PeerClient {
             payload,
         }
     }
+}
+
+/// Whether the peer's host answered that nothing listens on the port.
+fn is_refusal(error: &io::Error) -> bool {
+    anyhow::Chain::new(error)
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// `Unreachable` makes openraft wait for [`PeerClient::backoff`], whereas it retries a `NetworkError`

@@ -34,6 +34,8 @@ pub struct Reporter {
     pub is_current: watch::Sender<bool>,
     /// The least timeout for one report, and the interval at which the latest report is repeated.
     pub limit: Duration,
+    /// Whether a service manager restarts this daemon after a crash.
+    pub is_supervised: bool,
 }
 
 /// Minimum interval between unchanged reports; slightly below the member loop's idle interval.
@@ -68,8 +70,10 @@ impl Reporter {
                 continue;
             };
             report.health.callers = self.backend.store.callers();
-            report.health.is_restarting |=
-                restarting.is_none() && report.lease_left_ms.is_some() && !report.set_is_empty;
+            report.health.refused_by = self.backend.store.refused_by();
+            let runs_primary = report.lease_left_ms.is_some() && !report.set_is_empty;
+            report.health.is_supervised = self.is_supervised && runs_primary;
+            report.health.is_restarting |= restarting.is_none() && runs_primary;
             let has_changed = sent.as_ref().is_none_or(|before| {
                 cluster_core::decide::pacing::is_significant_change(before, &report)
             });

@@ -38,10 +38,11 @@ pub enum UnreachableFor {
     Primary,
 }
 
-/// The calls that this process has received, by Raft node id.
+/// The calls that this process has received, and those that were refused to it, by Raft node id.
 #[derive(Clone, Debug, Default)]
 pub struct Callers {
     called_at: BTreeMap<u64, BootTime>,
+    refused_at: BTreeMap<u64, BootTime>,
     followers: BTreeMap<u64, Follower>,
 }
 
@@ -61,6 +62,16 @@ impl Callers {
         if let Some(follower) = self.followers.get_mut(&node) {
             (follower.without_call, follower.has_called) = (Duration::ZERO, true);
         }
+    }
+
+    /// Records that the host of `node` refused a connection.
+    pub fn refused(&mut self, node: u64, now: BootTime) {
+        self.refused_at.insert(node, now);
+    }
+
+    /// The nodes whose host has refused a connection after `since`.
+    pub fn refusing_since(&self, since: BootTime) -> impl Iterator<Item = u64> {
+        nodes_after(&self.refused_at, since)
     }
 
     /// Records that `node` answered a message of this leader.
@@ -95,8 +106,7 @@ impl Callers {
 
     /// The nodes that have called after `since`.
     pub fn since(&self, since: BootTime) -> impl Iterator<Item = u64> {
-        let recent = self.called_at.iter().filter(move |(_, at)| **at > since);
-        recent.map(|(node, _)| *node)
+        nodes_after(&self.called_at, since)
     }
 
     /// Why the leader `own` must yield, if it must. `timeout` is from [`call_timeout`].
@@ -130,6 +140,11 @@ impl Callers {
             .has_called
             .then_some(UnreachableFor::Primary)
     }
+}
+
+fn nodes_after(times: &BTreeMap<u64, BootTime>, since: BootTime) -> impl Iterator<Item = u64> {
+    let recent = times.iter().filter(move |(_, at)| **at > since);
+    recent.map(|(node, _)| *node)
 }
 
 #[cfg(test)]

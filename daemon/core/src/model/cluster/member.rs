@@ -279,6 +279,12 @@ pub struct Health {
     /// The members that have just called this one. A member without a Raft leader calls all others.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub callers: BTreeSet<MemberName>,
+    /// The members whose host has recently refused a connection from this one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub refused_by: BTreeSet<MemberName>,
+    /// On a primary: a service manager restarts its daemon after a crash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_supervised: bool,
     /// On a primary: its daemon is about to restart, or has not renewed the lease since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_restarting: bool,

@@ -8,7 +8,7 @@ use crate::decide::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_quorum::{self, SealedSet};
 use crate::model::settings::Mode;
-use crate::model::{EpochState, MemberName};
+use crate::model::{EpochState, MemberName, MemberReport, PostgresStatus};
 
 use super::candidate::assess;
 
@@ -30,11 +30,28 @@ pub(super) fn reason_to_wait(view: &ClusterView, epoch_state: &EpochState) -> Op
         Some("no other member could take over")
     } else if view.base_age > view.times.lease * EXTENDED_LEASES {
         None
-    } else if is_restarting {
+    } else if is_restarting || has_only_daemon_crashed(view, holder) {
         Some("its clusterd is restarting")
     } else {
         (!bridges(view, holder).is_empty()).then_some("another member is still in contact with it")
     }
+}
+
+/// Whether the primary's daemon has exited and will be started again, while its host and PostgreSQL run. A lost
+/// host refuses no connection, and a standby notices at once that a server has exited.
+fn has_only_daemon_crashed(view: &ClusterView, holder: &MemberName) -> bool {
+    let streams_from_holder = |report: &MemberReport| match &report.postgres {
+        PostgresStatus::Standby(standby) => {
+            let follows = standby.follows.as_ref();
+            standby.is_streaming() && follows.is_some_and(|it| it.member == *holder)
+        }
+        _ => false,
+    };
+    let last = view.reports.get(holder);
+    let mut fresh = view.reports.keys().filter_map(|name| view.fresh(name));
+    last.is_some_and(|it| it.report.health.is_supervised)
+        && fresh.any(|it| it.health.refused_by.contains(holder))
+        && view.fresh_databases().any(streams_from_holder)
 }
 
 /// Whether the members that this leader can reach have a candidate, and enough seals without the primary's.
