@@ -10,6 +10,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use cluster_backup::format::restore_messages::RestoreMessage;
 use cluster_host::user::Owner;
 use tokio::process::Command;
 
@@ -240,7 +241,9 @@ impl Tools {
 pub fn tail(text: &str) -> String {
     const LINES: usize = 6;
     let lines = text.split(['\n', '\r']).map(str::trim);
-    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    let is_for_people =
+        |line: &&str| !line.is_empty() && serde_json::from_str::<RestoreMessage>(line).is_err();
+    let lines: Vec<&str> = lines.filter(is_for_people).collect();
     let (earlier, last) = lines.split_at(lines.len().saturating_sub(LINES));
     let severities = ["PANIC: ", "FATAL: ", "ERROR: ", ": error: ", ": fatal: "];
     let cause = earlier
@@ -272,5 +275,14 @@ mod tests {
     fn progress_output_does_not_hide_the_error() {
         let output = "start\nFATAL:  no space\n1\r2\r3\r4\r5\r6\r7\n";
         assert_eq!(tail(output), "FATAL:  no space; 2; 3; 4; 5; 6; 7");
+    }
+
+    #[test]
+    fn messages_of_a_restore_to_the_daemon_are_left_out() {
+        let step = RestoreMessage::Step("checking the WAL".to_owned());
+        let [step, last] =
+            [step, RestoreMessage::Interrupted].map(|it| serde_json::to_string(&it).unwrap());
+        let output = format!("{step}\n{last}\nclusterd-backup: the store does not answer\n");
+        assert_eq!(tail(&output), "clusterd-backup: the store does not answer");
     }
 }
