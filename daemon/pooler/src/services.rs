@@ -89,6 +89,8 @@ pub enum Request {
     Addresses(Vec<(AddressKind, Vip)>),
     /// Restart keepalived for an address, which also removes the address from this host.
     Restart(AddressKind),
+    /// Tell the neighbors again that this host has an address.
+    Announce(IpAddr),
     /// Reset the connections that clients had to the previous holder of an address.
     ResetClients {
         /// The virtual IP address and the port.
@@ -116,6 +118,7 @@ impl Request {
             Request::Run { .. }
             | Request::Addresses(_)
             | Request::Restart(_)
+            | Request::Announce(_)
             | Request::ResetClients { .. } => START_TIMEOUT,
             Request::Check { .. } | Request::CheckAddress(_) | Request::Stop => TIMEOUT,
         };

@@ -15,10 +15,12 @@ use cluster_pooler::services::{self, Request, claim_file, runs_keepalived};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::announcements::Announcements;
 use super::claims::{Claim, Claims, Facts};
 use super::previous_clients::{self, Listeners, PreviousClients};
 use super::services::Services;
 use super::{EndpointTasks, connections};
+use crate::status::endpoint::working_others;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A fault is reported once it has lasted this long, which a move or a restart does not.
@@ -157,7 +159,7 @@ impl EndpointTasks {
 
     async fn follow_roles(&self, units: &watch::Sender<Units>) {
         let (mut updates, mut failing_since, mut is_checked) = (self.status.clone(), None, false);
-        let mut restarts = Restarts::default();
+        let (mut restarts, mut announcements) = (Restarts::default(), Announcements::default());
         let (mut claims, mut previous) = (Claims::default(), PreviousClients::default());
         while !matches!(timeout(TICK / 2, updates.changed()).await, Ok(Err(_))) {
             let endpoint = self.setting();
@@ -204,6 +206,12 @@ impl EndpointTasks {
                     request,
                     "reset the connections to the previous holder of an address",
                 );
+            }
+            let now = self.lease.now();
+            let is_in_contact = working_others(&status, now).is_some();
+            let due = announcements.due(&held, is_in_contact, &status.times, now);
+            for (_, vip) in endpoint.vips().filter(|(kind, _)| due.contains(kind)) {
+                send_in_background(Request::Announce(vip), "announce an address");
             }
             let units = units.borrow();
             let applied = units

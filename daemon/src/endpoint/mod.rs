@@ -1,6 +1,7 @@
 //! Runs the endpoint's addresses and pooler on this host, and the pooler in `pgbouncer.local`.
 
 mod addresses;
+mod announcements;
 mod claims;
 mod connections;
 mod inputs;

@@ -14,7 +14,7 @@ use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
-use super::{keepalived, reset};
+use super::{announce, keepalived, reset};
 use crate::commands::install::host::layout::Layout;
 use crate::commands::install::host::systemd::{self, POOLER, systemctl};
 use crate::commands::install::host::{files, pgbouncer, process, refused};
@@ -43,13 +43,14 @@ fn handle() -> Result<(), CliError> {
     let request = serde_json::from_reader(io::stdin().take(MAX_REQUEST_BYTES));
     let request = request.map_err(CliError::unexpected)?;
     let _lock = match request {
-        Request::CheckAddress(_) | Request::ResetClients { .. } => None,
+        Request::CheckAddress(_) | Request::Announce(_) | Request::ResetClients { .. } => None,
         _ => Some(lock()?),
     };
     match request {
         Request::Restart(kind) => start("try-restart", vip_service(kind)),
         Request::CheckAddress(vip) => check_vip(vip),
         Request::Addresses(wanted) => run_addresses(&wanted, &owner),
+        Request::Announce(vip) => announce::send(vip).map_err(CliError::unexpected),
         Request::ResetClients { server, clients } => {
             reset::provoke(server, &clients).map_err(CliError::unexpected)
         }

@@ -153,9 +153,8 @@ global_defs {{
     vrrp_version 3
     enable_script_security
     script_user root
-    # A former holder that is cut off must rarely announce the address, and has released it by then.
-    vrrp_garp_master_delay 16
-    vrrp_garp_master_refresh 300
+    # clusterd sends the later announcements, which a holder that is cut off must omit.
+    vrrp_garp_master_delay 1
     # When two holders meet, the one that yields makes the other announce the address again.
     vrrp_higher_prio_send_advert true
 }}

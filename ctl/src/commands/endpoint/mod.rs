@@ -1,5 +1,6 @@
 //! `endpoint`: the addresses for applications, and PgBouncer on the database hosts and on application hosts.
 
+mod announce;
 mod apply;
 mod attach;
 mod attachment;

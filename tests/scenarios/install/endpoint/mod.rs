@@ -260,7 +260,7 @@ fn expect_errors(
     Ok(())
 }
 
-fn eventually(what: &str, check: impl Fn() -> Result<()>) -> Result<()> {
+fn eventually(what: &str, mut check: impl FnMut() -> Result<()>) -> Result<()> {
     wait_until(what, WAIT_TIMEOUT, || {
         check().map_err(|error| format!("{error:#}"))
     })
