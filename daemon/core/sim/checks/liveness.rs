@@ -35,6 +35,9 @@ impl World {
         {
             problems.push("L1: the epoch is not activated".to_owned());
         }
+        if !self.is_responsive(primary) {
+            problems.push("L1: the primary's daemon does not run".to_owned());
+        }
         if self.is_sync() {
             let newest = state.live_quorums.last();
             let able = state

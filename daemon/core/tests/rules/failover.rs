@@ -146,7 +146,7 @@ fn crashed_daemon_gets_two_leases_only_while_its_host_and_server_run() {
 
 /// Makes `b` stream from `upstream`.
 fn follow(fixture: &mut Fixture, upstream: &str) {
-    let (member, epoch) = (name(upstream), fixture.state.granted().unwrap().epoch);
+    let (member, epoch) = (name(upstream), fixture.state.epoch());
     let PostgresStatus::Standby(standby) = &mut fixture.report("b").postgres else {
         panic!("b is not a standby")
     };
