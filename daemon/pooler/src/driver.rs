@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{PoolerConfig, ROUTE_FILE, route_file};
 use crate::console::{self, Console, Session};
+use crate::logins::{self, LoginWait};
 use crate::publish;
 use crate::route::{Answer, Plan, Route};
 
@@ -24,8 +25,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The interval at which transactions are listed while clients are held.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(4);
-/// How long a step waits for server logins to finish.
-const LOGIN_LIMIT: Duration = Duration::from_millis(400);
+/// How long PAUSE waits for server logins. The primary expects the answer to a round within 2.7 s.
+const PAUSE_PATIENCE: Duration = Duration::from_secs(1);
+/// The same for RELOAD and RECONNECT, while the primary stays the same.
+const REFRESH_PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -69,6 +72,7 @@ pub struct Driver {
     has_moved: bool,
     /// That of the profile with which the pools were filled.
     defaults_hash: Option<i32>,
+    logins: LoginWait,
 }
 
 impl Driver {
@@ -84,6 +88,7 @@ impl Driver {
             needs_reload: false,
             has_moved: false,
             defaults_hash: None,
+            logins: LoginWait::default(),
         }
     }
 
@@ -107,13 +112,18 @@ impl Driver {
             // A pooler that cannot be reached must not block a switchover.
             let (usage, backends) =
                 result.map_or((None, Vec::new()), |(usage, pids)| (Some(usage), pids));
+            let is_postponed = self.logins.end_step();
             let delay = match failures {
+                0 if is_postponed => DRAIN_INTERVAL,
                 0 if plan.route == Route::Hold && !backends.is_empty() => DRAIN_INTERVAL,
                 1..=50 => RETRY_DELAY,
                 _ => CHECK_INTERVAL,
             };
             let (round, is_configured) = (plan.round, self.is_configured);
-            publish(&answers, Answer { round, backends });
+            // The answer to a hold says that the pause is in effect.
+            if !(is_postponed && plan.route == Route::Hold) {
+                publish(&answers, Answer { round, backends });
+            }
             publish(
                 &states,
                 DriverState {
@@ -179,14 +189,22 @@ impl Driver {
             Route::Unchanged => {}
             Route::Serve(primary) => {
                 self.reload(&session).await?;
+                if is_generated && plan.round == 0 {
+                    self.follow_defaults(&session, plan).await?;
+                }
                 self.resume(&session).await?;
                 self.finish_move(&session, primary).await?;
                 if is_generated && plan.round == 0 {
                     session.reopen_databases().await?;
-                    self.follow_defaults(&session, plan).await?;
                 }
             }
-            Route::Hold | Route::Off if is_generated => self.pause(&session, plan).await?,
+            Route::Hold | Route::Off if is_generated => {
+                self.pause(&session, plan).await?;
+                // A postponed reload may have the timeouts for this stop.
+                if self.is_paused == Some(true) && self.is_configured && plan.route == Route::Hold {
+                    self.reload(&session).await?;
+                }
+            }
             Route::Hold if !is_overdue => match session.refuse_session_pooling().await {
                 Err(console::Error::SessionPooling { .. }) => {}
                 checked => {
@@ -236,7 +254,10 @@ impl Driver {
     }
 
     async fn reload(&mut self, session: &Session) -> Result<(), Error> {
-        if self.needs_reload {
+        // A login to the old primary may never finish.
+        if self.needs_reload
+            && (self.has_moved || self.logins.permits(session, REFRESH_PATIENCE).await?)
+        {
             session.rows("RELOAD").await?;
             self.needs_reload = false;
         }
@@ -248,7 +269,7 @@ impl Driver {
     async fn finish_move(&mut self, session: &Session, primary: &Address) -> Result<(), Error> {
         if self.has_moved {
             sleep(DRAIN_INTERVAL).await;
-            finish_logins(session).await?;
+            logins::finish(session).await?;
             let disconnected = session.kill_stranded_clients().await?;
             tracing::info!(%primary, disconnected, "PgBouncer now points to the primary");
             self.has_moved = false;
@@ -262,10 +283,14 @@ impl Driver {
         let Some(profile) = &plan.profile else {
             return Ok(());
         };
-        if self
+        let is_changed = self
             .defaults_hash
-            .is_some_and(|hash| hash != profile.defaults_hash)
-        {
+            .is_some_and(|hash| hash != profile.defaults_hash);
+        // A move replaces every connection in any case.
+        if is_changed && !self.has_moved {
+            if !self.logins.permits(session, REFRESH_PATIENCE).await? {
+                return Ok(());
+            }
             session.rows("RECONNECT").await?;
         }
         self.defaults_hash = Some(profile.defaults_hash);
@@ -277,10 +302,8 @@ impl Driver {
             return Ok(());
         }
         let sessions = tokio::try_join!(self.console.connect(), self.console.connect())?;
-        // PgBouncer counts a login that PAUSE interrupts as failed. After RESUME it would refuse
-        // transactions until the next one has succeeded.
-        if plan.round != 0 {
-            finish_logins(session).await?;
+        if !self.logins.permits(session, PAUSE_PATIENCE).await? {
+            return Ok(());
         }
         Session::begin_pause(sessions.into()).await?;
         self.is_paused = Some(true);
@@ -300,15 +323,6 @@ impl Driver {
         }
         Ok(())
     }
-}
-
-/// Waits until no server login is in progress, for at most [`LOGIN_LIMIT`].
-async fn finish_logins(session: &Session) -> Result<(), Error> {
-    let deadline = Instant::now() + LOGIN_LIMIT;
-    while Instant::now() < deadline && session.logins().await? > 0 {
-        sleep(DRAIN_INTERVAL).await;
-    }
-    Ok(())
 }
 
 /// Writes the files of a passive site's pooler, which has no primary to follow.

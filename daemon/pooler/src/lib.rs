@@ -12,6 +12,7 @@
 pub mod config;
 pub mod console;
 pub mod driver;
+mod logins;
 pub mod route;
 pub mod services;
 
