@@ -200,9 +200,7 @@ impl EndpointTasks {
 /// Whether this member has lost touch with the cluster for longer than a blip, so that it gives up its
 /// clients. `merged_at` begins at the daemon's start.
 fn is_isolated(status: &LocalStatus, now: BootTime) -> bool {
-    // A Raft leader that is cut off still answers its own reports.
-    let without_quorum = status.raft.quorum_age.unwrap_or_default();
-    now.since(status.merged_at).max(without_quorum) > status.times.lost_after()
+    now.since(status.merged_at).max(status.without_quorum()) > status.times.lost_after()
 }
 
 fn source(status: &LocalStatus, now: BootTime, is_current: bool) -> Source {

@@ -30,6 +30,8 @@ pub struct MergedView {
     pub applied_index: u64,
     /// The member that should take over Raft leadership by starting an election.
     pub asked_to_lead: Option<MemberName>,
+    /// The time since a quorum last acknowledged the leader. Releases up to 0.3.0 do not send it.
+    pub quorum_age: Option<Duration>,
 }
 
 /// The latest outcome of one decision rule.

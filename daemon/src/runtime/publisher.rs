@@ -193,6 +193,7 @@ impl StatusPublisher {
                 is_ready_leader: role.is_leader && role.is_ready,
                 voters: self.store.voters().into_iter().map(NodeId).collect(),
                 quorum_age: role.quorum_ack_age,
+                leader_quorum_age: view.as_ref().and_then(|view| view.quorum_age),
                 elections_won,
                 renewals_refused: self
                     .backend

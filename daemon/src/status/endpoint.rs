@@ -131,8 +131,8 @@ pub fn working_others(
     let others = recent
         .map(|seen| &*seen.report)
         .filter(|it| it.member != status.me && !it.health.is_leaving);
-    let is_in_touch = status.raft.quorum_age <= Some(timeout)
-        && now.since(status.merged_at) <= status.times.lease;
+    let is_in_touch =
+        status.without_quorum() <= timeout && now.since(status.merged_at) <= status.times.lease;
     is_in_touch.then_some(others)
 }
 

@@ -40,6 +40,8 @@ pub struct RaftSummary {
     pub voters: Vec<NodeId>,
     /// On the leader, the time since a quorum last acknowledged it.
     pub quorum_age: Option<Duration>,
+    /// The leader's `quorum_age` when it last answered a report.
+    pub leader_quorum_age: Option<Duration>,
     /// Elections this process has won.
     pub elections_won: u64,
     /// Lease renewals refused by this process.
@@ -127,6 +129,15 @@ pub trait LeaseView: Send + Sync {
 }
 
 impl LocalStatus {
+    /// For how long this member's Raft leader is known to have lacked a quorum. A leader in a minority
+    /// still answers reports, both its own and those of the members that it reaches.
+    pub fn without_quorum(&self) -> Duration {
+        let raft = &self.raft;
+        raft.quorum_age
+            .or(raft.leader_quorum_age)
+            .unwrap_or_default()
+    }
+
     /// Evaluates a core query against the cluster view at `now`.
     pub fn with_view<T>(&self, now: BootTime, query: impl FnOnce(&ClusterView) -> T) -> T {
         let since_merged = now.since(self.merged_at);

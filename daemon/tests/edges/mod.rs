@@ -629,6 +629,7 @@ impl PeerBackend for World {
         let board = self.now();
         let age = Duration::from_millis(1);
         Ok(MergedView {
+            quorum_age: None,
             leader: board.me.clone(),
             term: board.raft.term,
             reports: BTreeMap::from([(report.member.clone(), ReceivedReport::new(report, age))]),

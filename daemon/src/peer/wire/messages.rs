@@ -80,6 +80,7 @@ pub fn encode_view(view: &MergedView) -> v1::MergedView {
             .collect(),
         verdicts: view.verdicts.iter().map(verdict_line).collect(),
         last_failover_ms: view.last_failover.map(millis),
+        quorum_age_ms: view.quorum_age.map(millis),
         failovers: view.failovers.clone().into_iter().collect(),
         applied_index: view.applied_index,
         asked_to_lead: name_or_empty(view.asked_to_lead.as_ref()),
@@ -117,6 +118,7 @@ pub fn decode_view(view: v1::MergedView) -> Result<MergedView, Error> {
             })
             .collect(),
         last_failover: view.last_failover_ms.map(Duration::from_millis),
+        quorum_age: view.quorum_age_ms.map(Duration::from_millis),
         failovers: view.failovers.into_iter().collect(),
         applied_index: view.applied_index,
         asked_to_lead: optional_name("asked_to_lead", &view.asked_to_lead)?,

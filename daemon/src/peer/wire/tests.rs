@@ -136,6 +136,7 @@ fn a_report_of_a_later_release_with_more_fields_is_still_read() {
 fn merged_view_round_trips() {
     let seen = |name: &str, age| ReceivedReport::new(report(name), Duration::from_millis(age));
     let before = MergedView {
+        quorum_age: Some(Duration::from_millis(70)),
         applied_index: 77,
         asked_to_lead: Some("n2".parse().expect("name")),
         leader: "b".parse().expect("name"),

@@ -130,9 +130,9 @@ impl Backend {
     /// The merged view, if this process is the leader.
     pub fn merged_view(&self) -> Option<MergedView> {
         let role = self.store.role();
-        let term = {
+        let (term, quorum_age) = {
             let role = role.borrow();
-            (role.is_leader && role.is_ready).then_some(role.term)?
+            (role.is_leader && role.is_ready).then_some((role.term, role.quorum_ack_age))?
         };
         let status = self.lock_leader_status().clone();
         let at = now();
@@ -149,6 +149,7 @@ impl Backend {
             failovers: status.failovers,
             applied_index: self.store.state().index,
             asked_to_lead: status.asked_to_lead,
+            quorum_age,
         })
     }
 
