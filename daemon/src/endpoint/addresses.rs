@@ -165,7 +165,9 @@ impl EndpointTasks {
             let endpoint = self.setting();
             let was_checked = std::mem::replace(
                 &mut is_checked,
-                endpoint.iter().any(Endpoint::has_direct_address),
+                endpoint
+                    .iter()
+                    .any(|it| it.has_direct_address() || it.pooler_vip().is_some()),
             );
             match (was_checked, is_checked) {
                 (false, true) => self.findings.require_check(Code::EndpointAddresses, GRACE),
@@ -201,7 +203,8 @@ impl EndpointTasks {
                 true => pass_claim(AddressKind::Pooler, pooler),
                 false => Ok(()),
             });
-            for request in previous.requests(&status, &self.listeners(&endpoint), &held) {
+            let (units, listeners) = (units.borrow(), self.listeners(&endpoint));
+            for request in previous.requests(&status, &listeners, &held, &units.clients) {
                 send_in_background(
                     request,
                     "reset the connections to the previous holder of an address",
@@ -213,7 +216,6 @@ impl EndpointTasks {
             for (_, vip) in endpoint.vips().filter(|(kind, _)| due.contains(kind)) {
                 send_in_background(Request::Announce(vip), "announce an address");
             }
-            let units = units.borrow();
             let applied = units
                 .applied
                 .as_ref()

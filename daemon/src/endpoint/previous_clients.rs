@@ -1,4 +1,4 @@
-//! Tracks the clients of the virtual IP addresses, so that a new holder can reset their connections.
+//! Tracks the clients of the virtual IP addresses, so that their connections can be reset after a move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -43,16 +43,19 @@ pub(super) fn own(listeners: &Listeners, connections: &[Connection]) -> Vec<Clie
 pub(super) struct PreviousClients {
     /// A new Raft leader has no report of a lost member, so its last one is kept here.
     reported: BTreeMap<MemberName, Vec<ClientPorts>>,
-    reset: BTreeMap<AddressKind, BTreeSet<SocketAddr>>,
+    /// The clients that have been reset, by address and by whether this host has it.
+    reset: BTreeMap<(AddressKind, bool), BTreeSet<SocketAddr>>,
 }
 
 impl PreviousClients {
-    /// The requests for the other hosts' clients that have not been reset since this one took the address.
+    /// The requests for the clients that have not been reset since an address moved. The new holder resets
+    /// those of the other hosts. The former holder resets its `own`, because it may be unable to report them.
     pub fn requests(
         &mut self,
         status: &LocalStatus,
         listeners: &Listeners,
         held: &BTreeSet<AddressKind>,
+        own: &[ClientPorts],
     ) -> Vec<Request> {
         for (name, seen) in status.reports.iter() {
             if let Some(report) = &seen.report.health.addresses {
@@ -61,22 +64,16 @@ impl PreviousClients {
         }
         self.reported
             .retain(|name, _| *name != status.me && status.state.members.contains_key(name));
-        self.reset.retain(|kind, _| held.contains(kind));
+        self.reset
+            .retain(|(kind, holds), _| held.contains(kind) == *holds);
         let mut requests = Vec::new();
-        for (&kind, &server) in listeners.iter().filter(|(kind, _)| held.contains(kind)) {
-            let hosts = self
-                .reported
-                .values()
-                .flatten()
-                .filter(|it| it.address == kind);
-            let all: BTreeSet<_> = hosts
-                .flat_map(|it| {
-                    it.ports
-                        .iter()
-                        .filter_map(|port| Some(SocketAddr::new(it.host.parse().ok()?, *port)))
-                })
-                .collect();
-            let reset = self.reset.entry(kind).or_default();
+        for (&kind, &server) in listeners {
+            let holds = held.contains(&kind);
+            let all = match holds {
+                true => clients_of(kind, self.reported.values().flatten()),
+                false => clients_of(kind, own.iter()),
+            };
+            let reset = self.reset.entry((kind, holds)).or_default();
             for clients in Vec::from_iter(all.difference(reset).copied()).chunks(MAX_CLIENTS) {
                 requests.push(Request::ResetClients {
                     server,
@@ -87,4 +84,18 @@ impl PreviousClients {
         }
         requests
     }
+}
+
+fn clients_of<'a>(
+    kind: AddressKind,
+    hosts: impl Iterator<Item = &'a ClientPorts>,
+) -> BTreeSet<SocketAddr> {
+    hosts
+        .filter(|it| it.address == kind)
+        .flat_map(|it| {
+            it.ports
+                .iter()
+                .filter_map(|port| Some(SocketAddr::new(it.host.parse().ok()?, *port)))
+        })
+        .collect()
 }

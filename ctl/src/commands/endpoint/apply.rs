@@ -52,6 +52,7 @@ fn handle() -> Result<(), CliError> {
         Request::Addresses(wanted) => run_addresses(&wanted, &owner),
         Request::Announce(vip) => announce::send(vip).map_err(CliError::unexpected),
         Request::ResetClients { server, clients } => {
+            check_network(server.ip())?;
             reset::provoke(server, &clients).map_err(CliError::unexpected)
         }
         Request::Check { port, vip } => {
@@ -115,6 +116,11 @@ fn check_vip(vip: IpAddr) -> Result<(), CliError> {
             Layout::of_host().install("keepalived")
         )));
     }
+    check_network(vip)
+}
+
+/// Fails unless this host could be assigned the address.
+fn check_network(vip: IpAddr) -> Result<(), CliError> {
     let interfaces = services::interfaces().map_err(CliError::unexpected)?;
     keepalived::interface(&interfaces, vip).map(drop)
 }

@@ -1,17 +1,18 @@
 //! Resets the connections that clients had to the previous holder of a virtual IP address.
 //!
 //! A client that awaits a reply sends nothing, so it would never learn that its server is gone. It
-//! does answer a segment with a wrong sequence number, and this host's kernel answers that with a
-//! valid reset. A connection that this host knows is not affected.
+//! does answer a segment with a wrong sequence number, and the new holder's kernel answers that with a
+//! valid reset. A connection that the new holder knows is not affected.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
+use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, sendto,
-    socket,
+    AddressFamily, ControlMessage, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage,
+    sendmsg, setsockopt, socket, sockopt,
 };
 
 /// A segment can be lost, or arrive before the client has learned the new hardware address.
@@ -21,30 +22,54 @@ const HEADER_BYTES: u16 = 20;
 const LENGTH_AND_FLAGS: u16 = 0x5010;
 const WINDOW: u16 = 1024;
 
-/// Fails unless this host has the address of `server`.
+/// Sends the segments from the address of `server`, which this host may no longer have.
 pub(super) fn provoke(server: SocketAddr, clients: &[SocketAddr]) -> io::Result<()> {
-    let family = if server.is_ipv4() {
-        AddressFamily::Inet
-    } else {
-        AddressFamily::Inet6
+    let open = |family| {
+        socket(
+            family,
+            SockType::Raw,
+            SockFlag::SOCK_CLOEXEC,
+            SockProtocol::Tcp,
+        )
     };
-    let host = |address: SocketAddr| SockaddrStorage::from(SocketAddr::new(address.ip(), 0));
-    let raw = socket(
-        family,
-        SockType::Raw,
-        SockFlag::SOCK_CLOEXEC,
-        SockProtocol::Tcp,
-    )?;
-    bind(raw.as_raw_fd(), &host(server))?;
+    // Before Linux 5.17, a raw socket cannot be bound to an address that the host lacks.
+    let (raw, v4, v6);
+    let source = match server.ip() {
+        IpAddr::V4(ip) => {
+            raw = open(AddressFamily::Inet)?;
+            setsockopt(&raw, sockopt::IpTransparent, &true)?;
+            let address = in_addr {
+                s_addr: u32::from_ne_bytes(ip.octets()),
+            };
+            v4 = in_pktinfo {
+                ipi_ifindex: 0,
+                ipi_spec_dst: address,
+                ipi_addr: address,
+            };
+            ControlMessage::Ipv4PacketInfo(&v4)
+        }
+        IpAddr::V6(ip) => {
+            raw = open(AddressFamily::Inet6)?;
+            rustix::net::sockopt::set_ipv6_freebind(&raw, true)?;
+            v6 = in6_pktinfo {
+                ipi6_ifindex: 0,
+                ipi6_addr: in6_addr {
+                    s6_addr: ip.octets(),
+                },
+            };
+            ControlMessage::Ipv6PacketInfo(&v6)
+        }
+    };
     for delay in DELAYS_MS {
         std::thread::sleep(Duration::from_millis(delay));
         for &client in clients {
             // A client without a route must not keep the others waiting.
-            let _ = sendto(
+            let _ = sendmsg(
                 raw.as_raw_fd(),
-                &segment(server, client),
-                &host(client),
+                &[IoSlice::new(&segment(server, client))],
+                &[source],
                 MsgFlags::empty(),
+                Some(&SockaddrStorage::from(SocketAddr::new(client.ip(), 0))),
             );
         }
     }

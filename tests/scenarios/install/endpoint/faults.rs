@@ -144,3 +144,15 @@ fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Resul
     applications.finish()?;
     site.machines.finish()
 }
+
+#[test]
+fn an_unwritable_claim_is_reported_also_without_a_direct_address() -> Result<()> {
+    let site = Site::with_addresses(&["db1"])?;
+    site.ctl("endpoint enable --no-primary-address --no-read-address")?;
+    let member = &site.members[0];
+    member.sh("chmod 000 /run/clusterd-pooler.claim")?;
+    wait_for_problem(member, "endpoint-addresses")?;
+    member.sh("chmod 644 /run/clusterd-pooler.claim")?;
+    site.ctl("wait --healthy --timeout 2min")?;
+    site.machines.finish()
+}

@@ -1,10 +1,26 @@
-//! Clients of every address keep working while five hosts are partitioned.
+//! Clients of every address keep working while the hosts are partitioned.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use cluster_tests::debian::Machine;
 use cluster_tests::faults::network::Cut;
+use cluster_tests::status::Status;
 
-use super::{PRIMARY_VIP, READ_VIP, Site, VIP, eventually};
+use super::{NAMES, PRIMARY_VIP, READ_VIP, Site, VIP, eventually};
+
+const RAFT_PORT: u16 = 8009;
+
+/// Two hosts: the holders of `vips`, and the Raft leader if there is room. A leader without a quorum
+/// still answers the other host's reports.
+fn minority<'a>(site: &'a Site, vips: &[&str]) -> Result<Vec<&'a Machine>> {
+    let status = Status::read(&site.members[0])?;
+    let leader = status.raft_leader()?;
+    let holders = vips.iter().map(|vip| Ok(site.holder(vip)?.name()));
+    let holders = holders.collect::<Result<Vec<_>>>()?;
+    let mut hosts = Vec::from_iter(&site.members);
+    hosts.sort_by_key(|it| (!holders.contains(&it.name()), it.name() != leader));
+    hosts.truncate(2);
+    Ok(hosts)
+}
 
 #[test]
 fn every_address_moves_to_the_majority_and_no_row_is_lost() -> Result<()> {
@@ -22,11 +38,12 @@ fn every_address_moves_to_the_majority_and_no_row_is_lost() -> Result<()> {
     };
     // The clients reach both sides. With only Raft's port blocked, VRRP does too.
     for (vips, port) in [
-        ([VIP, PRIMARY_VIP], None),
-        ([VIP, READ_VIP], None),
-        ([PRIMARY_VIP, VIP], Some(8009)),
+        (&[VIP][..], None),
+        (&[VIP, PRIMARY_VIP], None),
+        (&[VIP, READ_VIP], None),
+        (&[PRIMARY_VIP, VIP], Some(RAFT_PORT)),
     ] {
-        let minority = [site.holder(vips[0])?, site.holder(vips[1])?];
+        let minority = minority(&site, vips)?;
         let is_cut_off = |host: &Machine| minority.iter().any(|it| it.name() == host.name());
         let majority = site
             .members
@@ -50,6 +67,11 @@ fn every_address_moves_to_the_majority_and_no_row_is_lost() -> Result<()> {
                     .context("the minority has it")
             })?;
         }
+        for host in &minority {
+            eventually("the minority stops its poolers", || {
+                host.sh("! systemctl is-active clusterd-pooler").map(drop)
+            })?;
+        }
         all_work().with_context(|| format!("{vips:?} are cut off"))?;
         for path in &paths {
             println!("{vips:?} {port:?}: {:?}", path.since(&mark)?);
@@ -62,5 +84,28 @@ fn every_address_moves_to_the_majority_and_no_row_is_lost() -> Result<()> {
         all_work().context("after the partition")?;
     }
     paths.iter().try_for_each(|path| path.finish())?;
+    site.machines.finish()
+}
+
+/// The former holder cannot report this client to its successor, and the client sends no keepalives.
+#[test]
+fn a_client_that_connects_to_a_cut_off_holder_is_reset_when_the_address_moves() -> Result<()> {
+    let site = Site::with_addresses(&NAMES)?;
+    let old = site.holder(PRIMARY_VIP)?;
+    let others = site.members.iter().filter(|it| it.name() != old.name());
+    let others = others.map(|it| it.address().to_owned()).collect();
+    let (dsn, password) = (site.dsn("")?, &site.password);
+    old.cut(&Cut::PeersPort(others, RAFT_PORT))?;
+    site.application.sh(&format!(
+        "PGPASSWORD={password} psql -X '{dsn} keepalives=0 connect_timeout=0' -c 'SELECT pg_sleep(600)' \
+         >/tmp/ended 2>&1 </dev/null &"
+    ))?;
+    eventually("the client is disconnected", || {
+        let output = site.application.sh("cat /tmp/ended")?;
+        ensure!(output.contains("connection"), "it has printed: {output}");
+        Ok(())
+    })?;
+    old.heal()?;
+    site.wait_until_healthy()?;
     site.machines.finish()
 }
