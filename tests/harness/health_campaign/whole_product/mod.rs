@@ -64,6 +64,8 @@ struct Run {
     /// The rows from before the rebuild.
     restored: Rows,
     logged_errors: BTreeSet<String>,
+    /// When a step last killed a postmaster.
+    crashed_at: Option<Instant>,
     resources: Resources,
     /// The current step, from 1, and when it began.
     number: usize,
@@ -120,6 +122,7 @@ impl Run {
             site,
             restored: Rows::new(),
             logged_errors: BTreeSet::new(),
+            crashed_at: None,
             resources: Resources::default(),
             number: 0,
             began,
@@ -139,6 +142,9 @@ impl Run {
         self.begin(&step.to_string());
         let member = (self.primary.member + step.role as usize) % NAMES.len();
         let applied = self.apply(step, member);
+        if step.kind == Kind::KillPostgres {
+            self.crashed_at = Some(Instant::now());
+        }
         let allowance = allowance::of(step, self.began.elapsed());
         self.note(&format!("done on {}", NAMES[member]));
         self.record(applied.context("failed action"));

@@ -1,6 +1,7 @@
 //! The checks after every step. Only the verdict comes from the product; it is the claim under test.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -15,6 +16,8 @@ use crate::health_campaign::verdict::LIMIT;
 use crate::status::Status;
 
 pub const READ_ROWS: &str = "SELECT number FROM written";
+/// A problem is sent once it has lasted 30 s. The rest allows for its detection and delivery.
+const ALARM_DELAY: Duration = Duration::from_secs(45);
 
 /// The server that accepts writes. A restart or a promotion makes it another one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -209,7 +212,14 @@ impl Run {
             self.note(&format!("chat: {message}"));
         }
         // The end of a problem is sent later. Its beginning was judged in an earlier step.
-        let alarms = Vec::from_iter(messages.lines().filter(|it| !it.contains("Resolved: ")));
+        let mut alarms = Vec::from_iter(messages.lines().filter(|it| !it.contains("Resolved: ")));
+        // The warning of repeated crashes outlasts the recovery, so it can be sent in a later step.
+        if self
+            .crashed_at
+            .is_some_and(|at| self.began < at + ALARM_DELAY)
+        {
+            alarms.retain(|it| !it.contains("keeps crashing"));
+        }
         ensure!(is_fault || alarms.is_empty(), "false alarms: {alarms:?}");
         Ok(())
     }
