@@ -281,6 +281,7 @@ fn outlive_rollback() -> std::io::Result<()> {
 
 fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyhow::Result<()> {
     clusterd_guard::sys::release_large_allocations();
+    clusterd_guard::sys::share_one_arena();
     let style = match config.log.format {
         LogFormat::Text => Style::Text,
         LogFormat::Json => Style::Json,

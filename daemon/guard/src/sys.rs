@@ -438,12 +438,13 @@ unsafe fn regain_root() {
 /// Makes the allocator return large buffers to the kernel when they are freed.
 ///
 /// By default, glibc raises its `mmap` threshold to the size of the largest freed buffer. Each
-/// thread's arena then keeps a whole WAL segment for the life of the process.
+/// thread's arena then keeps a whole WAL segment for the life of the process. The threshold also covers
+/// sled's 41 unused histograms of 512 KiB, which the main arena would make partly resident.
 pub fn release_large_allocations() {
     #[cfg(target_env = "gnu")]
     // SAFETY: sets an allocator parameter, under the allocator's own lock.
     unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 512 << 10);
     }
 }
 
@@ -471,9 +472,12 @@ mod tests {
     }
 
     #[test]
-    fn freed_wal_segments_do_not_stay_resident() {
+    fn freed_wal_segments_and_unused_histograms_are_not_resident() {
         super::release_large_allocations();
+        super::share_one_arena();
         let before = anonymous_kib();
+        let allocate = || Vec::from_iter((0..200).map(|_| vec![0_u8; 512 << 10]));
+        let _unused = std::hint::black_box(std::thread::spawn(allocate).join().unwrap());
         for _ in 0..3 {
             std::hint::black_box(vec![1_u8; SEGMENT_KIB << 10]);
         }
