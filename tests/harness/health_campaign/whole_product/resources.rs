@@ -1,6 +1,6 @@
 //! Samples what must stop growing: memory, descriptors, the state directories and the repository.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
@@ -65,7 +65,17 @@ pub fn read(site: &Deployment) -> Result<Vec<Reading>> {
     add("repository".to_owned(), REPOSITORY, "", bytes >> 10);
     let is_pruned = |key: &str| !NEVER_PRUNED.iter().any(|folder| key.contains(folder));
     let count = objects.iter().filter(|(key, _)| is_pruned(key)).count();
-    add("repository".to_owned(), OBJECTS, "", count as u64);
+    // Each timeline needs one history file for good. Further copies count.
+    let histories = objects
+        .iter()
+        .filter_map(|(key, _)| key.split_once(".history/"));
+    let timelines = BTreeSet::from_iter(histories.map(|(timeline, _)| timeline)).len();
+    add(
+        "repository".to_owned(),
+        OBJECTS,
+        "",
+        (count - timelines) as u64,
+    );
     Ok(readings)
 }
 

@@ -413,3 +413,35 @@ async fn a_damaged_data_key_makes_its_backup_unusable_on_every_host() {
         assert_eq!(found.unwrap().condition("one").as_str(), "damaged");
     }
 }
+
+#[tokio::test]
+async fn a_history_file_is_stored_again_only_if_its_copy_does_not_suffice() {
+    const TEXT: &[u8] = b"1\t0/500080\tno recovery target specified\n";
+    let mut fixture = Fixture::new();
+    fixture.name = WalName::parse("00000002.history").expect("a name");
+    let other = generate(&fixture.temp_dir.path().join("other")).expect("made");
+    let both = [fixture.recipient.clone(), other];
+    // Each change of the recipients admits a reader that the earlier copies exclude.
+    for (epoch, recipients) in [(2, &both[..1]), (4, &both), (6, &[])] {
+        for (epoch, expected) in [(epoch, Put::Stored), (epoch + 1, Put::AlreadyExists)] {
+            let put = fixture
+                .push(&fixture.open(recipients, None), epoch, TEXT)
+                .await;
+            assert_eq!(put, expected, "epoch {epoch}");
+        }
+    }
+    let plain = fixture.open(&[], None);
+    let objects = plain.list(&fixture.name.folder(7)).await.expect("listed");
+    assert_eq!(objects.len(), 3);
+    let newest = fixture.temp_dir.path().join("repository").join(&objects[2]);
+    std::fs::write(newest, "damaged").expect("written");
+    assert_eq!(fixture.push(&plain, 8, TEXT).await, Put::Stored);
+    assert_eq!(
+        fixture.fetch(&plain).await.expect("fetched"),
+        Some(TEXT.to_vec())
+    );
+    assert_eq!(
+        fixture.push(&plain, 9, b"1\t0/600000\tno\n").await,
+        Put::Stored
+    );
+}
