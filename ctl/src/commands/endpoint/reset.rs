@@ -4,6 +4,7 @@
 //! does answer a segment with a wrong sequence number, and the new holder's kernel answers that with a
 //! valid reset. A connection that the new holder knows is not affected.
 
+use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
@@ -60,20 +61,39 @@ pub(super) fn provoke(server: SocketAddr, clients: &[SocketAddr]) -> io::Result<
             ControlMessage::Ipv6PacketInfo(&v6)
         }
     };
-    for delay in DELAYS_MS {
+    send_in_rounds(&DELAYS_MS, clients, |client| {
+        sendmsg(
+            raw.as_raw_fd(),
+            &[IoSlice::new(&segment(server, client))],
+            &[source],
+            MsgFlags::empty(),
+            Some(&SockaddrStorage::from(SocketAddr::new(client.ip(), 0))),
+        )?;
+        Ok(())
+    })
+}
+
+/// Sends to every client after each delay. Fails at the end if every attempt for some client failed.
+fn send_in_rounds(
+    delays_ms: &[u64],
+    clients: &[SocketAddr],
+    mut send: impl FnMut(SocketAddr) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut errors = BTreeMap::<_, Vec<_>>::new();
+    for &delay in delays_ms {
         std::thread::sleep(Duration::from_millis(delay));
         for &client in clients {
-            // A client without a route must not keep the others waiting.
-            let _ = sendmsg(
-                raw.as_raw_fd(),
-                &[IoSlice::new(&segment(server, client))],
-                &[source],
-                MsgFlags::empty(),
-                Some(&SockaddrStorage::from(SocketAddr::new(client.ip(), 0))),
-            );
+            errors.entry(client).or_default().extend(send(client).err());
         }
     }
-    Ok(())
+    errors.retain(|_, errors| errors.len() >= delays_ms.len());
+    let example = errors.iter().find_map(|(to, all)| Some((to, all.last()?)));
+    example.map_or(Ok(()), |(client, error)| {
+        let (missed, all) = (errors.len(), clients.len());
+        Err(io::Error::other(format!(
+            "could not send to {missed} of {all} clients, including {client}: {error}"
+        )))
+    })
 }
 
 /// An empty TCP segment whose sequence numbers are zero.
@@ -109,4 +129,32 @@ fn segment(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         .into_iter()
         .flat_map(u16::to_be_bytes)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two rounds for two clients, in which the attempts with these numbers fail.
+    fn send(failing: &[usize]) -> Result<(), String> {
+        let clients = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 40000)));
+        let mut attempts = 0;
+        let result = send_in_rounds(&[0, 0], &clients, |_| {
+            attempts += 1;
+            match failing.contains(&attempts) {
+                true => Err(io::Error::other("no route")),
+                false => Ok(()),
+            }
+        });
+        assert_eq!(attempts, 4);
+        result.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_client_that_was_sent_nothing_is_reported_after_all_rounds() {
+        assert_eq!(send(&[]), Ok(()));
+        assert_eq!(send(&[1, 4]), Ok(()));
+        let expected = "could not send to 1 of 2 clients, including 192.0.2.1:40000: no route";
+        assert_eq!(send(&[1, 3]), Err(expected.to_owned()));
+    }
 }
