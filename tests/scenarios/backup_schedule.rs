@@ -1,4 +1,4 @@
-//! Scheduled backups run one at a time, on a standby, across leader changes.
+//! Scheduled backups run one at a time, on a standby, across leader changes and reloads.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,8 +12,8 @@ const RATE: &str = "\n[backup]\nmax_rate = \"1MB\"\n";
 const ROWS: &str =
     "CREATE TABLE filler AS SELECT md5(random()::text) FROM generate_series(1, 200000)";
 
-fn slow_cluster() -> Result<Cluster> {
-    let mut cluster = ClusterBuilder::new("backup-schedule").repository().make()?;
+fn start_with_rate(builder: ClusterBuilder) -> Result<Cluster> {
+    let mut cluster = builder.repository().make()?;
     for member in &cluster.members {
         let file = member.config_file();
         let text = std::fs::read_to_string(&file)?;
@@ -21,6 +21,11 @@ fn slow_cluster() -> Result<Cluster> {
         write_private(&file, &format!("{before}{RATE}{after}"))?;
     }
     cluster.start_all()?;
+    Ok(cluster)
+}
+
+fn slow_cluster() -> Result<Cluster> {
+    let cluster = start_with_rate(ClusterBuilder::new("backup-schedule"))?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     cluster.sql(primary, ROWS)?;
@@ -55,19 +60,30 @@ fn member_index(cluster: &Cluster, name: &str) -> Result<usize> {
     found.with_context(|| format!("no member {name}"))
 }
 
-/// Waits until the newest run matches. Returns the whole status.
+/// Waits until the newest backup run matches. Returns the whole status.
 fn wait_run(
     cluster: &Cluster,
     what: &str,
     limit: Duration,
     is_wanted: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
+    wait_job(cluster, "backups", what, limit, is_wanted)
+}
+
+/// Like [`wait_run`], for the job with this key in the status.
+fn wait_job(
+    cluster: &Cluster,
+    job: &str,
+    what: &str,
+    limit: Duration,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Result<Value> {
     wait_until(what, limit, || {
         let found = status(cluster).map_err(|error| format!("{error:#}"))?;
-        if is_wanted(&found["backups"]["newest"]) {
+        if is_wanted(&found[job]["newest"]) {
             Ok(found)
         } else {
-            Err(found["backups"].to_string())
+            Err(found[job].to_string())
         }
     })
 }
@@ -168,4 +184,32 @@ fn scheduled_backup_survives_leader_loss_and_runs_once() -> Result<()> {
     ensure!(failed["backups"]["newest_stored"] == *run, "{failed}");
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish_with(&["backup-failed"])
+}
+
+#[test]
+fn reloads_do_not_fail_a_scheduled_job() -> Result<()> {
+    let cluster = start_with_rate(ClusterBuilder::new("schedule-reload").members(1, 0))?;
+    cluster.sql(cluster.wait_primary(WAIT_TIMEOUT)?, ROWS)?;
+    let member = &cluster.members[0];
+    let config = std::fs::read_to_string(member.config_file())?;
+    for (job, setting) in [
+        ("backups", "backup_schedule"),
+        ("verifications", "verify_schedule"),
+    ] {
+        let schedule = format!("{setting}={}", far_away()?);
+        cluster.ctl(&["settings", "set", &schedule, "--yes"])?;
+        wait_job(&cluster, job, "the job begins", WAIT_TIMEOUT, is_open)?;
+        for round in 0..2 {
+            // Only a changed file makes the daemon re-execute itself.
+            let changed = format!("{config}\n# {job} {round}\n");
+            write_private(&member.config_file(), &changed)?;
+            cluster.ctl(&["reload", &member.name])?;
+        }
+        let meanwhile = status(&cluster)?;
+        ensure!(is_open(&meanwhile[job]["newest"]), "{}", meanwhile[job]);
+        let ended = wait_job(&cluster, job, "the job ends", 2 * WAIT_TIMEOUT, is_over)?;
+        let run = &ended[job]["newest"];
+        ensure!(run["failure"].is_null() && run["attempt"] == 1, "{run}");
+    }
+    cluster.finish()
 }

@@ -105,6 +105,10 @@ impl Subsystems<'_> {
         let schedules = backup::ScheduleRunner {
             me: self.config.name.clone(),
             daemon_start: self.daemon_start.clone(),
+            predecessors: backup::ScheduleRunner::predecessors(
+                &self.config.state_dir,
+                &self.daemon_start,
+            ),
             cli: programs,
             backups,
             status: self.status.subscribe(),

@@ -1,6 +1,8 @@
 //! Runs the scheduled backups, verifications and prunes that the leader assigns to this member, and
-//! reports their outcome. A run interrupted by a daemon restart is reported as failed.
+//! reports their outcome. A run begins again after a reload or an orderly restart of the daemon. After
+//! a crash, it is reported as failed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::backup::control::{BackupControl, RequestedBackupType};
 use crate::status::model::{LocalStatus, Propose, ProposeError};
+use crate::sys::carry_over;
 use crate::sys::tasks::auxiliary;
 
 use super::base_backup::Backups;
@@ -18,6 +21,10 @@ use crate::backup::cli::BackupCli;
 
 /// Delay before retrying to report an outcome.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Lets the worker of an interrupted run clean up, and this process observe PostgreSQL.
+const RESUME_DELAY: Duration = Duration::from_secs(5);
+/// A run that more reloads interrupt fails, because it might never finish.
+const MAX_PREDECESSORS: usize = 5;
 
 /// Runs the scheduled jobs assigned to this member.
 #[derive(Clone)]
@@ -26,6 +33,8 @@ pub struct ScheduleRunner {
     pub me: MemberName,
     /// Random id of this daemon process.
     pub daemon_start: String,
+    /// The result of [`Self::predecessors`].
+    pub predecessors: Vec<String>,
     /// Takes backups.
     pub backups: Backups,
     /// Verifies and prunes backups.
@@ -39,6 +48,16 @@ pub struct ScheduleRunner {
 }
 
 impl ScheduleRunner {
+    /// The ids of the daemon processes that led to this one without a crash, newest first.
+    pub fn predecessors(state_dir: &Path, daemon_start: &str) -> Vec<String> {
+        let (for_successor, ids) = watch::channel(vec![daemon_start.to_owned()]);
+        let carried = carry_over::exchange(state_dir, "daemons", move || ids.borrow().clone());
+        let mut predecessors: Vec<String> = carried.unwrap_or_default();
+        predecessors.truncate(MAX_PREDECESSORS);
+        for_successor.send_modify(|ids| ids.extend_from_slice(&predecessors));
+        predecessors
+    }
+
     /// Spawns one task per kind of job on the backup runtime, so that a long verification does not
     /// delay a backup.
     pub fn start(self, shutdown: watch::Receiver<bool>) {
@@ -67,11 +86,17 @@ impl ScheduleRunner {
         let mut statuses = self.status.clone();
         // Keep the last outcome until it appears in the cluster state, so that no job runs twice.
         let mut last_outcome: Option<(u64, BackupOutcome)> = None;
+        let mut has_waited = false;
         loop {
             let status = Arc::clone(&statuses.borrow_and_update());
             let open = status.state.open_run(kind);
             let failure = match open.filter(|run| run.backup_member == self.me) {
                 None => None,
+                Some(run) if !has_waited && self.is_resumable(&status.state, run) => {
+                    tokio::time::sleep(RESUME_DELAY).await;
+                    has_waited = true;
+                    continue;
+                }
                 Some(run) => {
                     let outcome = match last_outcome.take() {
                         Some((index, outcome)) if index == run.index => outcome,
@@ -101,12 +126,18 @@ impl ScheduleRunner {
         }
     }
 
+    /// An operator who turns a schedule off and restarts the daemon wants the job to end.
+    fn is_resumable(&self, state: &ClusterState, run: &BackupRun) -> bool {
+        self.predecessors.contains(&run.daemon_start)
+            && !run.what.schedule(&state.settings).is_off()
+    }
+
     async fn perform(&self, state: &ClusterState, run: &BackupRun) -> BackupOutcome {
-        if run.daemon_start != self.daemon_start {
-            let why = format!("clusterd on {} stopped during the run", self.me);
-            return BackupOutcome::Failed { why };
-        }
+        let may_run = run.daemon_start == self.daemon_start || self.is_resumable(state, run);
         let outcome = match run.what {
+            _ if !may_run => BackupOutcome::Failed {
+                why: format!("clusterd on {} stopped during the run", self.me),
+            },
             RunKind::Backup => self.take_backup().await,
             RunKind::Verify | RunKind::Prune => self.verify_or_prune(state, run.what).await,
         };
