@@ -1,12 +1,13 @@
 //! `init --restore`: a copy beside a running cluster, and the replacement of a lost one.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cluster_tests::Runbook;
 use cluster_tests::debian::admin::{self, archive_wal, ctl, join, psql};
 use cluster_tests::debian::{Machine, Machines};
 
 const REPOSITORY: &str = "/srv/shared/repository";
 const KEY: &str = "/srv/shared/backup.key";
+const PASSWORD: &str = "/srv/shared/app-password";
 const ROWS: &str = "SELECT string_agg(v, ',' ORDER BY v) FROM orders";
 const BEHAVIOR: &str = "SELECT current_setting('timezone'), current_setting('shared_preload_libraries'), \
     current_setting('lock_timeout'), count(*) FROM pg_hba_file_rules WHERE address LIKE '192.0.2.%'";
@@ -15,10 +16,10 @@ fn sql(host: &Machine, script: &str) -> Result<String> {
     psql(host, "dbname=postgres", script)
 }
 
-fn require_refusal(host: &Machine, arguments: &str, text: &str) -> Result<()> {
+fn require_refusal(host: &Machine, arguments: &str, text: &str) -> Result<String> {
     let output = host.sh(&format!("! clusterctl --yes {arguments} 2>&1"))?;
     ensure!(output.contains(text), "{output}");
-    Ok(())
+    Ok(output)
 }
 
 /// Returns the public key of its backups.
@@ -32,6 +33,7 @@ END"
     ))?;
     let recipient = recipient.trim().to_owned();
     ctl(host, "init --cluster shop --allow 192.0.2.1")?;
+    host.sh(&format!("cp /etc/clusterd/app-password {PASSWORD}"))?;
     ctl(
         host,
         &format!("backup enable {REPOSITORY} --recipient {recipient}"),
@@ -61,6 +63,22 @@ fn require_restored_configuration(host: &Machine, recipient: &str) -> Result<()>
     ensure!(!log.contains("/publisher"), "{log}");
     host.sh("! grep -r restore /etc/clusterd && ! ls -R /etc/clusterd | grep init")?;
     ctl(host, "wait --healthy --timeout 2min").map(drop)
+}
+
+/// Runs the commands that `init --restore` has printed for the secrets that joining hosts lack.
+fn share_secrets(first: &Machine, second: &Machine, printed: &str) -> Result<()> {
+    for start in ["secret rotate", "backup enable"] {
+        let mut quoted = printed.split('`');
+        let command = quoted.find(|it| it.starts_with(&format!("clusterctl {start}")));
+        let command = command.with_context(|| format!("no `{start}` in: {printed}"))?;
+        let command = command.replace("FILE", PASSWORD);
+        first.sh(&format!("timeout 180 {command} --yes"))?;
+    }
+    second.sh(&format!(
+        "test $(cat /etc/clusterd/app-password) = $(cat {PASSWORD})
+         grep -q AGE-SECRET-KEY /var/lib/clusterd/backup-identity"
+    ))?;
+    Ok(())
 }
 
 #[test]
@@ -113,7 +131,7 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
     let book = Runbook::read("runbooks/lost-site.md")?;
     book.require_text("clusterctl init --restore /srv/matriarch --take-over")?;
     let replace = format!("{copy} --take-over");
-    require_refusal(
+    let advice = require_refusal(
         &first,
         &format!("{replace} --timeout 1s"),
         "repeat this command",
@@ -124,6 +142,9 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
     let printed = ctl(&first, &replace)?;
     ensure!(printed.contains("cluster shop"), "{printed}");
     join(&second, "second", &first)?;
+    // The command reloads the daemon while the first scheduled jobs run.
+    let history = ctl(&first, "history --verbose -o json")?;
+    ensure!(!history.contains("stopped during the run"), "{history}");
     ctl(&first, "switchover")?;
     // The former primary has none of the application's access rules until it streams again.
     ctl(&first, "wait --healthy --timeout 2min")?;
@@ -154,5 +175,6 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
         "a,b,c"
     );
     production.power_off()?;
+    share_secrets(&first, &second, &advice)?;
     machines.finish()
 }

@@ -49,7 +49,10 @@ pub(super) async fn joined(
     let dsn = dsn.libpq();
     let password_file = password_file.map(|path| path.display().to_string());
     let password = password_file.as_ref().map_or_else(String::new, |path| {
-        format!("\nThe initial password is in {path} on each database host.\n")
+        format!(
+            "\nThe initial password is in {path} on each database host, \
+             unless the cluster was restored.\n"
+        )
     });
     let (cluster, verb) = (&status.cluster, if changed { "now" } else { "already" });
     Ok(Report {

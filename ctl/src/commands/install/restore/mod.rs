@@ -296,6 +296,13 @@ fn describe(source: &RestoreSource) {
         },
         "roles keep their passwords, and subscriptions are disabled".to_owned(),
     ];
+    if let Some(role) = saved.names.get("app_user") {
+        notes.push(format!(
+            "{} is not restored; to store the password of {role} there, run \
+             `clusterctl secret rotate app-password --from-file FILE`",
+            config_path("app-password").display()
+        ));
+    }
     let shared = saved
         .settings
         .parameters

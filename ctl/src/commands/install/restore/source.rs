@@ -167,13 +167,14 @@ pub(super) fn configure(
             &recovery.restore_drill_schedule,
         ];
         if schedules.iter().any(|it| !it.is_off()) {
-            keep_identity(secrets, user)?;
+            keep_identity(secrets, user, repository)?;
         }
     }
     write_drop_in(&drop_in(), &file)
 }
 
-fn keep_identity(secrets: &Secrets, user: &str) -> Result<(), CliError> {
+/// The key is not shared, because the lost cluster may have kept it off its other members on purpose.
+fn keep_identity(secrets: &Secrets, user: &str, repository: &str) -> Result<(), CliError> {
     let identity = Secrets(
         secrets
             .0
@@ -184,8 +185,10 @@ fn keep_identity(secrets: &Secrets, user: &str) -> Result<(), CliError> {
     );
     for (_, path) in identity.write(&config_path(KEYS), user)? {
         eprintln!(
-            "- keep the private key in {}, for scheduled verification and pruning",
-            path.display()
+            "- keep the private key in {0}, for scheduled verification and pruning; hosts that join \
+             lack it until you run `clusterctl backup enable {1} --identity {0}` here",
+            path.display(),
+            cluster_host::shell::quote(repository)
         );
         write_drop_in(
             &config_path(DROP_INS).join(KEY_DROP_IN),
