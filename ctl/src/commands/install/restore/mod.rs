@@ -298,8 +298,8 @@ fn describe(source: &RestoreSource) {
     ];
     if let Some(role) = saved.names.get("app_user") {
         notes.push(format!(
-            "{} is not restored; to store the password of {role} there, run \
-             `clusterctl secret rotate app-password --from-file FILE`",
+            "{} is not restored. `clusterctl secret rotate app-password --from-file FILE` writes it \
+             and also sets the password of {role}, so FILE must hold the one that applications use",
             config_path("app-password").display()
         ));
     }
