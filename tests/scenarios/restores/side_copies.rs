@@ -63,7 +63,11 @@ fn a_restore_continues_and_replaces_only_what_it_may() -> Result<()> {
     let other_run = fs::File::open(&marker)?;
     other_run.lock()?;
     refusal(site.restore_copy(&[]), "another restore")?;
-    other_run.unlock()?;
+    // The other run was killed, and is slow to exit.
+    std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        drop(other_run);
+    });
     let state = fs::read(marker.join("state.json"))?;
     let output = site.restore_copy(&["--to", &first])?;
     ensure!(!output.contains("Fetched"), "{output}");

@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_backup::format::limits::RecordedSettings;
@@ -28,6 +28,8 @@ const START_BARRIER: &str = "postmaster.opts";
 pub const OWN_ENTRIES: [&str; 3] = [UNFINISHED_DIR, START_BARRIER, super::unarchived::DIRECTORY];
 /// How long the server of an interrupted run may take to write its buffers and exit.
 const STOP_LIMIT: Duration = Duration::from_secs(600);
+/// A killed process keeps its lock until it has exited, which takes time on a busy host.
+const LOCK_LIMIT: Duration = Duration::from_secs(5);
 
 /// What a later run needs in order to continue.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -138,9 +140,11 @@ fn entries_below(data: &Path) -> impl Iterator<Item = walkdir::Result<walkdir::D
 /// Locks a directory, if it exists.
 fn lock(directory: &Path, holder: &str) -> Result<Option<File>> {
     let file = if_exists(File::open(directory))?;
+    let deadline = Instant::now() + LOCK_LIMIT;
     // Any other error means that the file system cannot lock directories.
-    if let Some(Err(TryLockError::WouldBlock)) = file.as_ref().map(File::try_lock) {
-        bail!("{holder} is using the directory");
+    while let Some(Err(TryLockError::WouldBlock)) = file.as_ref().map(File::try_lock) {
+        ensure!(Instant::now() < deadline, "{holder} is using the directory");
+        std::thread::sleep(Duration::from_millis(50));
     }
     Ok(file)
 }
