@@ -33,7 +33,8 @@ max_client_conn = 10000
 listen_backlog = 1024
 ; The default of 15 s would outlast a failover.
 server_login_retry = 0.1
-server_connect_timeout = 5
+; A login must outlast a network blip. Older kernels repeat a lost SYN after 1, 3, 7 and 15 s.
+server_connect_timeout = 20
 ; A server connection keeps plans, privileges and whatever a client has SET.
 server_lifetime = 20
 ; Idle connections use up max_connections, and DROP DATABASE waits only 5 s for them.

@@ -104,6 +104,13 @@ impl Row {
     }
 }
 
+/// A connection from PgBouncer to PostgreSQL.
+pub(crate) struct ServerConnection {
+    /// Distinguishes it from others, except from one that replaces it within a second.
+    pub id: String,
+    pub is_logging_in: bool,
+}
+
 /// A connection to PgBouncer. Dropping it disconnects, which does not end a pause.
 pub struct Session {
     client: Client,
@@ -289,6 +296,21 @@ impl Session {
     /// The number of server logins in progress.
     pub(crate) async fn logins(&self) -> Result<u32, Error> {
         Ok(sum(&self.rows("SHOW POOLS").await?, "sv_login"))
+    }
+
+    /// All server connections.
+    pub(crate) async fn servers(&self) -> Result<Vec<ServerConnection>, Error> {
+        let server = |row: &Row| ServerConnection {
+            // The column `id` needs PgBouncer 1.24.
+            id: String::from_iter(["ptr", "connect_time"].iter().filter_map(|it| row.get(it))),
+            is_logging_in: row.get("state") == Some("new"),
+        };
+        Ok(self
+            .rows("SHOW SERVERS")
+            .await?
+            .iter()
+            .map(server)
+            .collect())
     }
 
     /// The connections of applications.

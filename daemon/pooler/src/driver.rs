@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{PoolerConfig, ROUTE_FILE, route_file};
 use crate::console::{self, Console, Session};
-use crate::logins::{self, LoginWait};
+use crate::logins::{self, LoginWait, Stalled};
 use crate::publish;
 use crate::route::{Answer, Plan, Route};
 
@@ -301,8 +301,15 @@ impl Driver {
         if self.is_paused == Some(true) {
             return Ok(());
         }
+        let stalled = match (&plan.route, plan.round) {
+            (Route::Hold, 0) => self.logins.follow_stalled(&session.servers().await?),
+            _ => Stalled::Finished,
+        };
+        if stalled == Stalled::Waiting {
+            return Ok(());
+        }
         let sessions = tokio::try_join!(self.console.connect(), self.console.connect())?;
-        if !self.logins.permits(session, PAUSE_PATIENCE).await? {
+        if stalled == Stalled::Finished && !self.logins.permits(session, PAUSE_PATIENCE).await? {
             return Ok(());
         }
         Session::begin_pause(sessions.into()).await?;

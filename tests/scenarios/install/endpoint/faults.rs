@@ -29,16 +29,20 @@ pub(super) fn silence_primary(site: &Site, paths: &[Applications; 2]) -> Result<
 }
 
 /// Interrupts the links between the members, and so VRRP, while the clients still reach all of them.
-pub(super) fn blip(site: &Site, applications: &Applications) -> Result<()> {
-    let mark = applications.mark();
+pub(super) fn interrupt_links(site: &Site, seconds: u64) -> Result<()> {
     for member in &site.members {
         let others = site.members.iter().filter(|it| it.name() != member.name());
         member.cut(&Cut::Peers(
             others.map(|it| it.address().to_owned()).collect(),
         ))?;
     }
-    std::thread::sleep(std::time::Duration::from_secs(4));
-    site.members.iter().try_for_each(|member| member.heal())?;
+    std::thread::sleep(std::time::Duration::from_secs(seconds));
+    site.members.iter().try_for_each(|member| member.heal())
+}
+
+pub(super) fn blip(site: &Site, applications: &Applications) -> Result<()> {
+    let mark = applications.mark();
+    interrupt_links(site, 4)?;
     site.wait_until_healthy()?;
     expect_errors(applications, &mark, 0, "a blip")
 }

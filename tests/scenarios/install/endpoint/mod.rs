@@ -10,6 +10,7 @@ mod planned;
 mod pools;
 mod released;
 mod returning;
+mod server_logins;
 mod sites;
 
 use anyhow::{Context as _, Result, ensure};

@@ -5,7 +5,8 @@ use cluster_tests::debian::admin;
 
 use super::{Site, eventually};
 
-const CONSOLE: &str = "host=/run/clusterd-pooler port=6432 user=pgbouncer dbname=pgbouncer";
+pub(super) const CONSOLE: &str =
+    "host=/run/clusterd-pooler port=6432 user=pgbouncer dbname=pgbouncer";
 
 fn answers(site: &Site, query: &str, expected: &str) -> Result<()> {
     eventually(query, || {
@@ -84,56 +85,5 @@ fn busy_pools_take_up_changes_and_a_hung_pooler_is_restarted() -> Result<()> {
         Ok(())
     })?;
     answers(&site, "SELECT 1", "1")?;
-    site.machines.finish()
-}
-
-/// PgBouncer counts an interrupted server login as failed, and disconnects the next clients.
-#[test]
-fn a_change_of_defaults_interrupts_no_server_login() -> Result<()> {
-    let site = Site::with_addresses(&["db1"])?;
-    let member = &site.members[0];
-    let has_sessions = |filter: &str, count: &str| {
-        eventually(filter, || {
-            let query = format!("SELECT count(*) FROM pg_stat_activity WHERE {filter}");
-            ensure!(site.sql(&query)? == count);
-            Ok(())
-        })
-    };
-    // Each client connects now, and sends its query when a file appears.
-    site.application.sh(&format!(
-        "cd /tmp; for client in first second; do
-           PGPASSWORD={} psql -XAt '{}' -c '\\echo connected' -c \"\\! until [ -e $client ]; do sleep 0.1; done\" \
-             -c 'SELECT 1' >$client.out 2>&1 </dev/null &
-         done",
-        site.password,
-        site.dsn("--pooled")?
-    ))?;
-    let both_print = |expected: &str| {
-        eventually(expected, || {
-            let printed = site.application.sh("cat /tmp/first.out /tmp/second.out")?;
-            ensure!(printed == expected.repeat(2), "{printed}");
-            Ok(())
-        })
-    };
-    both_print("connected\n")?;
-    has_sessions("usename = 'app'", "0")?;
-    // A login outlasts the interval at which the daemon reads the defaults.
-    admin::psql(member, CONSOLE, "SET server_connect_timeout = 60;")?;
-    site.sql(
-        "CREATE FUNCTION slow() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
-           IF session_user = 'app' THEN PERFORM pg_sleep(8); END IF; END $$;
-         CREATE EVENT TRIGGER slow ON login EXECUTE FUNCTION slow()",
-    )?;
-    let reconnects = || member.sh("journalctl -u clusterd-pooler | grep -c RECONNECT || true");
-    let before = reconnects()?;
-    site.application.sh("touch /tmp/first")?;
-    has_sessions("wait_event = 'PgSleep'", "1")?;
-    site.sql("ALTER ROLE app SET TimeZone = 'Asia/Tokyo'")?;
-    eventually("the pools are refilled", || {
-        ensure!(reconnects()? != before);
-        Ok(())
-    })?;
-    site.application.sh("touch /tmp/second")?;
-    both_print("connected\n1\n")?;
     site.machines.finish()
 }
