@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_backup::format::limits::RecordedSettings;
@@ -17,6 +17,7 @@ use cluster_host::files::{self, if_exists};
 use cluster_host::pid_file::PidFile;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use walkdir::WalkDir;
 
 use crate::recovery::{Prepared, config};
