@@ -116,7 +116,7 @@ mod tests {
             follow(["ab", "Ab", "b", "Bc"]),
             [Waiting, Waiting, Waiting, Finished]
         );
-        // PgBouncer replaces a failed login at once. The next wait begins anew.
+        // PgBouncer replaces a failed login at once. The next wait follows other logins.
         assert_eq!(follow(["ab", "bc", "d"]), [Waiting, Failed, Waiting]);
     }
 }
