@@ -453,7 +453,7 @@ impl Acknowledged {
                 .map_or(0, |vote| vote.leader_id().term);
             assert!(
                 vote >= self.voted && vote <= self.voting.max(self.voted),
-                "{round}: {vote}, {self:?}"
+                "{round}: the vote is lost; found term {vote}, {self:?}"
             );
             let kept: BTreeMap<u64, u64> = entries(&mut store)
                 .await

@@ -362,7 +362,7 @@ pub const ROWS: &[Row] = &[
         "daemon",
         "raft_store::power_loss_at_any_time_loses_no_acknowledged_write",
         // Either the restarted daemon or the test may detect the loss first.
-        "cut 0|was rolled back",
+        " is lost|was rolled back",
     ),
     programs(
         "PromisesWithoutSync",
