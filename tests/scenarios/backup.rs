@@ -589,7 +589,7 @@ fn backup_is_verified_and_pruning_keeps_it_restorable() -> Result<()> {
     for words in ["FAILED", "gap in the WAL archive", middle, "not run"] {
         ensure!(failed.contains(words), "{words}: {failed}");
     }
-    fixture.cluster.finish()
+    fixture.cluster.finish_with(&["wal-gap"])
 }
 
 /// The archiver of a server without a grant, such as one promoted by hand, calls the daemon like
