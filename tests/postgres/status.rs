@@ -180,3 +180,21 @@ fn signal_all(postmaster: i32, signal: Signal) -> Result<()> {
     }
     Ok(())
 }
+
+/// The daemon waits much longer for a server that is only late.
+#[test]
+fn a_primary_that_fails_every_login_is_not_late() {
+    on_every_major(|bin| async move {
+        let a = Server::new(&bin, "a").await?;
+        a.bootstrap().await?;
+        a.primary().await?;
+        std::fs::rename(a.data_dir().join("global"), a.path().join("removed"))?;
+        // The second observation falls into the pause before the next login.
+        for _ in 0..2 {
+            let status = a.postgres.observe().await;
+            assert!(matches!(status, PostgresStatus::Unresponsive { .. }));
+            assert!(!a.postgres.is_late());
+        }
+        Ok(())
+    });
+}

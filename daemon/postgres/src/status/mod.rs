@@ -126,7 +126,7 @@ impl Postgres {
         self.observe_process(process).await.0
     }
 
-    /// Whether the latest observation timed out although the postmaster was running.
+    /// Whether the latest observation failed in a way that load can explain, such as a timeout.
     pub fn is_late(&self) -> bool {
         self.sessions().is_late.load(Ordering::Relaxed)
     }
@@ -203,6 +203,11 @@ impl Postgres {
             self.sessions().is_late.store(false, Ordering::Relaxed);
             return Err(Error::SqlTimedOut { limit });
         }
+        // Between two logins the server is not asked, so `is_late` keeps its value.
+        if !had_session && observer.reconnect_after > Some(Instant::now()) {
+            let error = Error::SqlTimedOut { limit };
+            return Err(self.sessions().explain_timeout(pid, error));
+        }
 
         let mut answer = timeout(limit, self.query_server(observer, pid)).await;
         if matches!(&answer, Ok(Err(error)) if error.is_disconnect()) {
@@ -210,11 +215,11 @@ impl Postgres {
             answer = timeout(limit, self.query_server(observer, pid)).await;
         }
         let answer = answer.unwrap_or(Err(Error::SqlTimedOut { limit }));
-        let is_late = matches!(answer, Err(Error::SqlTimedOut { .. }));
+        let is_late = answer.as_ref().is_err_and(may_be_overload);
         self.sessions().is_late.store(is_late, Ordering::Relaxed);
         // On a busy host, a new session would take longer than the one that is late.
-        let may_answer =
-            is_late && last_answer.is_some_and(|(_, at, _)| at.elapsed() < limits::LATE);
+        let may_answer = matches!(answer, Err(Error::SqlTimedOut { .. }))
+            && last_answer.is_some_and(|(_, at, _)| at.elapsed() < limits::LATE);
         if had_session && !may_answer && answer.as_ref().is_err_and(|error| !error.is_refusal()) {
             self.sessions().close_shared();
         }
@@ -296,14 +301,6 @@ impl Postgres {
         observer: &mut Observer,
         pid: i32,
     ) -> Result<PostgresStatus, Error> {
-        if let Some(after) = observer.reconnect_after
-            && Instant::now() < after
-            && self.sessions().is_shared_closed()
-        {
-            return Err(Error::SqlTimedOut {
-                limit: limits::OBSERVE,
-            });
-        }
         let limit = limits::LATE;
         let session = self.sessions().shared().await?;
         // Read the walsenders before our own flush LSN, so that a walsender that appears ahead
@@ -428,4 +425,9 @@ impl Postgres {
             },
         }
     }
+}
+
+/// A timeout or a failed connection may be due to load. An error from the server or from its files is not.
+fn may_be_overload(error: &Error) -> bool {
+    !error.is_refusal() && error.sql_state().is_none() && !matches!(error, Error::File { .. })
 }
