@@ -162,6 +162,10 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
         "code=0; {join} --timeout 1ms || code=$?; test $code = 5"
     ))?;
     db3.sh(&format!("{join} --timeout 3min"))?;
+    // No host was cloned. After the reboot, a rewind of the last primary may remove its file.
+    for host in &hosts {
+        host.sh(&format!("test -e {DATA}/of-{}", host.name()))?;
+    }
 
     for host in &hosts {
         host.shut_down()?;
@@ -172,7 +176,6 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     ctl(db1, HEALTHY)?;
     for host in &hosts {
         host.sh("systemctl start patroni; ! systemctl is-active patroni")?;
-        host.sh(&format!("test -e {DATA}/of-{}", host.name()))?;
         shows(host, OTHER_SLOTS, "reports")?;
         shows(host, "SHOW max_connections", "87")?;
     }
