@@ -5,6 +5,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use cluster_postgres::{ConfigInputs, StopMode};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::interrupted::kill_when;
 use crate::place::{LIMIT, Server, on_every_major};
@@ -156,6 +158,38 @@ fn x17_a_promotion_killed_after_it_removed_the_signal_leaves_a_standby() {
         assert_eq!(standby.timeline, TimelineId(2));
         assert_eq!(b.promote(3, 4).await?.timeline, TimelineId(4));
         assert_eq!(b.number("SELECT count(*) FROM t").await?, 1000);
+        Ok(())
+    });
+}
+
+/// Such a backend uses the standby's `pg_hba.conf`, and is not yet in `pg_stat_activity`.
+#[test]
+fn a_login_that_began_on_the_standby_does_not_reach_the_primary() {
+    const SSL_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
+    const STARTUP_MESSAGE: &[u8] = b"\0\0\0\x12\0\x03\0\0user\0app\0\0";
+    on_every_major(|bin| async move {
+        let a = Server::with(&bin, "a", |options| {
+            options.hba_lines = vec!["host all app 127.0.0.1/32 scram-sha-256".to_owned()];
+        })
+        .await?;
+        a.postgres.initdb().await?;
+        a.start().await?;
+        a.wait_end_of_wal().await?;
+        a.postgres.open_gate().await?;
+        let mut logins = Vec::new();
+        for (message, reply) in [(SSL_REQUEST, b'N'), (STARTUP_MESSAGE, b'R')] {
+            let mut login = TcpStream::connect(("127.0.0.1", a.port)).await?;
+            login.write_all(message).await?;
+            assert_eq!(login.read_u8().await?, reply);
+            logins.push(login);
+        }
+        a.promote(1, 2).await?;
+        for mut login in logins {
+            // Shorter than `authentication_timeout`, which would close the connection too.
+            let limit = Duration::from_secs(20);
+            let closed = tokio::time::timeout(limit, login.read_to_end(&mut Vec::new())).await;
+            assert!(closed.is_ok(), "the login is still open");
+        }
         Ok(())
     });
 }

@@ -59,6 +59,17 @@ impl Postmaster {
             .map_err(Error::from)
     }
 
+    /// Terminates the clients' logins in progress. They use the `pg_hba.conf` that was loaded when
+    /// they connected, and `pg_stat_activity` does not show them yet.
+    pub(crate) async fn terminate_logins(&self, superuser: &str) -> Result<(), Error> {
+        if let ServerProcess::Running { pid, .. } = self.process().await? {
+            for login in processes::logins(pid, superuser) {
+                processes::signal(login, Signal::SIGTERM);
+            }
+        }
+        Ok(())
+    }
+
     /// Terminates up to `max_count` client sessions by signal, idle ones first.
     pub(crate) async fn terminate_clients(&self, max_count: usize) -> Result<(), Error> {
         let ServerProcess::Running { pid, .. } = self.process().await? else {

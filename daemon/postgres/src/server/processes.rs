@@ -44,10 +44,14 @@ pub(crate) fn parent(pid: i32) -> Option<i32> {
     Some(stat(pid)?.ppid)
 }
 
+/// `Process::cmdline` requires UTF-8, but role and database names can be in any encoding.
+fn command_line(pid: i32) -> Option<Vec<u8>> {
+    fs::read(format!("/proc/{pid}/cmdline")).ok()
+}
+
 /// A process title without the leading `postgres: <cluster_name>: `.
 fn title(pid: i32) -> Option<String> {
-    // `Process::cmdline` requires UTF-8, but role and database names can be in any encoding.
-    let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let bytes = command_line(pid)?;
     let text = String::from_utf8_lossy(&bytes);
     let text = text.split('\0').next()?.strip_prefix("postgres: ")?;
     let text = text.split_once(": ").map_or(text, |(_, rest)| rest);
@@ -68,6 +72,10 @@ fn has_client(title: &str) -> bool {
             .and_then(|word| word.rsplit_once('('));
         word == "[local]" || port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
     })
+}
+
+fn is_client(title: &str) -> bool {
+    has_client(title) && !title.starts_with("walsender ")
 }
 
 /// A backend's title starts with its role, which may well be called `startup`.
@@ -154,10 +162,29 @@ fn position_in(pid: i32, first: &str) -> Option<Lsn> {
 /// The client backends, idle ones first.
 pub(crate) fn clients(postmaster: i32) -> Vec<i32> {
     let mut clients: Vec<_> = titles(postmaster)
-        .filter(|(_, title)| has_client(title) && !title.starts_with("walsender "))
+        .filter(|(_, title)| is_client(title))
         .collect();
     clients.sort_by_key(|(_, title)| !title.ends_with(" idle"));
     clients.into_iter().map(|(pid, _)| pid).collect()
+}
+
+/// The backends whose client has not finished logging in, except local ones of `superuser`.
+/// Until its startup message arrives, a backend has the postmaster's command line and no role.
+pub(crate) fn logins(postmaster: i32, superuser: &str) -> Vec<i32> {
+    let inherited = command_line(postmaster).filter(|line| !line.is_empty());
+    let mut logins = children(postmaster);
+    logins.retain(|pid| {
+        inherited.is_some() && command_line(*pid) == inherited
+            || title(*pid).is_some_and(|title| is_client_login(&title, superuser))
+    });
+    logins
+}
+
+fn is_client_login(title: &str, superuser: &str) -> bool {
+    const PHASES: [&str; 3] = [" initializing", " authentication", " startup"];
+    let title = title.strip_suffix(" waiting").unwrap_or(title);
+    let is_own = title.starts_with(&format!("{superuser} ")) && title.contains(" [local] ");
+    is_client(title) && !is_own && PHASES.iter().any(|phase| title.ends_with(phase))
 }
 
 /// Backends whose commit waits for a synchronous standby. The title includes the commit's position.
@@ -249,6 +276,21 @@ mod tests {
             "startups",
         ] {
             assert!(!is_auxiliary(title, "startup"), "{title}");
+        }
+    }
+
+    #[test]
+    fn only_the_login_of_a_client_is_selected() {
+        for (title, expected) in [
+            ("app shop 10.0.0.1(40112) authentication", true),
+            ("app shop [local] startup waiting", true),
+            ("postgres shop ::1(40112) initializing", true),
+            ("postgres postgres [local] authentication", false),
+            ("walsender replicator ::1(40112) authentication", false),
+            ("app shop [local] idle", false),
+            ("startup waiting", false),
+        ] {
+            assert_eq!(is_client_login(title, "postgres"), expected, "{title}");
         }
     }
 

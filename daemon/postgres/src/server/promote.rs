@@ -85,6 +85,10 @@ impl Postgres {
             };
             self.apply_config_locked(&closed).await?;
         }
+        if !self.config().inputs().keeps_sessions {
+            let superuser = &self.options().superuser;
+            self.postmaster().terminate_logins(superuser).await?;
+        }
         self.wal().remove_leftover_comments()?;
         let newest = self
             .wal()
