@@ -4,19 +4,24 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-/// The path of one of our binaries: in `MATRIARCH_PROGRAMS`, next to the running executable, or one
-/// directory above it for a test executable.
+/// The path of one of our binaries: in `MATRIARCH_PROGRAMS`, or else in [`build_folder`].
 pub fn binary_path(name: &str) -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os("MATRIARCH_PROGRAMS") {
         return existing(PathBuf::from(folder).join(name));
     }
+    Ok(build_folder(name)?.join(name))
+}
+
+/// The directory in which Cargo has built the binary `name`: that of the running executable, or the
+/// one above it for a test executable.
+pub fn build_folder(name: &str) -> Result<PathBuf> {
     let executable = std::env::current_exe().context("find the running executable")?;
     let folder = executable
         .parent()
         .context("the executable has no parent directory")?;
     for directory in [folder, folder.parent().unwrap_or(folder)] {
-        if let Ok(program) = existing(directory.join(name)) {
-            return Ok(program);
+        if existing(directory.join(name)).is_ok() {
+            return Ok(directory.to_owned());
         }
     }
     bail!("{name} is not built (cargo build -p clusterd -p clusterd-guard -p clusterctl)")

@@ -168,7 +168,9 @@ fn a_commit_within_one_zone_is_reported_and_can_be_forbidden() -> Result<()> {
 
 #[test]
 fn a_failed_task_is_shown_and_a_failed_leader_loop_blocks_no_failover() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("tasks").start()?;
+    // The shipped binaries cannot inject the fault.
+    let debug_build = cluster_tests::programs::build_folder("clusterd")?;
+    let mut cluster = ClusterBuilder::new("tasks").programs(debug_build).start()?;
     cluster.expect_error("a test has injected a fault");
     cluster.expect_error("panicked at");
     let fail = |member: &Member, task| std::fs::write(member.state_dir().join("fail-task"), task);
