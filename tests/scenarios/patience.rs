@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster_tests::clients::sql;
 use cluster_tests::clients::writer::clock;
+use cluster_tests::cluster::member::POSTGRES_PORT;
 use cluster_tests::faults::disturbance::Disturbance;
 use cluster_tests::{Cluster, ClusterBuilder, Cut, Member, WAIT_TIMEOUT};
 
@@ -66,6 +68,36 @@ fn a_stall_of_all_servers_stops_none() -> Result<()> {
             .for_each(Member::continue_postgres);
         Ok(())
     })?;
+    drill.end_complete(&cluster)?;
+    cluster.finish()
+}
+
+/// WAL receivers time out in a stall, and then log in behind all the clients that have queued up.
+#[test]
+fn standbys_that_wait_for_their_login_cause_no_failover() -> Result<()> {
+    let cluster = ClusterBuilder::new("queued").start()?;
+    let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
+    let address = &cluster.members[drill.primary].host.address;
+    let config = cluster.login().config(address, POSTGRES_PORT);
+    // One session does everything, because a new one would be delayed too.
+    let delay_logins = async move {
+        let session = sql::connect(&config, WAIT_TIMEOUT).await?;
+        for statement in [
+            "ALTER SYSTEM SET pre_auth_delay = 6",
+            "SELECT pg_reload_conf()",
+            "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_replication",
+            // This commit waits until a standby is back.
+            "CREATE TABLE after_the_login ()",
+            "ALTER SYSTEM RESET pre_auth_delay",
+            "SELECT pg_reload_conf()",
+        ] {
+            sql::column(&session, statement, WAIT_TIMEOUT)
+                .await
+                .context(statement)?;
+        }
+        Ok(())
+    };
+    survives(&cluster, &drill, || cluster.run(delay_logins))?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }

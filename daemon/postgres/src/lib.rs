@@ -80,7 +80,7 @@ pub use provision::rebuild::RebuildTarget;
 pub use provision::rewind::RewindOutcome;
 pub use remote::Remote;
 pub use replication::drill::{CommitProbe, ProbeCommit};
-pub use replication::links::intact_links;
+pub use replication::links::{Reconnections, intact_links};
 pub use replication::roles::Roles;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{OtherMembers, ScrubControl, ScrubError, Scrubber};

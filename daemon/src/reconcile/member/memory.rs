@@ -14,6 +14,7 @@ use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::cluster::view::DurableState;
 use cluster_core::model::replication::sync_standbys::SyncReport;
 use cluster_core::model::{ClusterState, Lsn, PostgresStatus};
+use cluster_postgres::Reconnections;
 use tokio::time::Instant;
 
 use crate::fencing::lease::now;
@@ -56,6 +57,7 @@ pub(crate) struct LoopState {
     pub(crate) crashes: Crashes,
     /// Observations of the standbys while this member is the primary.
     pub(crate) standbys: Option<StandbyWatch>,
+    pub(crate) reconnections: Reconnections,
     /// The WAL position at the last iteration, and whether it had barely moved since the one
     /// before.
     wal: (Option<Lsn>, bool),

@@ -102,6 +102,17 @@ impl MemberLoop {
                 health.intact_links = intact_links(primary, standbys.stalling(now()));
             }
         }
+        if let PostgresStatus::Primary(primary) = &observation.postgres
+            && let Some(executor) = &self.executor
+        {
+            let standbys = applied.state.activated_quorum().into_iter();
+            health.intact_links.extend(memory.reconnections.waiting(
+                primary,
+                standbys.flat_map(|quorum| quorum.set.keys()),
+                executor.postgres.options().port,
+                times.lease,
+            ));
+        }
         health.is_restarting =
             observation.set.armed.is_some() && self.lease.first_renewal().is_none();
         let mut report = MemberReport {
