@@ -183,7 +183,8 @@ fn build_targets(selection: &[&str]) -> Result<PathBuf> {
     }
     build.env("RUSTFLAGS", flags.trim());
     build.env("CARGO_TARGET_DIR", build_folder());
-    build.env("SOURCE_DATE_EPOCH", commit_time()?);
+    // The C libraries and all their dependents are rebuilt whenever this value changes.
+    build.env("SOURCE_DATE_EPOCH", "0");
     run(build).context("could not build the release")?;
     Ok(build_folder().join("dist"))
 }
