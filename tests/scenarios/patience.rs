@@ -10,7 +10,7 @@ use cluster_tests::cluster::member::POSTGRES_PORT;
 use cluster_tests::faults::disturbance::Disturbance;
 use cluster_tests::{Cluster, ClusterBuilder, Cut, Member, WAIT_TIMEOUT};
 
-use crate::drill::{Drill, LEASE};
+use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 use crate::firewall::wait_leader;
 use crate::hosts::{eventually, wait_status};
 
@@ -72,32 +72,61 @@ fn a_stall_of_all_servers_stops_none() -> Result<()> {
     cluster.finish()
 }
 
+/// Disconnects the standbys, delays every login by `seconds`, and runs `statements`. One session
+/// does everything, because a new one would be delayed too.
+fn delay_logins(cluster: &Cluster, primary: usize, seconds: u8, statements: &[&str]) -> Result<()> {
+    let address = &cluster.members[primary].host.address;
+    let config = cluster.login().config(address, POSTGRES_PORT);
+    let fault = [
+        &format!("ALTER SYSTEM SET pre_auth_delay = {seconds}"),
+        "SELECT pg_reload_conf()",
+        "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_replication",
+    ];
+    let statements = Vec::from_iter(fault.iter().chain(statements).map(|it| (*it).to_owned()));
+    cluster.run(async move {
+        let session = sql::connect(&config, WAIT_TIMEOUT).await?;
+        for statement in statements {
+            sql::column(&session, &statement, WAIT_TIMEOUT)
+                .await
+                .context(statement)?;
+        }
+        Ok(())
+    })
+}
+
 /// WAL receivers time out in a stall, and then log in behind all the clients that have queued up.
 #[test]
 fn standbys_that_wait_for_their_login_cause_no_failover() -> Result<()> {
     let cluster = ClusterBuilder::new("queued").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
-    let address = &cluster.members[drill.primary].host.address;
-    let config = cluster.login().config(address, POSTGRES_PORT);
-    // One session does everything, because a new one would be delayed too.
-    let delay_logins = async move {
-        let session = sql::connect(&config, WAIT_TIMEOUT).await?;
-        for statement in [
-            "ALTER SYSTEM SET pre_auth_delay = 6",
-            "SELECT pg_reload_conf()",
-            "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_replication",
-            // This commit waits until a standby is back.
-            "CREATE TABLE after_the_login ()",
-            "ALTER SYSTEM RESET pre_auth_delay",
-            "SELECT pg_reload_conf()",
-        ] {
-            sql::column(&session, statement, WAIT_TIMEOUT)
-                .await
-                .context(statement)?;
-        }
-        Ok(())
-    };
-    survives(&cluster, &drill, || cluster.run(delay_logins))?;
+    let statements = [
+        // This commit waits until a standby is back.
+        "CREATE TABLE after_the_login ()",
+        "ALTER SYSTEM RESET pre_auth_delay",
+        "SELECT pg_reload_conf()",
+    ];
+    survives(&cluster, &drill, || {
+        delay_logins(&cluster, drill.primary, 6, &statements)
+    })?;
+    drill.end_complete(&cluster)?;
+    cluster.finish()
+}
+
+#[test]
+fn a_primary_that_never_logs_its_standbys_in_is_replaced() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("no-login").start()?;
+    let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
+    let began = clock();
+    delay_logins(&cluster, drill.primary, 60, &[])?;
+    drill.wait_takeover(&cluster)?;
+    let outage = drill.outage_since(began);
+    let expected = 3 * LEASE..4 * LEASE + LONGEST_OUTAGE;
+    ensure!(expected.contains(&outage), "replaced after {outage:?}");
+
+    let old = &mut cluster.members[drill.primary];
+    old.kill_host()?;
+    std::fs::write(old.data_dir().join("postgresql.auto.conf"), "")?;
+    old.start()?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
