@@ -19,6 +19,7 @@ use cluster_core::change::StampedCommand;
 use cluster_core::change::command::{COMMAND_VERSION, Command as Change};
 use cluster_core::model::NodeId;
 use clusterd::raft::failure::Failure;
+use clusterd::raft::start::{KEEP_ENTRIES, SNAPSHOT_EVERY};
 use clusterd::raft::storage::log_store::LogStore;
 use clusterd::raft::storage::open::StoreError;
 use clusterd::raft::storage::state_machine::StateMachine;
@@ -152,6 +153,39 @@ fn acknowledged_writes_survive_a_restart() {
         );
         store.close().await;
     });
+}
+
+/// A cluster needs many hours of constant faults for this many snapshots.
+#[test]
+fn the_space_of_purged_entries_is_reused() {
+    const SNAPSHOTS: usize = 20;
+    let folder = tempfile::tempdir().unwrap();
+    let mut sizes = Vec::new();
+    runtime().block_on(async {
+        let mut store = open(folder.path()).unwrap();
+        for index in 1..=SNAPSHOTS as u64 * SNAPSHOT_EVERY {
+            let entry = entry(3, index, &"x".repeat(500));
+            store.save_committed(Some(entry.log_id)).await.unwrap();
+            store.blocking_append([entry]).await.unwrap();
+            if index % SNAPSHOT_EVERY == 0 {
+                store.purge(log_id(3, index - KEEP_ENTRIES)).await.unwrap();
+                sizes.push(size_of_files(&folder.path().join("log")) >> 10);
+            }
+        }
+        store.close().await;
+    });
+    println!("KiB after each snapshot: {sizes:?}");
+    let (early, late) = sizes.split_at(SNAPSHOTS / 4);
+    assert!(*late.iter().max().unwrap() < 2 * early.iter().max().unwrap());
+}
+
+fn size_of_files(path: &Path) -> u64 {
+    if path.is_dir() {
+        let entries = fs::read_dir(path).unwrap();
+        return entries.map(|it| size_of_files(&it.unwrap().path())).sum();
+    }
+    // sled removes blobs in the background.
+    fs::metadata(path).map_or(0, |it| it.len())
 }
 
 #[test]
