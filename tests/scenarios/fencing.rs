@@ -10,6 +10,7 @@ use cluster_tests::cluster::host::Host;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
+use crate::firewall::wait_leader;
 
 /// An action on a member.
 type Step = fn(&mut Cluster, usize) -> Result<()>;
@@ -52,6 +53,27 @@ fn guard_killed_postgres_dies_with_it() -> Result<()> {
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
+    cluster.finish()
+}
+
+/// Nothing restarts the daemon, which exits when it has lost its guard.
+#[test]
+fn leader_awaits_no_restart_of_a_primary_without_a_guard() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("guard-lost").start()?;
+    cluster.expect_error("the guard has died");
+    let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
+    let leader = wait_leader(&cluster, drill.primary, drill.primary)?;
+    cluster.members[drill.primary].kill_guard()?;
+    drill.wait_takeover(&cluster)?;
+    let log = std::fs::read_to_string(cluster.members[leader].log())?;
+    ensure!(log.contains("primary-silent"), "it did not fail over");
+    ensure!(
+        !log.contains("its clusterd is restarting"),
+        "the leader waited for a primary whose PostgreSQL had stopped"
+    );
+    cluster.members[drill.primary].restart_after_exit(WAIT_TIMEOUT)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
+    drill.end_complete(&cluster)?;
     cluster.finish()
 }
 

@@ -33,6 +33,15 @@ pub(super) struct Running {
 }
 
 impl Running {
+    /// Whether the guard was connected and no longer is.
+    pub(super) fn has_lost_guard(&self) -> bool {
+        self.guard.as_ref().is_some_and(|guard| {
+            let state = guard.state();
+            let state = state.borrow();
+            state.hello.is_some() && !state.is_connected
+        })
+    }
+
     /// Resolves with an error message if the guard dies, which this process cannot repair. Kills
     /// the guard's remaining processes first; the next daemon start spawns a new guard.
     pub(super) async fn failed(&self) -> String {

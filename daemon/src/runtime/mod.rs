@@ -178,8 +178,13 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
         why = running.failed() => Err(anyhow::anyhow!(why)),
         why = tasks::fatal() => Err(anyhow::anyhow!(why)),
     };
-    reexec.announce().await;
-    if ends_container {
+    // The leader waits longer for a daemon that announces a restart. That helps only if PostgreSQL
+    // is running, and PostgreSQL does not outlive its guard.
+    let has_lost_guard = running.has_lost_guard();
+    if !has_lost_guard {
+        reexec.announce().await;
+    }
+    if ends_container || has_lost_guard {
         tracing::info!("clusterd is stopping");
     } else {
         // The guard and PostgreSQL keep running under the last lease deadline.
