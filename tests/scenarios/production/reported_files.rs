@@ -86,6 +86,34 @@ fn primary_that_loses_its_data_files_is_replaced() -> Result<()> {
     cluster.finish_with(&["postgres", "rejoin"])
 }
 
+/// Open sessions keep committing, and PostgreSQL refuses logins as it would for a dropped database
+/// or a denied privilege.
+#[test]
+fn primary_without_access_to_its_databases_is_replaced() -> Result<()> {
+    let cluster = ClusterBuilder::new("without-base").start()?;
+    let first = require_replication(&cluster, "kept")?;
+    let base = |member: usize| cluster.members[member].data_dir().join("base");
+    fs::set_permissions(base(first), fs::Permissions::from_mode(0o000))?;
+    let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
+    fs::set_permissions(base(first), fs::Permissions::from_mode(0o700))?;
+    ensure!(require_replication(&cluster, "rejoined")? == second);
+
+    // As if a volume had been unmounted there.
+    let removed = cluster.members[second].volume().join("removed");
+    fs::create_dir(&removed)?;
+    for entry in fs::read_dir(base(second))? {
+        let entry = entry?;
+        fs::rename(entry.path(), removed.join(entry.file_name()))?;
+    }
+    let third = cluster.wait_other_primary(second, WAIT_TIMEOUT)?;
+    wait_value(&cluster, third, "TABLE kept", "1")?;
+    // As a standby, the former primary would refuse every login, and could be promoted again.
+    wait_status(&cluster, "could not find a database")?;
+    cluster.ctl(&["reinit", &cluster.members[second].name, "--yes"])?;
+    require_replication(&cluster, "cloned")?;
+    cluster.finish()
+}
+
 /// patroni/patroni#2131.
 #[test]
 fn standby_with_truncated_wal_does_not_wait_unnoticed() -> Result<()> {

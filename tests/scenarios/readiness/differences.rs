@@ -7,9 +7,37 @@ use cluster_tests::cluster::member::POSTGRES_PORT;
 use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT};
 
 use super::{ctl, wait_check};
+use crate::hosts::wait_sql;
 
 const HOOK: &str = "[callbacks.on_start]\ncommand = [\"/bin/true\"]\n";
 const DEPENDENCIES: &str = "database-dependencies";
+
+#[test]
+fn a_database_without_its_directory_is_reported() -> Result<()> {
+    let cluster = ClusterBuilder::new("database-directory").start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let standby = (primary + 1) % 3;
+    cluster.sql(primary, "CREATE DATABASE shop")?;
+    let query = "SELECT oid::text FROM pg_database WHERE datname = 'shop'";
+    let oid = cluster.sql(primary, query)?.concat();
+    // Nothing writes to the directory after this.
+    cluster.sql(primary, "CHECKPOINT")?;
+    // A database that was never inspected is reported for any failed login.
+    let is_inspected = "SELECT (sessions > 0)::text FROM pg_stat_database WHERE datname = 'shop'";
+    for member in [primary, standby] {
+        wait_sql(&cluster, member, is_inspected, "true")?;
+    }
+    let path = format!("base/{oid}");
+    for member in [primary, standby].map(|index| &cluster.members[index]) {
+        wait_check(&cluster, &member.name, DEPENDENCIES, "passed", "")?;
+        let (directory, removed) = (member.data_dir().join(&path), member.volume().join(&oid));
+        fs::rename(&directory, &removed)?;
+        wait_check(&cluster, &member.name, DEPENDENCIES, "failed", &path)?;
+        fs::rename(&removed, &directory)?;
+        wait_check(&cluster, &member.name, DEPENDENCIES, "passed", "")?;
+    }
+    cluster.finish()
+}
 
 #[test]
 fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {

@@ -5,6 +5,7 @@ pub(crate) mod control_data;
 pub(crate) mod control_file;
 pub(crate) mod diverged;
 mod layout;
+mod login_files;
 pub mod mounts;
 mod recycle;
 pub(crate) mod restore;

@@ -1,5 +1,6 @@
-//! The files behind locales and libraries. Watching them is much cheaper than a new session.
+//! The files behind databases, locales and libraries. Watching them is much cheaper than a new session.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -68,4 +69,16 @@ impl LibraryPath {
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
+}
+
+/// The databases, by OID, whose directory lacks the file that every login reads, and the errors.
+pub(super) async fn inaccessible(directories: Vec<(u32, PathBuf)>) -> BTreeMap<u32, String> {
+    let check = |(oid, directory): (u32, PathBuf)| {
+        let path = directory.join("PG_VERSION");
+        let error = path.metadata().err()?;
+        Some((oid, format!("could not find {}: {error}", path.display())))
+    };
+    tokio::task::spawn_blocking(move || directories.into_iter().filter_map(check).collect())
+        .await
+        .unwrap_or_default()
 }

@@ -1,10 +1,11 @@
-//! Tests that this server can use the locales, collations and libraries that its databases need.
+//! Tests that this server can use the directories, locales, collations and libraries that its databases need.
 //!
 //! Each database is inspected once in a short session, and again if it may have changed. Each
 //! dependency is tested in one database, and again while it fails or when the host's files change.
 
 mod catalog;
 mod files;
+mod usability;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,14 +13,14 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::collations::Collations;
 use cluster_core::model::cluster::host::DependencyIndex;
-use postgres_protocol::escape::escape_literal;
 use tokio::time::Instant;
 
-use crate::session::{Session, Text};
+use crate::session::Text;
 use crate::yielding::RAW_DATABASE_NAME;
 use crate::{ConfigFiles, Error, Sessions, limits};
 use catalog::Dependency;
 use files::{LibraryPath, Stamps};
+use usability::Test;
 
 /// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
 const SESSION_LIMIT: Duration = Duration::from_secs(3);
@@ -31,9 +32,6 @@ const RETEST_INTERVAL: Duration = Duration::from_secs(120);
 const STANDBY_INTERVAL: Duration = Duration::from_secs(15);
 /// A database that cannot be inspected for this long is reported.
 const ERROR_GRACE: Duration = Duration::from_secs(15);
-/// A damaged library can crash the server. After this many loads that ended their session, it is
-/// left alone until its file changes.
-const MAX_LOST_SESSIONS: u8 = 2;
 
 #[derive(Default)]
 struct Database {
@@ -47,20 +45,13 @@ struct Database {
     error: Option<(Instant, String)>,
 }
 
-#[derive(Default)]
-struct Test {
-    is_current: bool,
-    failure: Option<String>,
-    /// The version of a collation.
-    version: Option<String>,
-    lost_sessions: u8,
-}
-
 /// What the databases need from this host, and whether it works.
 pub struct Dependencies {
     sessions: Sessions,
     is_primary: bool,
     databases: BTreeMap<u32, Database>,
+    /// The databases whose directory is missing or unreadable, and the errors.
+    inaccessible: BTreeMap<u32, String>,
     /// The libraries of settings and slots.
     shared: BTreeSet<Dependency>,
     tests: BTreeMap<Dependency, Test>,
@@ -107,6 +98,7 @@ impl Dependencies {
             sessions: sessions.clone(),
             is_primary: false,
             databases: BTreeMap::new(),
+            inaccessible: BTreeMap::new(),
             shared: BTreeSet::new(),
             tests: BTreeMap::new(),
             path: LibraryPath::default(),
@@ -133,6 +125,8 @@ impl Dependencies {
         self.list(libraries).await?;
         self.expire_tests().await?;
         let mut due = self.possibly_changed(of_primary.is_some());
+        // Only a failed login counts, because a database may just have been moved or dropped.
+        due.extend(self.inaccessible.keys());
         let mut done = BTreeSet::new();
         // An inspection can make another database the first that has a dependency.
         loop {
@@ -175,11 +169,18 @@ impl Dependencies {
                     .error
                     .take()
                     .map_or_else(Instant::now, |(since, _)| since);
-                // Locks and a lack of connection slots cast no doubt on earlier results.
-                let error = result
-                    .err()
-                    .filter(|error| database.inspected_at.is_none() || !error.is_refusal());
-                database.error = error.map(|error| (since, error.short_message()));
+                let why = match (result, self.inaccessible.get(&oid)) {
+                    (Ok(()), _) => None,
+                    (Err(error), Some(why)) if !matches!(error, Error::LoginBlocked) => {
+                        Some(why.clone())
+                    }
+                    // Locks and a lack of connection slots cast no doubt on earlier results.
+                    (Err(error), _) if database.inspected_at.is_some() && error.is_refusal() => {
+                        None
+                    }
+                    (Err(error), _) => Some(error.short_message()),
+                };
+                database.error = why.map(|why| (since, why));
             }
         }
     }
@@ -260,6 +261,7 @@ impl Dependencies {
         let query = format!("SELECT {RAW_DATABASE_NAME}, {}", catalog::DATABASES);
         let rows = session.query(limits::STATEMENT, &query, &[]).await?;
         let mut known = std::mem::take(&mut self.databases);
+        let mut directories = Vec::new();
         for row in rows {
             // Our client library cannot log in to a database whose name is not UTF-8.
             if let Ok(name) = String::from_utf8(row.get(0)) {
@@ -269,8 +271,11 @@ impl Dependencies {
                 database.locale = row.get::<_, Text>("locale").0;
                 database.writes.0 = row.get("writes");
                 self.databases.insert(oid, database);
+                let directory: &str = row.get("directory");
+                directories.push((oid, self.sessions.options.data_dir.join(directory)));
             }
         }
+        self.inaccessible = files::inaccessible(directories).await;
         for row in session
             .query(limits::STATEMENT, catalog::SHARED_LIBRARIES, &[])
             .await?
@@ -416,80 +421,4 @@ impl Dependencies {
         (database.inspected_at, database.writes.1) = (Some(Instant::now()), database.writes.0);
         Ok(())
     }
-}
-
-impl Test {
-    /// Records a success or a fault of the host, and returns any other error.
-    fn record<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
-        match result {
-            Err(error) if !is_missing_dependency(&error) => Err(error),
-            result => {
-                self.is_current = true;
-                self.failure = result.as_ref().err().map(Error::short_message);
-                Ok(result.ok())
-            }
-        }
-    }
-
-    /// `collation` is an identifier that the server has quoted.
-    async fn compare(&mut self, session: &Session, collation: &str) -> Result<(), Error> {
-        let query = format!(
-            "SELECT pg_collation_actual_version($1::text::regcollation), 'a' < 'b' COLLATE {collation}"
-        );
-        let row = self.record(
-            session
-                .query_one(SESSION_LIMIT, &query, &[&collation])
-                .await,
-        )?;
-        self.version = row.and_then(|row| row.get(0));
-        Ok(())
-    }
-
-    async fn load(&mut self, session: &Session, library: &str) -> Result<(), Error> {
-        if self.lost_sessions >= MAX_LOST_SESSIONS {
-            self.is_current = true;
-            self.failure = Some("loading it ends the session".to_owned());
-            return Ok(());
-        }
-        // PostgreSQL 18 searches dynamic_library_path for a function's `$libdir/name`, but not in LOAD.
-        let mut result = Ok(());
-        for name in [
-            Some(library),
-            library
-                .strip_prefix("$libdir/")
-                .filter(|_| session.server_version >= Some(180_000)),
-        ]
-        .into_iter()
-        .flatten()
-        {
-            result = session
-                .batch(SESSION_LIMIT, &format!("LOAD {}", escape_literal(name)))
-                .await;
-            if !result.as_ref().is_err_and(is_missing_dependency) {
-                break;
-            }
-        }
-        let is_lost = result.as_ref().is_err_and(Error::is_disconnect);
-        self.lost_sessions = if is_lost { self.lost_sessions + 1 } else { 0 };
-        match self.record(result) {
-            // The library's own code ran and objected, for example to not being preloaded.
-            Err(error) if !is_lost && error.sql_state().is_some() => self.record(Ok(())).map(drop),
-            other => other.map(drop),
-        }
-    }
-}
-
-/// Whether the server could not load a locale or library. Most of these errors have no SQLSTATE of
-/// their own, so the place that raised them has to tell.
-fn is_missing_dependency(error: &Error) -> bool {
-    let Error::Sql { source } = error else {
-        return false;
-    };
-    source.as_db_error().is_some_and(|error| {
-        let file = error.file().unwrap_or_default();
-        file == "dfmgr.c"
-            || file.starts_with("pg_locale")
-            || error.routine() == Some("CheckMyDatabase")
-                && ["XX000", "22023"].contains(&error.code().code())
-    })
 }

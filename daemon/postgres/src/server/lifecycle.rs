@@ -58,6 +58,8 @@ impl Postgres {
         self.volumes().require_all().await?;
         self.data().repair_before_start();
         let control = self.control().read().await?;
+        // Such a server would stream WAL and could be promoted.
+        self.data().require_login_files()?;
         self.wal().remove_leftover_comments()?;
         self.wal()
             .adjust_placeholders(control.checkpoint_timeline)?;

@@ -192,10 +192,8 @@ impl Postgres {
         senders: &[Row],
     ) -> Result<PostgresStatus, Error> {
         let timeline = parse_timeline(row.get::<_, Option<&str>>("timeline").unwrap_or(""))?;
-        let path = self.data().join("global/pg_control");
-        let files = self.on_disk(move |postgres| {
-            // An open session keeps answering after the data directory was emptied or unmounted.
-            path.metadata().map_err(Error::file("find", &path))?;
+        let files = self.on_disk(|postgres| {
+            postgres.data().require_login_files()?;
             Ok::<_, Error>((
                 postgres.config().hba_is_open(),
                 postgres.data().has_standby_signal(),

@@ -278,15 +278,17 @@ impl Postgres {
         }
         let control = self.control().read().await?;
         let files = self.on_disk(|postgres| {
-            (
-                postgres.wal().real_timelines(),
+            // PostgreSQL reports missing files like a dropped database or a denied privilege.
+            postgres.data().require_login_files()?;
+            Ok::<_, Error>((
+                postgres.wal().real_timelines()?,
                 postgres.config().hba_is_open(),
                 postgres.data().has_standby_signal(),
-            )
+            ))
         });
-        let (timelines, is_open, has_signal) = files.await?;
+        let (timelines, is_open, has_signal) = files.await??;
         // The control file shows a new timeline only after the first checkpoint.
-        let timeline = timelines?
+        let timeline = timelines
             .into_iter()
             .fold(control.checkpoint_timeline, TimelineId::max);
         let fork = self.cached_fork(observer, timeline).await?;

@@ -104,7 +104,7 @@ impl BackgroundTasks {
         let me = &self.me;
         let result = if missing.is_empty() {
             let remedy = format!(
-                "check the load, the locks and the server log on {me}; the inspection is retried"
+                "check the load, the locks and the server log on {me}; the inspection is retried. If files are lost, make {me} a standby and run `clusterctl reinit {me}`"
             );
             CheckResult::of(uninspected, &remedy)
         } else {

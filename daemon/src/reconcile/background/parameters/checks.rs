@@ -81,7 +81,7 @@ impl BackgroundTasks {
                 Ok(()) => CheckResult::Passed,
                 Err(error) => CheckResult::failed(
                     error_chain(&error),
-                    "move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
+                    "correct the permissions, or move the contents of lost+found elsewhere: backups, clones and rewinds fail on a directory that they cannot read",
                 ),
             });
             self.findings.set_check(Code::DataDirectory, result);
