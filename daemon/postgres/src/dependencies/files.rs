@@ -6,6 +6,8 @@ use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
+use cluster_host::installation::VERSION_FILE;
+
 /// These change when glibc's locales or the system's libraries are installed or removed.
 const SYSTEM_FILES: [&str; 3] = [
     "/usr/lib/locale",
@@ -74,7 +76,7 @@ impl LibraryPath {
 /// The databases, by OID, whose directory lacks the file that every login reads, and the errors.
 pub(super) async fn inaccessible(directories: Vec<(u32, PathBuf)>) -> BTreeMap<u32, String> {
     let check = |(oid, directory): (u32, PathBuf)| {
-        let path = directory.join("PG_VERSION");
+        let path = directory.join(VERSION_FILE);
         let error = path.metadata().err()?;
         Some((oid, format!("could not find {}: {error}", path.display())))
     };
