@@ -703,7 +703,6 @@ fn entries_of_every_size_survive_a_power_loss() {
             let mut store = reopen(&after.0.join("raft"));
             let found = entries(&mut store).await;
             store.close().await;
-            fs::remove_file(&copied).unwrap();
             found
         };
         runtime().block_on(async {

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cluster_host::files::if_exists;
 use nix::unistd::Uid;
 
 /// Panics with an explanation unless the test runs as root.
@@ -47,8 +48,15 @@ impl Drop for Mounted {
     }
 }
 
+/// Ensures that the next image at `path` is a new file. A mount namespace that another process has
+/// created keeps the previous image mounted, and mounting the same file would show that content.
+fn discard(path: &Path) {
+    if_exists(fs::remove_file(path)).unwrap();
+}
+
 /// Creates an empty ext4 file system in a file.
 pub fn make_image(path: &Path, bytes: u64) {
+    discard(path);
     fs::File::create(path).unwrap().set_len(bytes).unwrap();
     run("mkfs.ext4", &["-q", "-F", path.to_str().unwrap()]);
 }
@@ -58,6 +66,7 @@ pub fn make_image(path: &Path, bytes: u64) {
 pub fn cut_power(disk: &Path, copied: &Path) {
     let paths = [disk.to_str().unwrap(), copied.to_str().unwrap()];
     let is_same = || Command::new("cmp").arg("-s").args(paths).status().unwrap();
+    discard(copied);
     loop {
         run("cp", &["--sparse=always", paths[0], paths[1]]);
         if is_same().success() {
