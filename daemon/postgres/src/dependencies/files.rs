@@ -8,6 +8,8 @@ use std::path::PathBuf;
 
 use cluster_host::installation::VERSION_FILE;
 
+use crate::Error;
+
 /// These change when glibc's locales or the system's libraries are installed or removed.
 const SYSTEM_FILES: [&str; 3] = [
     "/usr/lib/locale",
@@ -74,7 +76,9 @@ impl LibraryPath {
 }
 
 /// The databases, by OID, whose directory lacks the file that every login reads, and the errors.
-pub(super) async fn inaccessible(directories: Vec<(u32, PathBuf)>) -> BTreeMap<u32, String> {
+pub(super) async fn inaccessible(
+    directories: Vec<(u32, PathBuf)>,
+) -> Result<BTreeMap<u32, String>, Error> {
     let check = |(oid, directory): (u32, PathBuf)| {
         let path = directory.join(VERSION_FILE);
         let error = path.metadata().err()?;
@@ -82,5 +86,8 @@ pub(super) async fn inaccessible(directories: Vec<(u32, PathBuf)>) -> BTreeMap<u
     };
     tokio::task::spawn_blocking(move || directories.into_iter().filter_map(check).collect())
         .await
-        .unwrap_or_default()
+        .map_err(|error| Error::Probe {
+            what: "database directories",
+            why: error.to_string(),
+        })
 }

@@ -275,7 +275,7 @@ impl Dependencies {
                 directories.push((oid, self.sessions.options.data_dir.join(directory)));
             }
         }
-        self.inaccessible = files::inaccessible(directories).await;
+        self.inaccessible = files::inaccessible(directories).await?;
         for row in session
             .query(limits::STATEMENT, catalog::SHARED_LIBRARIES, &[])
             .await?
