@@ -67,7 +67,8 @@ fn open_step(inputs: &StepInputs<'_>, id: &SnapshotId, snapshot: &Snapshot) -> O
     if snapshot.asked.contains(inputs.me) && !snapshot.parts.contains_key(inputs.me) {
         return Some(Step::Describe(id.clone()));
     }
-    if snapshot.backup_member != *inputs.me || inputs.running == Some(id) {
+    // The job of an earlier snapshot can outlast its failure. It holds the backup lock until it ends.
+    if snapshot.backup_member != *inputs.me || inputs.running.is_some() {
         return None;
     }
     Some(if inputs.files.contains_key(&started_marker(id)) {
@@ -194,6 +195,23 @@ mod tests {
             matches!(failed_step, Some(Step::Fail(..))),
             "{failed_step:?}"
         );
+    }
+
+    #[test]
+    fn snapshot_waits_for_the_job_of_an_earlier_one() {
+        let earlier = SnapshotId::from_random(2);
+        let inputs = StepInputs {
+            me: &name("b"),
+            state: &state(Stage::Processing, &["a", "b"]),
+            running: Some(&earlier),
+            files: &BTreeMap::from([(spool(&earlier), 0)]),
+        };
+        assert_eq!(next(&inputs), None);
+        let ended = StepInputs {
+            running: None,
+            ..inputs
+        };
+        assert_eq!(next(&ended), Some(Step::Take(id())));
     }
 
     #[test]
