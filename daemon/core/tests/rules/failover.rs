@@ -9,7 +9,7 @@ use cluster_core::decide::leader::failover::primary_lost;
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::settings::Mode;
-use cluster_core::model::{NodeId, PostgresStatus, Tags};
+use cluster_core::model::{Incarnation, Lsn, NodeId, PostgresStatus, Tags};
 
 use crate::cluster::{name, revoke};
 use crate::decisions::{Fixture, primary};
@@ -70,6 +70,27 @@ fn async_candidate_over_lag_limit_is_never_chosen() {
         "{refused:?}"
     );
     assert!(matches!(fixture.verdict().0, Verdict::Wait(_)));
+}
+
+#[test]
+fn a_report_from_an_earlier_term_does_not_hide_the_lag() {
+    let mut fixture = Fixture::new();
+    fixture.settings(Mode::Async, 1, 1, &[]);
+    let limit = fixture.state.settings.maximum_lag_on_failover_bytes;
+    revoke(&mut fixture.state);
+    // The fixture's members otherwise share one incarnation.
+    let incarnation = Incarnation(77);
+    let epoch = fixture.state.latest_epoch.as_mut().expect("an epoch");
+    epoch.incarnation = incarnation;
+    fixture.silent("a").sealed("b", 200);
+    assert_eq!(chosen(&fixture), "b", "the old report shows no lag");
+    let marks = &mut fixture.report("b").health.flush_marks;
+    marks.raise(incarnation, Lsn(201 + limit));
+    let refused = fixture.with_view(&[], |view| assess(view).excluded);
+    let is_behind = |(member, why): &(_, String)| {
+        *member == name("b") && why.contains("maximum_lag_on_failover")
+    };
+    assert!(refused.iter().any(is_behind), "{refused:?}");
 }
 
 #[test]

@@ -21,6 +21,7 @@ use cluster_core::model::{
 use crate::cluster::{
     commit, commit_grant, formed, grant, must_apply, name, revoke, rule, seal, serving,
 };
+use crate::decisions::Fixture;
 
 fn id(number: u128) -> SnapshotId {
     SnapshotId::from_random(number)
@@ -226,6 +227,29 @@ fn snapshot_of_unreachable_member_fails_only_after_timeout() {
         Verdict::Pass,
         "the snapshot has ended"
     );
+}
+
+#[test]
+fn silence_counts_only_while_the_leader_listens() {
+    let mut state = serving();
+    must_apply(&mut state, begin(1, "b"));
+    let (mut fixture, long) = (Fixture::new(), UNREACHABLE_LIMIT * 100);
+    fixture.state = state;
+    fixture.reports.get_mut(&name("b")).expect("a member").age = long;
+    let fails = |leading_for, listening_for| {
+        fixture.with_view(&[], |view| {
+            let view = ClusterView {
+                leading_for,
+                listening_for,
+                ..view.clone()
+            };
+            fail_if_unreachable(&view) != Verdict::Pass
+        })
+    };
+    let short = UNREACHABLE_LIMIT - Duration::from_millis(1);
+    assert!(!fails(short, short), "the report is from an earlier term");
+    assert!(!fails(long, short), "the leader itself was cut off");
+    assert!(fails(long, UNREACHABLE_LIMIT));
 }
 
 fn restored(member: &str, settings: Settings) -> Command {

@@ -118,6 +118,18 @@ fn lost_standby_leader_is_replaced_without_promotion() {
 }
 
 #[test]
+fn a_report_from_an_earlier_term_does_not_replace_the_standby_leader() {
+    let mut fixture = fixture_for(&following());
+    let seen = fixture.reports.get_mut(&name("a")).expect("a member");
+    seen.age = Duration::from_secs(3600);
+    seen.report_mut().postgres = PostgresStatus::Empty;
+    fixture.leading_for = fixture.state.settings.times().lease;
+    assert_eq!(fixture.verdict().0, Verdict::Pass);
+    fixture.leading_for += Duration::from_millis(1);
+    assert!(matches!(fixture.verdict().0, Verdict::Propose(..)));
+}
+
+#[test]
 fn the_first_standby_leader_is_never_a_removed_member() {
     let mut state = following();
     (state.standby_leader, state.initializer) = (None, Some(name("lost")));

@@ -84,6 +84,7 @@ fn stage_after(fixture: &Fixture, seconds: u64) -> Option<UpgradeStage> {
     let verdict = fixture.with_view(&[], |view| {
         advance(&ClusterView {
             upgrade_age,
+            leading_for: fixture.leading_for,
             ..view.clone()
         })
     });
@@ -189,6 +190,16 @@ fn a_conversion_takes_any_time_while_its_member_answers() {
         Some(UpgradeStage::Converting)
     );
     silence(&mut fixture, "a", 15);
+    assert_eq!(stage_after(&fixture, 15), Some(UpgradeStage::Failed));
+}
+
+#[test]
+fn a_report_from_an_earlier_term_does_not_fail_a_conversion() {
+    let mut fixture = upgrade_in(UpgradeStage::Converting);
+    silence(&mut fixture, "a", 3600);
+    fixture.leading_for = Duration::from_secs(14);
+    assert_eq!(stage_after(&fixture, 14), Some(UpgradeStage::Converting));
+    fixture.leading_for = Duration::from_secs(15);
     assert_eq!(stage_after(&fixture, 15), Some(UpgradeStage::Failed));
 }
 

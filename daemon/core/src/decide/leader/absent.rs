@@ -29,13 +29,10 @@ impl Absent {
         })
     }
 
-    /// The members for which the leader has stopped waiting. Only the time in which it listened counts.
+    /// The members for which the leader has stopped waiting.
     pub(super) fn lasting(view: &ClusterView) -> Absent {
-        let listened = view.leading_for.min(view.listening_for);
         Absent::matching(view, |name| {
-            let seen = view.reports.get(name);
-            seen.map_or(listened, |seen| seen.age.min(listened))
-                > view.times.lease * PATIENCE_LEASES
+            view.silent_for(name) > view.times.lease * PATIENCE_LEASES
         })
     }
 

@@ -82,9 +82,7 @@ fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
 }
 
 fn fail_if_unreachable(view: &ClusterView, run: &BackupRun) -> Verdict {
-    let seen = view.reports.get(&run.backup_member);
-    let silent = seen.map_or(view.leading_for, |seen| seen.age);
-    if silent < UNREACHABLE_LIMIT {
+    if view.silent_for(&run.backup_member) < UNREACHABLE_LIMIT {
         return Verdict::Pass;
     }
     let cause = format!(

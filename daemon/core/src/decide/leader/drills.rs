@@ -118,7 +118,6 @@ fn least_loaded<'v>(
 fn abort(view: &ClusterView, drill: &Drill) -> Option<Verdict> {
     let runner = drill.runner.as_ref()?;
     let member = &runner.member;
-    let seen = view.reports.get(member);
     let deadline = (drill.began_unix_ms)
         .saturating_add(drill.timeout_ms)
         .saturating_add(RESULT_GRACE_MS);
@@ -128,7 +127,7 @@ fn abort(view: &ClusterView, drill: &Drill) -> Option<Verdict> {
         format!("interrupted because {operation}")
     } else if view.fresh(member).is_some_and(is_restarted) {
         format!("clusterd on {member} stopped during the drill")
-    } else if seen.map_or(view.leading_for, |seen| seen.age) >= UNREACHABLE_LIMIT {
+    } else if view.silent_for(member) >= UNREACHABLE_LIMIT {
         let seconds = UNREACHABLE_LIMIT.as_secs();
         format!("{member} was unreachable for {seconds} s during the drill")
     } else if view.wall_unix_ms.is_some_and(|now| now >= deadline) {

@@ -80,10 +80,9 @@ fn is_overdue(view: &ClusterView, request: &Request) -> bool {
 /// reports.
 fn is_late(view: &ClusterView, member: &MemberName) -> bool {
     let grace = view.fresh_within() * 4;
-    match view.reports.get(member) {
-        Some(seen) => seen.age > view.fresh_within() && seen.age <= grace,
-        None => view.leading_for <= view.fresh_within(),
-    }
+    let is_new = view.leading_for <= view.fresh_within();
+    let seen = view.reports.get(member);
+    view.fresh(member).is_none() && (is_new || seen.is_some_and(|seen| seen.age <= grace))
 }
 
 pub(crate) fn fail(request: &Request, why: String) -> Verdict {

@@ -53,9 +53,7 @@ pub fn switch_generation(view: &ClusterView) -> Verdict {
 
 fn fail_if_unreachable(view: &ClusterView, restore: &Restore) -> Verdict {
     let member = &restore.spec.member;
-    let seen = view.reports.get(member);
-    let silent = seen.map_or(view.leading_for, |seen| seen.age);
-    if silent < UNREACHABLE_LIMIT {
+    if view.silent_for(member) < UNREACHABLE_LIMIT {
         return Verdict::Pass;
     }
     let why = format!(

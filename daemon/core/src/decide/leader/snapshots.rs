@@ -25,9 +25,7 @@ pub fn fail_if_unreachable(view: &ClusterView) -> Verdict {
     let Some((id, snapshot)) = open.next() else {
         return Verdict::Pass;
     };
-    let seen = view.reports.get(&snapshot.backup_member);
-    let silent = seen.map_or(view.leading_for, |seen| seen.age);
-    if silent < UNREACHABLE_LIMIT {
+    if view.silent_for(&snapshot.backup_member) < UNREACHABLE_LIMIT {
         return Verdict::Pass;
     }
     let fail = Command::FailSnapshot {

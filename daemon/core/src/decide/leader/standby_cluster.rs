@@ -100,14 +100,11 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
     if view.state.maintenance.contains_key(leader) {
         return Some("is in maintenance".to_owned());
     }
-    let silent = match view.reports.get(leader) {
-        Some(seen) => seen.age,
-        None => view.leading_for,
-    };
-    if silent > view.times.lease {
+    if view.silent_for(leader) > view.times.lease {
         return Some("is unreachable".to_owned());
     }
-    let report = view.reports.get(leader).map(|seen| &*seen.report)?;
+    let seen = view.reports.get(leader);
+    let report = &seen.filter(|seen| seen.age <= view.times.lease)?.report;
     let has_copy = !report.health.diverged_copies.is_empty();
     let busy = report.busy.as_ref();
     match &report.postgres {

@@ -158,13 +158,8 @@ pub fn advance(view: &ClusterView) -> Verdict {
     }
 }
 
-fn silent_for(view: &ClusterView, member: &MemberName) -> Duration {
-    let seen = view.reports.get(member);
-    seen.map_or(view.leading_for, |seen| seen.age)
-}
-
 fn require(view: &ClusterView, member: &MemberName) -> Result<(), String> {
-    if silent_for(view, member) >= SILENCE_LIMIT {
+    if view.silent_for(member) >= SILENCE_LIMIT {
         return Err(format!("{member} became unreachable"));
     }
     Ok(())
@@ -302,7 +297,7 @@ fn starting(view: &ClusterView) -> Next {
 fn reverting(view: &ClusterView, upgrade: &Upgrade) -> Next {
     let is_lost = |name: &MemberName| match view.fresh(name) {
         Some(_) => !has_old_data(view, upgrade, name) || view.state.never_promoted(name).is_some(),
-        None => silent_for(view, name) >= SILENCE_LIMIT,
+        None => view.silent_for(name) >= SILENCE_LIMIT,
     };
     if view.upgrade_age < KEEPER_LIMIT
         || !upgrade.holders.keys().all(is_lost)
@@ -437,7 +432,7 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
     // The first synchronous quorum names only sealed members.
     let is_coming = |(name, incarnation): &(&MemberName, &Incarnation)| {
         let Some(report) = view.fresh(name) else {
-            return silent_for(view, name) < view.times.lease;
+            return view.silent_for(name) < view.times.lease;
         };
         let described = view.state.members.get(*name).and_then(|it| it.incarnation);
         let is_sealed = report.seal.as_ref().is_some_and(|seal| {

@@ -69,7 +69,7 @@ pub(crate) fn standby_facts(
                 is_in_zone_of_primary: holder
                     .is_some_and(|it| view.state.settings.shares_zone(it, name)),
                 reachability: reachability(name),
-                cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES
+                cannot_seal: view.silent_for(name) > view.times.lease * DAEMON_ABSENCE_LEASES
                     || report.is_some_and(|report| report.health.fails(Code::InboundCalls)),
                 cannot_acknowledge: report.and_then(|report| cannot_confirm(report, late_for)),
                 is_connected,
@@ -95,12 +95,6 @@ pub(crate) fn standby_facts(
             (name.clone(), facts)
         })
         .collect()
-}
-
-fn silent_for(view: &ClusterView, name: &MemberName) -> Duration {
-    let seen = view.reports.get(name);
-    let listened = view.leading_for.min(view.listening_for);
-    seen.map_or(listened, |seen| seen.age.min(listened))
 }
 
 /// A standby leaves the sync quorum before a planned stop, so that no commit waits for it.

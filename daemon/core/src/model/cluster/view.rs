@@ -45,7 +45,8 @@ pub struct ClusterView<'a> {
     pub state: &'a ClusterState,
     /// The current lease and Raft timing.
     pub times: LeaseTimes,
-    /// Each member's latest report. A member is absent if it has not reported to this leader.
+    /// Each member's latest report. A member is absent if it has not reported to this process. A report
+    /// can be from an earlier term, so use [`Self::silent_for`] to time a member out.
     pub reports: &'a BTreeMap<MemberName, ReceivedReport>,
     /// How long this process has been leader.
     pub leading_for: Duration,
@@ -128,6 +129,14 @@ impl<'a> ClusterView<'a> {
     /// The maximum age of a fresh report. It is well above the report interval.
     pub fn fresh_within(&self) -> Duration {
         (self.times.renew * 4).max(Duration::from_millis(600))
+    }
+
+    /// How long this leader has listened for the member's next report. The members report only to the
+    /// leader, so the time in which another one led, or this one was cut off, does not count.
+    pub fn silent_for(&self, member: &MemberName) -> Duration {
+        let listened = self.leading_for.min(self.listening_for);
+        let seen = self.reports.get(member);
+        seen.map_or(listened, |seen| seen.age.min(listened))
     }
 
     /// Whether the member's latest report shows suspected or confirmed corruption.

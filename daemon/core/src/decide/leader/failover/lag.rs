@@ -44,11 +44,13 @@ fn last_reported_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
         return is_current.then_some(end_of_wal);
     }
     let seen = view.reports.get(&epoch_state.holder);
-    let flushed = match seen.map(|seen| &seen.report.postgres) {
-        Some(PostgresStatus::Primary(primary)) if primary.timeline == epoch_state.timeline => {
-            primary.flushed
+    let reported = seen.and_then(|seen| match &seen.report.postgres {
+        PostgresStatus::Primary(primary) if primary.timeline == epoch_state.timeline => {
+            Some(primary.flushed)
         }
-        _ => rollback::flush_mark(view, epoch_state.incarnation)?,
-    };
+        _ => None,
+    });
+    // The other members' marks are newer than a report from an earlier term.
+    let flushed = reported.max(rollback::flush_mark(view, epoch_state.incarnation))?;
     Some((epoch_state.timeline, flushed))
 }

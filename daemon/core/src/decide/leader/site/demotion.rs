@@ -208,9 +208,7 @@ fn is_primary_lost(view: &ClusterView) -> bool {
     else {
         return false;
     };
-    let report = view.reports.get(&epoch.holder);
-    let silent_for = report.map_or(view.leading_for, |report| report.age);
-    silent_for > view.times.lease || view.ended_age > ANSWER_TIMEOUT
+    view.silent_for(&epoch.holder) > view.times.lease || view.ended_age > ANSWER_TIMEOUT
 }
 
 fn is_refused(view: &ClusterView, demotion: &Demotion) -> bool {

@@ -142,12 +142,10 @@ fn before_promotion(
 fn failed_participant(view: &ClusterView, confirmation: &Confirmation) -> Option<String> {
     confirmation.members.iter().find_map(|(name, incarnation)| {
         let member = view.state.members.get(name);
-        let report = view.reports.get(name);
-        let silent_for = report.map_or(view.leading_for, |report| report.age);
         if member.and_then(|member| member.incarnation) != Some(*incarnation) {
             Some(format!("the data directory of {name} was replaced"))
         } else {
-            (silent_for > view.times.lease).then(|| format!("{name} is unreachable"))
+            (view.silent_for(name) > view.times.lease).then(|| format!("{name} is unreachable"))
         }
     })
 }
