@@ -40,6 +40,30 @@ fn a_database_without_its_directory_is_reported() -> Result<()> {
 }
 
 #[test]
+fn a_primary_that_cannot_checkpoint_is_switched_over_and_reinitialized() -> Result<()> {
+    let cluster = ClusterBuilder::new("failed-checkpoint").start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let old = &cluster.members[primary];
+    cluster.sql(primary, "CREATE DATABASE shop")?;
+    let query = "SELECT oid::text FROM pg_database WHERE datname = 'shop'";
+    let oid = cluster.sql(primary, query)?.concat();
+    // The new database's pages are still in shared buffers, so every checkpoint now fails.
+    let directory = old.data_dir().join("base").join(&oid);
+    fs::rename(directory, old.volume().join(&oid))?;
+    ensure!(cluster.sql(primary, "CHECKPOINT").is_err());
+
+    let writers = cluster.start_writers(2)?;
+    cluster.ctl(&["switchover", "--yes"])?;
+    cluster.ctl(&["reinit", &old.name, "--yes"])?;
+    let successor = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    ensure!(successor != primary);
+    let lost = cluster.missing(successor, &writers.stop())?;
+    ensure!(lost.is_empty(), "acknowledged rows are lost: {lost:?}");
+    wait_check(&cluster, &old.name, DEPENDENCIES, "passed", "")?;
+    cluster.finish()
+}
+
+#[test]
 fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
     let cluster = ClusterBuilder::new("differences").config(HOOK).start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;

@@ -30,10 +30,16 @@ impl ActionExecutor {
             .cancellable(self.await_transactions(&wait))
             .await??;
         self.callbacks.before_stop().await;
-        context
-            .cancellable(self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT))
-            .await?
-            .map_err(failed_to("run a checkpoint"))?;
+        let checkpoint = self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT);
+        match context.cancellable(checkpoint).await? {
+            // The checkpoint only shortens this member's recovery, and a switchover is the remedy
+            // for a primary that cannot write a file.
+            Err(error @ cluster_postgres::Error::Sql { .. }) => {
+                let error = error.server_message();
+                tracing::warn!(error, "could not run a checkpoint before the switchover");
+            }
+            result => result.map_err(failed_to("run a checkpoint"))?,
+        }
         // The control data does not change until this server restarts, so read it before the
         // outage.
         if let Err(error) = self.postgres.control().prefetch().await {
