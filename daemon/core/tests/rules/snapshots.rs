@@ -230,7 +230,7 @@ fn snapshot_of_unreachable_member_fails_only_after_timeout() {
 }
 
 #[test]
-fn silence_counts_only_while_the_leader_listens() {
+fn a_member_gets_time_to_report_after_an_election_or_a_stall() {
     let mut state = serving();
     must_apply(&mut state, begin(1, "b"));
     let (mut fixture, long) = (Fixture::new(), UNREACHABLE_LIMIT * 100);
@@ -248,8 +248,11 @@ fn silence_counts_only_while_the_leader_listens() {
     };
     let short = UNREACHABLE_LIMIT - Duration::from_millis(1);
     assert!(!fails(short, short), "the report is from an earlier term");
-    assert!(!fails(long, short), "the leader itself was cut off");
-    assert!(fails(long, UNREACHABLE_LIMIT));
+    let grace = fixture.state.settings.times().lease * 3;
+    assert!(!fails(long, grace), "the leader itself was cut off");
+    let between_stalls = grace + Duration::from_millis(1);
+    assert!(between_stalls < UNREACHABLE_LIMIT);
+    assert!(fails(long, between_stalls), "stalls postpone the timeout");
 }
 
 fn restored(member: &str, settings: Settings) -> Command {

@@ -95,6 +95,15 @@ fn new_leader_delays_requested_failover_until_target_reports() {
 }
 
 #[test]
+fn a_report_from_an_earlier_term_does_not_fail_a_switchover() {
+    let mut fixture = draining();
+    let seen = fixture.reports.get_mut(&name("c")).expect("c has a report");
+    seen.age = Duration::from_secs(3600);
+    assert_eq!(after(&fixture, 0), Verdict::Pass);
+    assert_eq!(fails_with(after(&fixture, 60_000)), "c is unreachable");
+}
+
+#[test]
 fn raft_leadership_stays_on_the_primary_with_two_voters() {
     let verdict = Fixture::new().with_view(&[0, 1].map(NodeId), |view| {
         placement(&ClusterView {

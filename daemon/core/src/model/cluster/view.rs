@@ -14,6 +14,10 @@ use crate::model::ids::{Incarnation, MemberName, NodeId};
 use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::site::{SiteView, WalEnd};
 
+/// How many leases the members get to report again after the leader stalled or was cut off. Without a
+/// limit, a leader that stalls now and then would never time out a dead member.
+const RECONNECTION_LEASES: u32 = 3;
+
 /// A member's latest report and its age on the leader's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedReport {
@@ -131,12 +135,17 @@ impl<'a> ClusterView<'a> {
         (self.times.renew * 4).max(Duration::from_millis(600))
     }
 
-    /// How long this leader has listened for the member's next report. The members report only to the
-    /// leader, so the time in which another one led, or this one was cut off, does not count.
+    /// How long this leader has waited for the member's next report. The members report only to the
+    /// leader, so the time in which another one led does not count. Nor does the time before this one
+    /// stalled or was cut off, until the members have had time to reconnect.
     pub fn silent_for(&self, member: &MemberName) -> Duration {
-        let listened = self.leading_for.min(self.listening_for);
+        let waited = if self.listening_for > self.times.lease * RECONNECTION_LEASES {
+            self.leading_for
+        } else {
+            self.leading_for.min(self.listening_for)
+        };
         let seen = self.reports.get(member);
-        seen.map_or(listened, |seen| seen.age.min(listened))
+        seen.map_or(waited, |seen| seen.age.min(waited))
     }
 
     /// Whether the member's latest report shows suspected or confirmed corruption.
