@@ -181,6 +181,7 @@ fn scheduled_backup_survives_leader_loss_and_runs_once() -> Result<()> {
     let failed = wait_run(&cluster, "the backup fails", WAIT_TIMEOUT, is_over)?;
     let message = text(&failed["backups"]["newest"]["failure"])?;
     ensure!(message.contains("stopped during the run"), "{message}");
+    ensure!(message.contains("the schedule is off"), "{message}");
     ensure!(failed["backups"]["newest_stored"] == *run, "{failed}");
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish_with(&["backup-failed"])

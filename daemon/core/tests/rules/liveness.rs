@@ -174,6 +174,34 @@ fn failed_clones_back_off_until_the_standby_streams() {
 }
 
 #[test]
+fn a_failed_reinit_promises_no_retry() {
+    let (fixture, health) = (Fixture::at(crate::clone::without_b()), Health::default());
+    let (state, reports, empty) = (&fixture.state, &fixture.reports, PostgresStatus::Empty);
+    let mut clone = with_view(state, &empty, None, false, reports, &health, decide_member);
+    let Action::Clone { request, .. } = &mut clone.action else {
+        panic!("{clone:?}");
+    };
+    *request = Some(RequestId("r".to_owned()));
+    let mut retries = Retries::default();
+    let mut remedies = Vec::new();
+    loop {
+        let verdict = with_view(state, &empty, None, false, reports, &health, |view| {
+            retries.review(view, clone.clone())
+        });
+        if matches!(verdict.reason, Reason::RequestFailed(_)) {
+            break;
+        }
+        retries.failed(&clone.action, BootTime::default(), "cause".to_owned());
+        remedies.extend(retries.check().problem().map(|it| it.remedy.clone()));
+    }
+    let [.., before, last] = remedies.as_slice() else {
+        panic!("{remedies:?}");
+    };
+    assert!(before.contains("retries within 16 s"), "{before}");
+    assert!(last.contains("repeat `clusterctl reinit`"), "{last}");
+}
+
+#[test]
 fn advisory_check_is_a_warning_that_leaves_the_cluster_healthy() {
     use cluster_core::decide::explain::{Outcome, checks};
 

@@ -135,9 +135,13 @@ impl ScheduleRunner {
     async fn perform(&self, state: &ClusterState, run: &BackupRun) -> BackupOutcome {
         let may_run = run.daemon_start == self.daemon_start || self.is_resumable(state, run);
         let outcome = match run.what {
-            _ if !may_run => BackupOutcome::Failed {
-                why: format!("clusterd on {} stopped during the run", self.me),
-            },
+            _ if !may_run => {
+                let mut why = format!("clusterd on {} stopped during the run", self.me);
+                if run.what.schedule(&state.settings).is_off() {
+                    why += ", and does not resume it because the schedule is off";
+                }
+                BackupOutcome::Failed { why }
+            }
             RunKind::Backup => self.take_backup().await,
             RunKind::Verify | RunKind::Prune => self.verify_or_prune(state, run.what).await,
         };

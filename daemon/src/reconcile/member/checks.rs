@@ -157,7 +157,8 @@ impl MemberLoop {
             } else {
                 let me = &self.identity.me;
                 format!(
-                    "mount its volume or repair the link; if its data is lost or outdated, run `clusterctl reinit {me}`"
+                    "mount its volume or repair the link; if its data is lost or outdated, make sure that \
+                     its directory exists and belongs to PostgreSQL's user, and run `clusterctl reinit {me}`"
                 )
             };
             result = CheckResult::failed(&missing.message, remedy);

@@ -222,13 +222,17 @@ impl Retries {
 
     /// The result of the `last-action` check. A single failure is usually a race and is not shown.
     pub fn check(&self) -> CheckResult {
-        let Some(failures) = self.failures.values().find(|failures| failures.count > 1) else {
+        let Some((operation, failures)) = self.failures.iter().find(|(_, it)| it.count > 1) else {
             return CheckResult::Passed;
         };
-        let seconds = failures.delay.as_secs().max(1);
-        CheckResult::failed(
-            format!("failed {} times: {}", failures.count, failures.error),
-            format!("fix the cause; clusterd retries within {seconds} s"),
-        )
+        let is_requested_clone = *operation == Operation::Clone && self.copying_for.1.is_some();
+        let remedy = if is_requested_clone && failures.count >= REQUESTED_CLONE_ATTEMPTS {
+            "fix the cause, and repeat `clusterctl reinit`".to_owned()
+        } else {
+            let seconds = failures.delay.as_secs().max(1);
+            format!("fix the cause; clusterd retries within {seconds} s")
+        };
+        let message = format!("failed {} times: {}", failures.count, failures.error);
+        CheckResult::failed(message, remedy)
     }
 }
