@@ -84,6 +84,7 @@ pub use replication::links::{Reconnections, intact_links};
 pub use replication::roles::Roles;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{OtherMembers, ScrubControl, ScrubError, Scrubber};
+pub use server::checkpoints::LatestCheckpoint;
 pub use server::priority::Examined;
 pub use server::probe::Probed;
 pub use server::promote::Promotion;

@@ -299,6 +299,12 @@ pub(crate) const SWITCHOVER_STATEMENTS: &[&str] = &[
     STARTUP_WAIT,
 ];
 
+/// The position of the latest checkpoint, and `checkpoint_timeout` in seconds.
+pub(crate) const LATEST_CHECKPOINT: &str = "\
+SELECT (checkpoint_lsn - '0/0')::int8, \
+  extract(epoch FROM current_setting('checkpoint_timeout')::interval)::int8 \
+FROM pg_control_checkpoint()";
+
 /// The connection slots that ordinary roles may use, and the number in use.
 pub(crate) const CONNECTIONS: &str = "\
 SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \

@@ -1,12 +1,14 @@
 //! Hosts that differ in their libraries and configuration.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::cluster::member::POSTGRES_PORT;
-use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT};
+use cluster_tests::{ClusterBuilder, Cut, WAIT_TIMEOUT, wait_until};
 
-use super::{ctl, wait_check};
+use super::{ctl, eventually, wait_check};
 use crate::hosts::wait_sql;
 
 const HOOK: &str = "[callbacks.on_start]\ncommand = [\"/bin/true\"]\n";
@@ -60,6 +62,38 @@ fn a_primary_that_cannot_checkpoint_is_switched_over_and_reinitialized() -> Resu
     let lost = cluster.missing(successor, &writers.stop())?;
     ensure!(lost.is_empty(), "acknowledged rows are lost: {lost:?}");
     wait_check(&cluster, &old.name, DEPENDENCIES, "passed", "")?;
+    cluster.finish()
+}
+
+#[test]
+fn failing_checkpoints_degrade_the_cluster_until_one_completes() -> Result<()> {
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    let cluster = ClusterBuilder::new("overdue-checkpoint").start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let member = &cluster.members[primary];
+    cluster.sql(primary, "CHECKPOINT")?;
+    cluster.sql(primary, "CREATE TABLE orders (id int)")?;
+    let path = cluster.sql(primary, "SELECT pg_relation_filepath('orders')")?;
+    let file = member.data_dir().join(path.concat());
+    // The page is dirty before the file becomes unwritable.
+    cluster.sql(primary, "INSERT INTO orders VALUES (1)")?;
+    fs::set_permissions(&file, Permissions::from_mode(0o000))?;
+    ensure!(cluster.sql(primary, "CHECKPOINT").is_err());
+    let setting = format!("parameters.checkpoint_timeout={}s", TIMEOUT.as_secs());
+    cluster.ctl(&["settings", "set", &setting, "--yes"])?;
+
+    let failure = format!("{}\tcheckpoints\tfailed\tno checkpoint", member.name);
+    wait_until("the check fails", TIMEOUT * 3 + WAIT_TIMEOUT, || {
+        let ended = ctl(&cluster, &["doctor", "-o", "tsv"]).map_err(|it| it.to_string())?;
+        let is_reported = ended.code == Some(8) && ended.stdout.contains(&failure);
+        is_reported.then_some(()).ok_or(ended.stdout)
+    })?;
+    let status = ctl(&cluster, &["status"])?.stdout;
+    ensure!(status.contains("DEGRADED"), "{status}");
+    ensure!(cluster.wait_replicating(WAIT_TIMEOUT)? == primary);
+
+    fs::set_permissions(&file, Permissions::from_mode(0o600))?;
+    eventually("the check passes", || cluster.ctl(&["doctor"]))?;
     cluster.finish()
 }
 

@@ -271,12 +271,4 @@ impl Sessions {
             flushed: Lsn(number("flushed")),
         })
     }
-
-    /// Runs CHECKPOINT in a separate session, because it may take long.
-    pub async fn checkpoint(&self, limit: Duration) -> Result<(), Error> {
-        self.connect_with(limit)
-            .await?
-            .batch(limit, "CHECKPOINT")
-            .await
-    }
 }

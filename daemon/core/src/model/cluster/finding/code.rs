@@ -95,6 +95,7 @@ codes! {
     PostgresVersion [Advisory] "{} runs an older minor version of PostgreSQL",
     UndoBinaries [Advisory] "{} lacks the PostgreSQL version that `upgrade undo` needs",
     CommitProbe [] "{} cannot commit",
+    Checkpoints [Public] "{} does not complete checkpoints",
     SqlAccess [] "clusterd cannot query PostgreSQL on {}",
     ConnectionSlots [Advisory Notifies] "{} refuses new connections",
     StartableConfig [] "PostgreSQL on {} would not start",
