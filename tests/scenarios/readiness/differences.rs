@@ -98,6 +98,33 @@ fn failing_checkpoints_degrade_the_cluster_until_one_completes() -> Result<()> {
 }
 
 #[test]
+fn checkpoints_that_cannot_be_read_are_unknown() -> Result<()> {
+    let cluster = ClusterBuilder::new("unread-checkpoint")
+        .members(1, 0)
+        .start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
+    let rename = |from: &str, to: &str| {
+        cluster.sql(
+            primary,
+            &format!("ALTER FUNCTION pg_catalog.{from} RENAME TO {to}"),
+        )
+    };
+    rename("pg_control_checkpoint", "hidden")?;
+    let unknown = format!("{}\tcheckpoints\tunknown\t", cluster.members[primary].name);
+    let wait_unknown = |is_wanted: bool| {
+        eventually("the result of the check", || {
+            let ended = ctl(&cluster, &["doctor", "-o", "tsv"])?;
+            ensure!(ended.stdout.contains(&unknown) == is_wanted, "{ended:?}");
+            Ok(())
+        })
+    };
+    wait_unknown(true)?;
+    rename("hidden", "pg_control_checkpoint")?;
+    wait_unknown(false)?;
+    cluster.finish()
+}
+
+#[test]
 fn a_host_that_differs_is_reported_and_avoided() -> Result<()> {
     let cluster = ClusterBuilder::new("differences").config(HOOK).start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;

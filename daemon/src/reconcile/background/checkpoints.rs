@@ -56,35 +56,46 @@ impl BackgroundTasks {
     /// PostgreSQL only logs a failed checkpoint. It skips none on a primary, because the commit probe
     /// keeps writing WAL.
     pub(super) async fn check_checkpoints(self) {
+        self.findings
+            .require_check(Code::Checkpoints, SAMPLE_INTERVAL);
+        // The count starts now, so nothing is overdue yet.
+        self.findings.set_check(Code::Checkpoints, None);
         let mut tick = interval(SAMPLE_INTERVAL);
-        let mut first_seen = None;
+        let (mut first_seen, mut result) = (None, None);
         loop {
             tick.tick().await;
             let applies = match &*self.postgres_status.borrow() {
                 PostgresStatus::Primary(_) => self.postgres.sql_refusal().is_none(),
                 // An overloaded primary misses observations; that must not restart the count.
-                PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. } => continue,
+                PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. } => {
+                    self.findings.set_check(Code::Checkpoints, result.clone());
+                    continue;
+                }
                 _ => false,
             };
             if !applies {
-                first_seen = None;
-                self.findings.forget_check(Code::Checkpoints);
+                (first_seen, result) = (None, None);
+                self.findings.set_check(Code::Checkpoints, None);
                 continue;
             }
-            // `sql-access` reports an error.
-            let Ok(latest) = self.postgres.sessions().latest_checkpoint().await else {
-                continue;
+            let latest = match self.postgres.sessions().latest_checkpoint().await {
+                Ok(latest) => latest,
+                Err(error) => {
+                    // The check becomes unknown if this lasts.
+                    tracing::warn!(%error, "could not read the latest checkpoint");
+                    continue;
+                }
             };
             // The checkpoint's own timestamp would be wrong after a step of the wall clock.
             first_seen.take_if(|(seen, _)| *seen != latest);
             let (_, since) = first_seen.get_or_insert((latest, Instant::now()));
             let limit = latest.timeout * OVERDUE_TIMEOUTS;
-            let result = (since.elapsed() > limit).then(|| {
+            result = (since.elapsed() > limit).then(|| {
                 let seconds = limit.as_secs();
                 let message = format!("no checkpoint has completed for more than {seconds} s");
                 CheckResult::failed(message, REMEDY)
             });
-            self.findings.set_check(Code::Checkpoints, result);
+            self.findings.set_check(Code::Checkpoints, result.clone());
         }
     }
 }
