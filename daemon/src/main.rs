@@ -11,6 +11,7 @@ use clusterd::certificates::checks::Review;
 use clusterd::config::loaded::{FixedValues, LoadRecord};
 use clusterd::config::{self, Config, LogFormat};
 use clusterd::runtime;
+use clusterd::runtime::signals::ReloadRequests;
 use clusterd::runtime::{forget, guard_unit, pid1, signals, startup};
 use clusterd::sys::reexec::{Reexec, is_reexecuted};
 use clusterd::sys::telemetry;
@@ -84,6 +85,12 @@ enum TakeoverRequest {
 }
 
 impl Flags {
+    /// Whether the daemon is started once the configuration has been loaded.
+    fn runs_daemon(&self) -> bool {
+        let only_reads = self.dump_config || self.check_config || self.dry_run;
+        !only_reads && !self.forget_cluster && self.reload.is_none()
+    }
+
     fn takeover_request(&self) -> TakeoverRequest {
         // Under a service manager it is hard to add a flag for a single start.
         let by_environment =
@@ -124,6 +131,10 @@ fn main() -> ExitCode {
         "CLUSTERD_ACCEPT_NO_FAILOVER" if flags.accept_no_failover => Some("1".to_owned()),
         other => config::process_environment(other),
     };
+    let requests = match flags.runs_daemon().then(ReloadRequests::watch).transpose() {
+        Ok(requests) => requests,
+        Err(error) => return exit_code(Err(error)),
+    };
     let config = match Config::load(&flags.config, &environment) {
         Ok(config) => config,
         Err(error) => {
@@ -145,14 +156,11 @@ fn main() -> ExitCode {
     if flags.forget_cluster {
         return exit_code(forget_cluster(&config, &flags));
     }
-    let takeover_request = flags.takeover_request();
-    let result = match takeover_request {
-        TakeoverRequest::DryRun => {
-            as_postgres_user(&config, takeover::dry_run(&config, flags.assume_prepared))
+    let result = match requests {
+        Some(requests) => {
+            serve(config, &flags.config, flags.takeover_request(), requests).map(|()| true)
         }
-        TakeoverRequest::None | TakeoverRequest::TakeOver { .. } => {
-            serve(config, &flags.config, takeover_request).map(|()| true)
-        }
+        None => as_postgres_user(&config, takeover::dry_run(&config, flags.assume_prepared)),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -279,7 +287,12 @@ fn outlive_rollback() -> std::io::Result<()> {
     })
 }
 
-fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyhow::Result<()> {
+fn serve(
+    config: Config,
+    path: &Path,
+    takeover_request: TakeoverRequest,
+    requests: ReloadRequests,
+) -> anyhow::Result<()> {
     clusterd_guard::sys::release_large_allocations();
     clusterd_guard::sys::share_one_arena();
     let style = match config.log.format {
@@ -305,6 +318,7 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
     }
     let previous = LoadRecord::read(&config.state_dir).filter(|_| is_reexecuted());
     let mut loaded = fixed.compare(previous.as_ref());
+    loaded.read_at = Some(requests.since());
     loaded.outcome.notes.extend_from_slice(&config.warnings);
     for warning in loaded.outcome.unapplied.iter().chain(&loaded.outcome.notes) {
         tracing::warn!(%warning, "configuration problem");
@@ -335,7 +349,7 @@ fn serve(config: Config, path: &Path, takeover_request: TakeoverRequest) -> anyh
             reexec,
             loaded,
         };
-        Box::pin(runtime::run(inputs, io_runtime)).await
+        Box::pin(runtime::run(inputs, requests, io_runtime)).await
     });
     drop(keep_alive);
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));

@@ -4,12 +4,13 @@
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::clients::{sql, writer};
 use cluster_tests::cluster::config::{PASSWORD, TOKEN};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::cluster::member::{POSTGRES_PORT, signal};
+use cluster_tests::cluster::member::{Member, POSTGRES_PORT, signal};
 use cluster_tests::cluster::write_private;
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use nix::sys::signal::Signal;
@@ -134,6 +135,74 @@ fn reload_rereads_config_without_interrupting_clients(cluster: &mut Cluster) -> 
     Ok(())
 }
 step!(reload_rereads_config_without_interrupting_clients);
+
+/// Reloads the daemon, and suspends the new process as soon as it has logged `message`.
+fn suspend_reload_at(member: &Member, message: &str) -> Result<()> {
+    let (pid, started) = (member.daemon_pid()?, Instant::now());
+    let count = || {
+        anyhow::Ok(
+            std::fs::read_to_string(member.log())?
+                .matches(message)
+                .count(),
+        )
+    };
+    let before = count()?;
+    signal(pid, Signal::SIGHUP)?;
+    // The phases of a start are shorter than the interval of `wait_until`.
+    while count()? == before {
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "{message} was not logged");
+        std::thread::sleep(Duration::from_micros(200));
+    }
+    signal(pid, Signal::SIGSTOP)
+}
+
+fn wait_pending_hangup(member: &Member) -> Result<()> {
+    let path = format!("/proc/{}/status", member.daemon_pid()?);
+    wait_until("a pending SIGHUP", WAIT_TIMEOUT, || {
+        let status = std::fs::read_to_string(&path).map_err(|error| error.to_string())?;
+        let mask = status.lines().find_map(|it| it.strip_prefix("ShdPnd:\t"));
+        let mask = mask.and_then(|mask| u64::from_str_radix(mask, 16).ok());
+        let is_pending = mask.is_some_and(|mask| mask & 1 == 1);
+        is_pending.then_some(()).ok_or_else(|| "none".to_owned())
+    })
+}
+
+/// Changes the file and reloads, while an earlier reload is in the phase that logs `message`.
+fn reload_during_another(name: &str, message: &str) -> Result<()> {
+    // The empty table causes a warning early in each start.
+    let cluster = ClusterBuilder::new(name)
+        .members(1, 0)
+        .config("[backup]\n")
+        .start()?;
+    cluster.wait_primary(WAIT_TIMEOUT)?;
+    let member = &cluster.members[0];
+    let pid = member.daemon_pid()?;
+    let loaded = || std::fs::read_to_string(member.state_dir().join("loaded-config.json"));
+    suspend_reload_at(member, message)?;
+    let tags = "[tags.custom]\nsite = \"east\"\n\n[[members]]";
+    cluster.edit_config(0, "[[members]]", tags)?;
+    let (is_reloaded, output) = std::thread::scope(|scope| {
+        let reload = scope.spawn(|| member.run_daemon(&["--reload", &pid.to_string()]));
+        let sent = wait_pending_hangup(member);
+        signal(pid, Signal::SIGCONT)?;
+        sent.and(reload.join().expect("no panic"))
+    })?;
+    ensure!(is_reloaded, "{output}");
+    let confirmed = loaded()?;
+    wait_site(&cluster, 0, "east")?;
+    ensure!(loaded()? == confirmed, "it was confirmed too early");
+    cluster.finish()
+}
+
+#[test]
+fn a_reload_is_applied_if_the_daemon_has_just_read_its_files() -> Result<()> {
+    reload_during_another("reload-early", "configuration problem")
+}
+
+#[test]
+fn a_reload_is_applied_if_the_daemon_is_joining_the_raft_group() -> Result<()> {
+    reload_during_another("reload-joining", "opening the Raft store")
+}
 
 #[test]
 fn reload_applies_a_secret_that_only_root_can_reach_or_fails() -> Result<()> {

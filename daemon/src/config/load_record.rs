@@ -24,6 +24,8 @@ pub(super) fn salted(salt: u64, value: &str) -> String {
 pub struct LoadRecord {
     /// Differs for each process.
     pub id: u64,
+    /// When it began to read the files, in nanoseconds since boot. Older versions omit it.
+    pub read_at: Option<u64>,
     /// What it could not apply.
     pub outcome: ReloadOutcome,
     pub(super) salt: u64,

@@ -45,7 +45,7 @@ use components::Components;
 use from_config::{classify_data_dir, open_postgres, raft_options};
 use loops::start_loops;
 use publisher::initial_report;
-use signals::Signals;
+use signals::{ReloadRequests, Signals};
 
 /// The inputs to `run`.
 pub struct Inputs {
@@ -69,7 +69,11 @@ pub struct Inputs {
 ///
 /// # Errors
 /// Startup failed, or an essential component has failed.
-pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
+pub async fn run(
+    mut inputs: Inputs,
+    requests: ReloadRequests,
+    io_runtime: Handle,
+) -> anyhow::Result<()> {
     let take_over = inputs.take_over.take();
     let loaded = std::mem::take(&mut inputs.loaded);
     let config = inputs.config.clone();
@@ -88,7 +92,7 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     }
     if quorum_recovery::stop_if_superseded(&config, facade.clone(), &io_runtime).await? {
         // Exiting would only make the service manager restart the daemon.
-        let mut signals = Signals::new(inputs.reexec)?;
+        let mut signals = Signals::new(inputs.reexec, requests)?;
         loaded.store(&config.state_dir);
         signals.stop_or_reload().await;
         return Ok(());
@@ -111,7 +115,7 @@ pub async fn run(mut inputs: Inputs, io_runtime: Handle) -> anyhow::Result<()> {
     let inbox = Inbox::new(components.secret.clone());
     let apis = listeners::start(&components, &inbox).await?;
     tokio::spawn(log_group_status(inbox.clone()));
-    let mut signals = Signals::new(components.reexec.clone())?;
+    let mut signals = Signals::new(components.reexec.clone(), requests)?;
     loaded.store(&config.state_dir);
 
     // Raft: wait until the group has formed or this member has been admitted.

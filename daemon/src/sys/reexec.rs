@@ -15,7 +15,7 @@ use anyhow::Context;
 use clusterd_guard::sys;
 use tokio::sync::watch;
 
-/// Timeout for validating the files. Short, so that a stalled disk does not delay SIGTERM for long.
+/// Timeout for validating the files, whose disk may be stalled.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The lease is still renewed meanwhile.

@@ -56,6 +56,16 @@ pub fn systemctl(arguments: &[&str]) -> Result<String, CliError> {
     process::run(process::command("systemctl").args(arguments))
 }
 
+/// Reloads the daemon. `systemctl` does not print why that failed, so the error quotes the log.
+pub fn reload_daemon() -> Result<(), CliError> {
+    systemctl(&["reload", DAEMON])
+        .map(drop)
+        .map_err(|mut error| {
+            error.message = format!("{}\n{}", error.message, journal());
+            error
+        })
+}
+
 /// A property of a unit. An unknown unit has the default values.
 pub fn property(unit: &str, name: &str) -> Result<String, CliError> {
     systemctl(&["show", "--value", "--property", name, "--", unit])

@@ -238,8 +238,12 @@ impl Restore<'_> {
             };
             Box::pin(backup::enable::adopt(own, &enable)).await?;
         }
-        host.step("remove the restore from the configuration", source::remove)?;
-        systemd::systemctl(&["reload", systemd::DAEMON])?;
+        host.step("remove the restore from the configuration", || {
+            files::remove(&source::drop_in())?;
+            // Until then, the daemon uses the files that the drop-in names.
+            systemd::reload_daemon()?;
+            source::remove()
+        })?;
         let status = Box::pin(host.wait(&own.client, name, init::awaited_primary)).await?;
         host.forbid_forming()?;
         let mut existing =
