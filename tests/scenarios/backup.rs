@@ -296,6 +296,31 @@ fn a_new_primary_measures_its_rpo_without_waiting_for_archive_timeout() -> Resul
     fixture.cluster.finish()
 }
 
+/// Recovery does not read the `.partial` file that ends a timeline, and each promotion restarts
+/// `archive_timeout`.
+#[test]
+fn commits_before_a_promotion_are_archived_without_waiting_for_archive_timeout() -> Result<()> {
+    let fixture = Fixture::new("early-segment")?;
+    let cluster = &fixture.cluster;
+    cluster.ctl(&["settings", "set", "parameters.archive_timeout=1h"])?;
+    cluster.ctl(&["backup", "create"])?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
+    fixture.fill(1, 100)?;
+    cluster.ctl(&["switchover", "--yes"])?;
+    let timeline = fixture.one("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")?;
+    let archived = format!(
+        "SELECT 1 FROM pg_stat_archiver WHERE last_archived_wal ~ '^{timeline}[0-9A-F]{{16}}$'"
+    );
+    wait_until("a segment of the new timeline", WAIT_TIMEOUT, || {
+        fixture.one(&archived).map_err(|error| format!("{error:#}"))
+    })?;
+    let copy = cluster.restore("copy", &["--latest"])?;
+    assert_eq!(copy.sql("SELECT count(*) FROM kept")?, ["100"]);
+    drop(copy);
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
+    fixture.cluster.finish()
+}
+
 /// PostgreSQL creates the first segment of a timeline before its history file.
 #[test]
 fn segment_left_by_an_interrupted_promotion_is_not_archived() -> Result<()> {

@@ -185,7 +185,7 @@ pub fn start(context: BackupContext, shutdown: watch::Receiver<bool>) -> anyhow:
                 "archive progress",
                 (progress, sessions.clone()),
                 |(it, sessions)| async move {
-                    tokio::join!(it.run(), it.measure_early(&sessions));
+                    tokio::join!(it.run(), it.complete_first_segment(&sessions));
                 },
             ));
             if !streamer.interval.is_zero() {

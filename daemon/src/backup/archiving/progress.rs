@@ -163,20 +163,20 @@ impl ArchiveProgress {
         }
     }
 
-    /// The recovery point is unknown until this process has archived a segment of the timeline, which
-    /// can take `archive_timeout`. With an RPO, that would be a problem, so complete a segment now.
-    /// Runs until it is dropped.
-    pub async fn measure_early(&self, sessions: &Sessions) {
+    /// Completes a segment without waiting for `archive_timeout`, which each promotion restarts. The
+    /// last commits of the previous timeline can be restored only from the first segment of the new
+    /// one, because recovery does not read a `.partial` file. The recovery point is also unknown
+    /// until this process has archived a segment. Runs until it is dropped.
+    pub async fn complete_first_segment(&self, sessions: &Sessions) {
         let mut done_in = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let state = Arc::clone(&self.status.borrow().state);
             let is_due = done_in != Some(state.epoch())
-                && state.settings.recovery.rpo_ms.is_some()
                 && state.granted().is_some_and(|it| it.is_activated)
                 && !state.is_draining()
                 && self.state().coverage.awaits_first_segment();
-            // A failure is retried, and meanwhile the objective is reported as not measured.
+            // A failure is retried, and meanwhile the recovery point is reported as unknown.
             if is_due && sessions.switch_wal().await.is_ok() {
                 done_in = Some(state.epoch());
             }
