@@ -231,6 +231,13 @@ fn every_standby_status_has_a_reason() {
 }
 
 #[test]
+fn commits_are_not_reported_as_blocked_before_the_primary_has_reported() {
+    let mut fixture = Fixture::new();
+    fixture.report("a").sync = None;
+    assert!(!status_of(&fixture).writes_wait);
+}
+
+#[test]
 fn standby_outside_sync_quorum_reports_how_it_can_join() {
     let mut fixture = Fixture::new();
     assert!(propose(&mut fixture.state, rule(2, 1, 1, &["c"])).is_ok());

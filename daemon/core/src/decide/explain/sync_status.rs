@@ -48,7 +48,8 @@ pub struct SyncStatus {
     pub is_settling: bool,
     /// Every standby, by name.
     pub standbys: Vec<StandbySyncStatus>,
-    /// Commits are blocked because fewer standbys acknowledge than `in_force` requires.
+    /// The primary reports that fewer standbys acknowledge than `in_force` requires, so commits are
+    /// blocked.
     pub writes_wait: bool,
     /// The failures that the cluster can tolerate now.
     pub survivable: FaultTolerance,
@@ -84,7 +85,7 @@ pub fn sync_status(view: &ClusterView) -> SyncStatus {
     SyncStatus {
         wanted_k,
         is_settling: may_change && (quorums.live.len() > 1 || !joining.is_empty() || expects_more),
-        writes_wait: quorums.blocks_commits_with(acknowledging.len()),
+        writes_wait: sync.is_some() && quorums.blocks_commits_with(acknowledging.len()),
         proposed: quorums
             .live
             .get(1..)
