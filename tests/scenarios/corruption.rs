@@ -272,6 +272,10 @@ fn lost_blocks_are_found_and_backups_avoid_or_mark_them() -> Result<()> {
     );
     // Until its finding is reported, the primary looks like the better source.
     wait_event(&cluster, "corruption-found", primary)?;
+    // Each finding starts a scrub on the other members. One that has read the zeroed page would
+    // take the change below for a write by PostgreSQL, so let them finish.
+    wait_event(&cluster, "corruption-found", standbys[1])?;
+    ensure!(scrub(&cluster, &[])? == results);
     damage_page(&cluster, standbys[1])?;
     damage_page(&cluster, standbys[0])?;
     let (_, messages) = back_up()?;
