@@ -4,12 +4,16 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::config::{PASSWORD, SECRET, TOKEN};
 use cluster_tests::cluster::host::Host;
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};
 use serde_json::Value;
+
+use crate::drill::LEASE;
+use crate::firewall::wait_leader;
 
 /// `clusterctl events --follow`, read line by line.
 struct Follower {
@@ -167,6 +171,54 @@ fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
         &["(not-heard)", "is not a failover candidate: is unreachable"],
     )?;
     cluster.members[index].start()?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
+    cluster.finish()
+}
+
+/// A member that leads for the second time has received no reports since its first term.
+#[test]
+fn a_returning_leader_does_not_overstate_how_long_a_member_is_down() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("returning-leader").start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let first = wait_leader(&cluster, primary, primary)?;
+    let second = 3 - primary - first;
+    let status = |cluster: &Cluster| -> Result<Value> {
+        let mut command = cluster.ctl_command(&["status", "-o", "json"])?;
+        command.env("CLUSTERCTL_ENDPOINTS", cluster.members[primary].grpc());
+        Ok(serde_json::from_str(&Host::run(command)?)?)
+    };
+    let wait_led_by = |cluster: &Cluster, member: usize| {
+        let name = cluster.members[member].name.as_str();
+        wait_until(&format!("{name} leads"), WAIT_TIMEOUT, || {
+            match status(cluster) {
+                Ok(status) if status["raft_leader"] == name => Ok(()),
+                other => Err(format!("{:?}", other.map(|it| it["raft_leader"].clone()))),
+            }
+        })
+    };
+    cluster.members[first].host.freeze()?;
+    wait_led_by(&cluster, second)?;
+    cluster.members[first].host.thaw()?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
+    // The reports of the first term become clearly older than the loss below.
+    std::thread::sleep(2 * LEASE);
+
+    let lost_at = Instant::now();
+    cluster.members[second].kill_host()?;
+    wait_led_by(&cluster, first)?;
+    let lost = cluster.members[second].name.clone();
+    holds_for("the downtime is right or unknown", 2 * LEASE, || {
+        let status = status(&cluster).map_err(|it| format!("{it:#}"))?;
+        let mut members = status["members"].as_array().into_iter().flatten();
+        let member = members.find(|it| it["name"] == lost.as_str());
+        let age = member.ok_or("the member is not listed")?["report_age_ms"].as_u64();
+        let down_for = lost_at.elapsed();
+        match age.map(Duration::from_millis) {
+            Some(age) if age > down_for + LEASE => Err(format!("{age:?} instead of {down_for:?}")),
+            Some(_) | None => Ok(()),
+        }
+    })?;
+    cluster.members[second].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.finish()
 }

@@ -156,6 +156,8 @@ impl Backend {
     /// Submits this member's report to the leader, which may be this process, and returns the
     /// merged view.
     pub async fn submit_report(&self, report: MemberReport, limit: Duration) -> Option<MergedView> {
+        // Precedes the insertion, so that this member's own report is never superseded.
+        let asked_at = now();
         self.reports.insert(report.clone());
         if let Some(view) = self.merged_view() {
             return Some(view);
@@ -175,7 +177,10 @@ impl Backend {
             _ = role.wait_for(|role| role.leader != addressed) => return None,
         };
         match reply {
-            Ok(view) => Some(view),
+            Ok(view) => {
+                self.reports.forget_superseded(&view.reports, asked_at);
+                Some(view)
+            }
             Err(error) => {
                 tracing::debug!(%error, "could not send the report to the Raft leader");
                 None

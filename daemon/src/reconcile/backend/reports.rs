@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use crate::fencing::lease::now;
 
 /// The latest report that this process has received from each member. Kept after losing leadership,
-/// because a lost primary's stale report still shows its last position.
+/// until another leader has a newer one, because a lost primary's stale report still shows its last position.
 #[derive(Default)]
 pub struct Reports {
     latest: Mutex<BTreeMap<MemberName, (Arc<MemberReport>, BootTime)>>,
@@ -31,6 +31,20 @@ impl Reports {
         if is_news {
             self.changed.notify_one();
         }
+    }
+
+    /// Forgets the reports of which the leader has a newer one. If this process leads again, their age
+    /// would pass for the time since the member was last seen. `asked_at` precedes the leader's answer.
+    pub fn forget_superseded(
+        &self,
+        of_leader: &BTreeMap<MemberName, ReceivedReport>,
+        asked_at: BootTime,
+    ) {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.retain(|name, (_, at)| {
+            let other = of_leader.get(name);
+            other.is_none_or(|seen| asked_at.before(seen.age) <= *at)
+        });
     }
 
     /// Every report with its age.
