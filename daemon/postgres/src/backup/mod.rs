@@ -150,7 +150,7 @@ impl DataDir {
 impl WalDir {
     /// Marks every complete WAL segment as ready for archiving again, because the previous primary
     /// may have failed before archiving it. Must run before the promotion, whose checkpoint
-    /// recycles old segments. Segments already in the repository are only compared.
+    /// recycles old segments. The repository stores a second copy of those that it has.
     ///
     /// `newest` is the timeline of the WAL, which ends at `end`. The existing status files cannot
     /// be trusted: a standby also marks the incomplete last segment of a timeline it has left as
