@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 use crate::place::LIMIT;
 
-/// A `HeldTool` waits while this file exists.
+/// A `HeldTool` writes its PID to this file if it exists, and waits until it is removed.
 const HOLD: &str = "hold";
 
 /// A thread that traces a process. Its result must be awaited.
@@ -120,7 +120,11 @@ impl HeldTool {
         }
         let script = format!(
             "#!/bin/sh\n\
-             case \"$*\" in *{argument}*) while [ -e '{}' ]; do sleep 0.01; done;; esac\n\
+             hold='{}'\n\
+             case \"$*\" in *{argument}*)\n\
+             [ -e \"$hold\" ] && echo $$ >\"$hold\"\n\
+             while [ -e \"$hold\" ]; do sleep 0.01; done;;\n\
+             esac\n\
              exec '{}' \"$@\"\n",
             directory.path().join(HOLD).display(),
             bin.join(tool).display(),
@@ -141,37 +145,38 @@ impl HeldTool {
         &self,
         mut is_time: impl FnMut() -> bool + Send + 'static,
     ) -> Result<Tracer> {
-        let (bin, hold) = (self.bin().to_owned(), self.bin().join(HOLD));
+        let hold = self.bin().join(HOLD);
         fs::write(&hold, "")?;
+        // The tool runs as another user.
+        fs::set_permissions(&hold, Permissions::from_mode(0o666))?;
         Ok(tokio::task::spawn_blocking(move || {
-            kill(stop_when(wait_for_wrapper(&bin)?, |_| {
-                // The first call comes after attaching.
-                let _ = fs::remove_file(&hold);
-                Ok(is_time())
-            })?)
+            let release = || drop(fs::remove_file(&hold));
+            let stopped = wait_until_held(&hold).and_then(|pid| {
+                stop_when(pid, |_| {
+                    // The first call comes after attaching.
+                    release();
+                    Ok(is_time())
+                })
+            });
+            // After an error, too, or the test would wait for the tool instead of reporting it.
+            release();
+            let stopped = stopped?;
+            kill(stopped)?;
+            // The parent learns of the exit only after the tracer.
+            waitpid(stopped, Some(WaitPidFlag::__WALL)).context("reap the process")?;
+            Ok(())
         }))
     }
 }
 
-/// Returns the PID of the shell that runs a script in `bin`.
-fn wait_for_wrapper(bin: &Path) -> Result<i32> {
-    let prefix = format!("/bin/sh\0{}/", bin.display());
-    let read = |pid: i32, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
-    let is_wrapper = |pid: i32| read(pid, "cmdline").is_ok_and(|line| line.starts_with(&prefix));
+/// Returns the PID that a held tool has written to `hold`.
+fn wait_until_held(hold: &Path) -> Result<i32> {
     let begin = Instant::now();
     loop {
-        // Only a held shell has a child. A child has its parent's command line until it executes `sleep`.
-        for entry in Path::new("/proc").read_dir()?.flatten() {
-            if let Ok(pid) = entry.file_name().to_string_lossy().parse::<i32>()
-                && let Ok(status) = read(pid, "status")
-                && let Some(parent) = status.lines().find_map(|line| line.strip_prefix("PPid:"))
-                && let Ok(parent) = parent.trim().parse()
-                && is_wrapper(parent)
-            {
-                return Ok(parent);
-            }
+        if let Some(pid) = fs::read_to_string(hold)?.strip_suffix('\n') {
+            return Ok(pid.parse()?);
         }
         ensure!(begin.elapsed() < LIMIT, "the tool never ran");
-        std::thread::sleep(Duration::from_millis(1));
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
