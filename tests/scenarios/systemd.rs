@@ -173,7 +173,7 @@ fn units_are_granted_all_requested_privileges() -> Result<()> {
     let postmaster = postmaster(&cluster)?;
     let scheduling = scheduling_of(postmaster)?;
     ensure!(scheduling.contains("SCHED_OTHER"), "{scheduling}");
-    ensure!(oom_score_of(postmaster)? == "0");
+    ensure!(oom_score_of(postmaster)? == if may_protect { "-900" } else { "0" });
     let group = group_of(postmaster)?;
     ensure!(
         group.contains("/clusterd-guard.service/clusterd-") && group.ends_with("/pg"),
