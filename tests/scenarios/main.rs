@@ -48,6 +48,7 @@ mod hosts;
 mod impaired;
 mod incremental;
 mod install;
+mod job_priority;
 mod liveness;
 mod lost_wal;
 mod lowering;

@@ -400,6 +400,18 @@ pub fn own_session_as_root(command: &mut Command) {
     unsafe { command.pre_exec(become_root) };
 }
 
+/// Makes the command start with [`drop_inherited`](crate::priority::drop_inherited) applied.
+pub fn without_inherited_priority(command: &mut Command) {
+    let prepare = || {
+        // After a change of user, root owns the files in `/proc/self` until the exec.
+        let _ = nix::sys::prctl::set_dumpable(true);
+        crate::priority::drop_inherited();
+        Ok(())
+    };
+    // SAFETY: the closure makes only async-signal-safe calls and touches no memory of the parent.
+    unsafe { command.pre_exec(prepare) };
+}
+
 /// Prepares the command to replace this process (`exec`), as root if root is the saved user id.
 /// SIGHUP is ignored until the new program installs its handler, so an early one does not terminate
 /// it.

@@ -6,14 +6,10 @@ use std::process::{self, ExitCode};
 use anyhow::{Context, Result};
 use cluster_backup::take::messages::WorkerEvent;
 use cluster_backup::take::{self, Server};
-use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::de::DeserializeOwned;
 
 pub fn run() -> Result<ExitCode> {
-    // The daemon's priority and protection from the OOM killer are not meant for bulk work. Threads
-    // inherit the priority, so this comes first.
-    let _ = setpriority_process(None, 0);
-    let _ = std::fs::write("/proc/self/oom_score_adj", "0");
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let request = receive()?;
     let (sender, events) = tokio::sync::mpsc::unbounded_channel();
