@@ -15,6 +15,8 @@ use std::path::Path;
 use std::process::Command;
 
 use nix::libc;
+use rustix::process::{Gid, Uid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use crate::privileges::Account;
 
@@ -428,15 +430,18 @@ pub fn in_place_as_root(command: &mut Command) {
     unsafe { command.pre_exec(prepare) };
 }
 
-/// Switches back to root and its group if root is the saved user id, and unblocks all signals.
+/// Switches the calling thread back to root and its group if root is the saved user id, and unblocks
+/// all signals.
+///
+/// The C library would switch every thread. Until the exec ends them, the others would then create
+/// files that the next daemon cannot read, and start programs as root.
 unsafe fn regain_root() {
+    if set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT).is_ok() {
+        let _ = set_thread_groups(&[Gid::ROOT]);
+        let _ = set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT);
+    }
     // SAFETY: async-signal-safe system calls on valid memory.
     unsafe {
-        if libc::setresuid(0, 0, 0) == 0 {
-            let root: libc::gid_t = 0;
-            libc::setgroups(1, &raw const root);
-            libc::setresgid(0, 0, 0);
-        }
         let mut empty_set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut empty_set);
         libc::sigprocmask(

@@ -3,5 +3,6 @@
 mod fencing;
 mod hazards;
 mod orders;
+mod privileges;
 mod support;
 mod suspension;
