@@ -1225,7 +1225,13 @@ async fn member_rejects_wrong_node_id_cluster_or_generation() {
     let from = group.node(leader);
     let cluster = own.cluster_id.as_str();
     let wait = group.times.election_max * 3;
-    let before = store.role().borrow().vote;
+    // The leader may have been elected without this member's vote.
+    let before = group.store(leader).role().borrow().vote;
+    wait_until("the member follows the leader", || {
+        let vote = store.role().borrow().vote;
+        if vote == before { Ok(()) } else { Err(vote) }
+    })
+    .await;
     let cases = [
         ((cluster, 1), own.node_id + 1, "this is node"),
         ((cluster, 1), 0, "this is node"),
