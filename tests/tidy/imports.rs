@@ -191,7 +191,8 @@ fn forbidden_dependencies_are_not_used() {
             }
         }
     }
-    // Setting an allocator parameter needs unsafe code, which only the guard's `sys` module has.
+    // Setting an allocator parameter needs unsafe code, which only the guard's `sys` module has. That
+    // crate also undoes the daemon's priority.
     let allowed = ["daemon/backup/src/bin/clusterd-backup/main.rs uses clusterd_guard"];
     assert_eq!(violations, allowed);
 }

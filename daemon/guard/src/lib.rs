@@ -2,9 +2,8 @@
 //!
 //! The binary is a single-threaded process with one poll loop. The daemon uses part of this
 //! library: the messages (`protocol`), the lease clock (`clock`), the PostgreSQL account
-//! (`privileges`), root's path resolution (`links`), log priorities (`journal`), CPU priorities
-//! (`priority`) and the only module with `unsafe` code (`sys`). The other modules are public only for
-//! the binary and its tests.
+//! (`privileges`), root's path resolution (`links`), log priorities (`journal`) and the only module
+//! with `unsafe` code (`sys`). The other modules are public only for the binary and its tests.
 //!
 //! Between the deadline and the kill, the guard must not open a file on disk, write a log line or
 //! allocate more than a list of pids.

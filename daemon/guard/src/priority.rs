@@ -1,4 +1,4 @@
-//! Changes the CPU priority of PostgreSQL's processes and of the daemon's children.
+//! Changes the CPU priority of PostgreSQL's processes.
 //!
 //! Every PostgreSQL process starts its own session. If the kernel groups sessions for scheduling
 //! (autogroups), a nice value counts only within the session, so the group's value is set as well.
@@ -7,8 +7,7 @@ use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 
 use nix::unistd::getsid;
-use rustix::fs::{Mode, OFlags};
-use rustix::process::{Pid, getpriority_process, setpriority_process};
+use rustix::process::{Pid, setpriority_process};
 
 use crate::sys;
 
@@ -55,23 +54,5 @@ pub fn set_autogroup(pid: i32, niceness: i32) -> io::Result<()> {
         // The kernel was built without autogroups.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         file => file?.write_all(niceness.to_string().as_bytes()),
-    }
-}
-
-/// Gives up a raised CPU priority and protection from the OOM killer, so that bulk work does not
-/// outrank PostgreSQL. A lower priority stays, and errors are ignored.
-///
-/// Only threads that start later inherit the priority. It is safe to call this between fork and exec.
-pub fn drop_inherited() {
-    if getpriority_process(None).is_ok_and(|niceness| niceness < 0) {
-        let _ = setpriority_process(None, 0);
-    }
-    let flags = OFlags::RDWR | OFlags::CLOEXEC;
-    let mut sign = [0];
-    if let Ok(score) = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())
-        && rustix::io::pread(&score, &mut sign, 0).is_ok()
-        && sign == *b"-"
-    {
-        let _ = rustix::io::write(&score, b"0");
     }
 }

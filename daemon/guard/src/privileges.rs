@@ -7,6 +7,8 @@
 use std::ffi::CString;
 
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgroups, setresgid, setresuid};
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{getpriority_process, setpriority_process};
 
 /// The nice value of the daemon. Lease renewals must not queue behind a busy database or a backup.
 /// Real-time priority is unsuitable, because the daemon contains an async runtime and a storage
@@ -109,6 +111,24 @@ impl Account {
             Ok(Some(group)) => group.name,
             Ok(None) | Err(_) => self.gid.to_string(),
         }
+    }
+}
+
+/// Gives up a raised CPU priority and protection from the OOM killer, so that bulk work does not
+/// outrank PostgreSQL. A lower priority stays, and errors are ignored.
+///
+/// Only threads that start later inherit the priority. It is safe to call this between fork and exec.
+pub fn drop_priority() {
+    if getpriority_process(None).is_ok_and(|niceness| niceness < 0) {
+        let _ = setpriority_process(None, 0);
+    }
+    let flags = OFlags::RDWR | OFlags::CLOEXEC;
+    let mut sign = [0];
+    if let Ok(score) = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())
+        && rustix::io::pread(&score, &mut sign, 0).is_ok()
+        && sign == *b"-"
+    {
+        let _ = rustix::io::write(&score, b"0");
     }
 }
 

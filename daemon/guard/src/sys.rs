@@ -18,7 +18,7 @@ use nix::libc;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use crate::privileges::Account;
+use crate::privileges::{Account, drop_priority};
 
 /// Exit code of a child whose program could not be executed; the shell's convention.
 pub const COULD_NOT_EXECUTE: i32 = 127;
@@ -402,12 +402,12 @@ pub fn own_session_as_root(command: &mut Command) {
     unsafe { command.pre_exec(become_root) };
 }
 
-/// Makes the command start with [`drop_inherited`](crate::priority::drop_inherited) applied.
+/// Makes the command start with [`drop_priority`] applied.
 pub fn without_inherited_priority(command: &mut Command) {
     let prepare = || {
         // After a change of user, root owns the files in `/proc/self` until the exec.
         let _ = nix::sys::prctl::set_dumpable(true);
-        crate::priority::drop_inherited();
+        drop_priority();
         Ok(())
     };
     // SAFETY: the closure makes only async-signal-safe calls and touches no memory of the parent.

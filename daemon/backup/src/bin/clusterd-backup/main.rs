@@ -316,7 +316,7 @@ fn main() -> ExitCode {
         return code;
     }
     clusterd_guard::sys::share_one_arena();
-    clusterd_guard::priority::drop_inherited();
+    clusterd_guard::privileges::drop_priority();
     let flags = Flags::parse();
     let result = match flags.command {
         Command::Push { socket, name, .. } => {

@@ -24,6 +24,7 @@ use cluster_host::clock::{now_signed_ms, now_unix_ms};
 use cluster_host::error_chain;
 use cluster_host::formats::Formats;
 use cluster_postgres::Postgres;
+use clusterd_guard::sys::without_inherited_priority;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
@@ -215,7 +216,9 @@ impl Backups {
             &earlier,
             now_signed_ms(),
         );
-        let taken = stanza.back_up(&server, kind).await;
+        let taken = stanza
+            .back_up(&server, kind, without_inherited_priority)
+            .await;
         taken.map_err(BackupError::PgBackRest)?;
         let mut backups = self.backups_of(repository, state).await?;
         backups.retain(|backup| known.iter().all(|known| known.id != backup.id));
