@@ -9,8 +9,11 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The priority of a process that is neither favored nor protected.
+pub(crate) const ORDINARY: (i32, i32) = (0, 0);
+
 /// The nice value and the OOM score.
-fn priority_of(pid: i32) -> Option<(i32, i32)> {
+pub(crate) fn priority_of(pid: i32) -> Option<(i32, i32)> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let nice = stat.rsplit_once(") ")?.1.split(' ').nth(16)?;
     let score = fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).ok()?;
@@ -61,7 +64,7 @@ fn pgbackrest_and_a_test_restore_do_not_outrank_postgresql() -> Result<()> {
     )?;
     let verify = ["backup", "verify", "--level", "start"];
     let restore = priorities_during(&cluster, &verify, "postgres", "/verify-")?;
-    let ordinary = BTreeSet::from([(0, 0)]);
+    let ordinary = BTreeSet::from([ORDINARY]);
     ensure!(
         backup == ordinary && restore == ordinary,
         "the backup ran with {backup:?}, and the test restore with {restore:?}"

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{eventually, wait_sql};
+use crate::job_priority::{ORDINARY, priority_of};
 use crate::takeover::UnmanagedServer;
 
 const PARAMETERS: &str = "[postgres.parameters]\n";
@@ -76,6 +77,11 @@ fn a_failing_takeover_is_refused_or_rolled_back() -> Result<()> {
         .join("taken-over/rolled-back.txt");
     let cause = std::fs::read_to_string(&note)?;
     ensure!(cause.contains("old server was restarted"), "{cause}");
+    let priority = priority_of(cluster.members[0].postmaster_pid()?);
+    ensure!(
+        priority == Some(ORDINARY),
+        "the old server inherited the daemon's priority: {priority:?}"
+    );
     cluster.sql(0, "CREATE TABLE written AS SELECT 1 AS n")?;
     wait_sql(&cluster, 0, "SHOW track_counts", "off")?;
     wait_sql(

@@ -11,6 +11,7 @@ use std::time::Duration;
 use cluster_host::pid_file::{PID_FILE, PidFile, ServerStatus};
 use cluster_host::user::Owner;
 use cluster_host::{installation, process};
+use clusterd_guard::sys::without_inherited_priority;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
@@ -151,6 +152,7 @@ impl UnmanagedServer {
             .env("PGPORT", self.port.to_string())
             .process_group(0)
             .kill_on_drop(false);
+        without_inherited_priority(command.as_std_mut());
         let mut child = fs::OpenOptions::new()
             .append(true)
             .create(true)
@@ -162,11 +164,6 @@ impl UnmanagedServer {
                 source,
             })?;
         let pid = child.id().unwrap_or_default();
-        // Best effort: it would inherit the daemon's raised priority.
-        let _ = rustix::process::setpriority_process(
-            rustix::process::Pid::from_raw(pid.cast_signed()),
-            0,
-        );
         let begin = Instant::now();
         while let Ok(None) = child.try_wait() {
             let file = PidFile::read(&self.data_dir);
