@@ -133,7 +133,7 @@ pub async fn dissolve(plan: &Plan) -> Result<(), CliError> {
 /// Stops the daemon, the guard and the server that they run.
 pub async fn stop(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
     if plan.has_units {
-        // The daemon stops PostgreSQL cleanly while it still renews the lease.
+        let mut units = Vec::new();
         for unit in [
             systemd::DAEMON,
             systemd::GUARD,
@@ -144,8 +144,16 @@ pub async fn stop(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
             vip_service(AddressKind::Read),
         ] {
             if systemd::property(unit, "LoadState")? == "loaded" {
-                systemd::systemctl(&["disable", "--now", "--quiet", unit])?;
+                units.push(unit);
             }
+        }
+        // Each `disable` reloads systemd, which can take seconds, so do it before the outage.
+        if !units.is_empty() {
+            systemd::systemctl(&[&["disable", "--quiet"], units.as_slice()].concat())?;
+        }
+        // The daemon is first: it stops PostgreSQL cleanly while it still renews the lease.
+        for unit in units {
+            systemd::systemctl(&["stop", "--quiet", unit])?;
         }
         adopt::finish()?;
     } else {

@@ -159,7 +159,9 @@ pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
                 Some(debian) => {
                     files::write(&debian.config_dir.join("start.conf"), "auto\n", 0o644)?
                 }
-                None => drop(systemd::systemctl(&["enable", "--quiet", "--", unit])?),
+                None => {
+                    systemd::systemctl(&["enable", "--no-reload", "--quiet", "--", unit])?;
+                }
             }
             systemd::systemctl(&["daemon-reload"])?;
             if !is_running || !systemd::is_active(unit)? {
