@@ -10,6 +10,37 @@ use crate::takeover::UnmanagedServer;
 const PARAMETERS: &str = "[postgres.parameters]\n";
 
 #[test]
+fn the_report_does_not_claim_to_override_alter_system() -> Result<()> {
+    let cluster = ClusterBuilder::new("take-over-altered")
+        .members(1, 0)
+        .make()?;
+    UnmanagedServer::start(&cluster.members[0], &["--data-checksums", "--no-sync"], "")?;
+    let own = "work_mem = \"9MB\"\nsynchronous_commit = \"on\"\n";
+    cluster.edit_config(0, PARAMETERS, &format!("{PARAMETERS}{own}"))?;
+    let report_with = |name: &str, value: &str| {
+        cluster.sql(0, &format!("ALTER SYSTEM SET {name} = '{value}'"))?;
+        cluster.sql(0, "SELECT pg_reload_conf()")?;
+        let source = format!(
+            "SELECT (sourcefile LIKE '%auto.conf')::text FROM pg_settings WHERE name = '{name}'"
+        );
+        wait_sql(&cluster, 0, &source, "true")?;
+        cluster.members[0].run_daemon(&["--take-over", "--dry-run"])
+    };
+
+    let (is_possible, report) = report_with("work_mem", "5MB")?;
+    ensure!(
+        is_possible && report.contains("RESET work_mem") && !report.contains("work_mem = "),
+        "{report}"
+    );
+    let (is_possible, report) = report_with("synchronous_commit", "local")?;
+    ensure!(
+        !is_possible && report.contains("RESET synchronous_commit"),
+        "{report}"
+    );
+    cluster.finish()
+}
+
+#[test]
 fn a_failing_takeover_is_refused_or_rolled_back() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-fails")
         .members(1, 0)

@@ -10,6 +10,7 @@ use super::activity::ServerActivity;
 use super::server::{QUERY_LIMIT, UnmanagedServer};
 use super::standby;
 use super::standby::UnmanagedStandby;
+use crate::datadir::state::AUTO_CONF;
 use crate::session::Session;
 use crate::version::Major;
 use crate::{Error, durable_file};
@@ -23,6 +24,14 @@ pub struct ExistingParameter {
     pub value: String,
     /// The file that sets it; `None` for the command line.
     pub file: Option<PathBuf>,
+}
+
+impl ExistingParameter {
+    /// Whether it is in `postgresql.auto.conf`, which a takeover keeps and which overrides the
+    /// member's config file.
+    pub fn is_from_alter_system(&self) -> bool {
+        self.file.as_ref().is_some_and(|it| it.ends_with(AUTO_CONF))
+    }
 }
 
 /// A role.
