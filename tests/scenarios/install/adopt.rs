@@ -41,7 +41,8 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     let journal = db1.sh("journalctl --sync; journalctl _PID=1 --output cat")?;
     let stop = journal.rsplit_once("Stopping clusterd.service");
     let (_, outage) = stop.context("clusterd was not stopped")?;
-    let reloads = outage.matches("Reloading finished").count();
+    let is_reload = |line: &&str| line.trim_end_matches('.') == "Reloading";
+    let reloads = outage.lines().filter(is_reload).count();
     ensure!((1..=2).contains(&reloads), "{reloads} reloads: {outage}");
     db1.sh("grep -qx auto /etc/postgresql/*/main/start.conf; pg_lsclusters | grep -q ' online '")?;
     assert_eq!(sql(&db1, "SHOW ssl_cert_file")?, certificate);
