@@ -96,12 +96,13 @@ groups:
       # Renewals every 100 ms to 1 s keep the remaining time close to the full lease. Losing half of
       # it means that 5 or 6 renewals in a row failed. The lease duration is not exported, so the
       # ten-minute maximum stands in for it with every preset. Switching to a preset with less than
-      # half the lease fires this once, for up to ten minutes.
+      # half the lease fires this once, for up to ten minutes. A replaced host has the name of its
+      # successor, so the instance must match too.
       - alert: MatriarchLeaseRenewedLate
         expr: >-
           min_over_time(clusterd_lease_remaining_seconds[2m])
           < 0.5 * max_over_time(clusterd_lease_remaining_seconds[10m])
-          and on (scope, name) min_over_time(clusterd_serves_as_primary[2m]) == 1
+          and on (scope, name, instance) min_over_time(clusterd_serves_as_primary[2m]) == 1
           unless on (scope) max_over_time(clusterd_routine_work{kind=~"reload|settings"}[3m]) == 1
         labels:
           severity: warning

@@ -966,6 +966,21 @@ tests:
               description: "m1 (main) had only 1.2s left on its lease, less than half. If the lease expires, PostgreSQL is stopped even if it is healthy."
               runbook_url: lease-not-renewed.md
               summary: "The lease of primary m1 fell to 1.2s"
+  - name: a replaced host is not mistaken for the primary that has its name
+    interval: 10s
+    input_series:
+      - series: 'clusterd_lease_remaining_seconds{scope="main",name="m1",instance="old:8008"}'
+        values: '2.8x48 0x4 stale'
+      - series: 'clusterd_serves_as_primary{scope="main",name="m1",instance="old:8008"}'
+        values: '1x48 0x4 stale'
+      - series: 'clusterd_lease_remaining_seconds{scope="main",name="m1",instance="new:8008"}'
+        values: '_x56 2.8x4'
+      - series: 'clusterd_serves_as_primary{scope="main",name="m1",instance="new:8008"}'
+        values: '_x56 1x4'
+    alert_rule_test:
+      - alertname: MatriarchLeaseRenewedLate
+        eval_time: 10m
+        exp_alerts: []
   - name: the text of MatriarchMemberNotHeard
     interval: 10s
     input_series:
