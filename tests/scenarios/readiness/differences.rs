@@ -110,6 +110,8 @@ fn checkpoints_that_cannot_be_read_are_unknown() -> Result<()> {
         )
     };
     rename("pg_control_checkpoint", "hidden")?;
+    // Renaming a built-in function invalidates no prepared statement, but a new schema does.
+    cluster.sql(primary, "CREATE SCHEMA invalidation")?;
     let unknown = format!("{}\tcheckpoints\tunknown\t", cluster.members[primary].name);
     let wait_unknown = |is_wanted: bool| {
         eventually("the result of the check", || {
