@@ -15,7 +15,7 @@ fn the_report_does_not_claim_to_override_alter_system() -> Result<()> {
         .members(1, 0)
         .make()?;
     UnmanagedServer::start(&cluster.members[0], &["--data-checksums", "--no-sync"], "")?;
-    let own = "work_mem = \"9MB\"\nsynchronous_commit = \"on\"\n";
+    let own = "work_mem = \"9MB\"\nsynchronous_commit = \"on\"\nlog_min_messages = \"warning\"\n";
     cluster.edit_config(0, PARAMETERS, &format!("{PARAMETERS}{own}"))?;
     let report_with = |name: &str, value: &str| {
         cluster.sql(0, &format!("ALTER SYSTEM SET {name} = '{value}'"))?;
@@ -30,6 +30,11 @@ fn the_report_does_not_claim_to_override_alter_system() -> Result<()> {
     let (is_possible, report) = report_with("work_mem", "5MB")?;
     ensure!(
         is_possible && report.contains("RESET work_mem") && !report.contains("work_mem = "),
+        "{report}"
+    );
+    let (is_possible, report) = report_with("log_min_messages", "error")?;
+    ensure!(
+        is_possible && report.contains("RESET log_min_messages"),
         "{report}"
     );
     let (is_possible, report) = report_with("synchronous_commit", "local")?;

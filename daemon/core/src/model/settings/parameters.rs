@@ -123,6 +123,12 @@ pub fn is_directive(name: &str) -> bool {
     ["include", "include_dir", "include_if_exists"].contains(&name.to_ascii_lowercase().as_str())
 }
 
+/// Whether this value lets commits return before the replication mode's guarantee holds.
+pub fn weakens_durability(name: &str, value: &str) -> bool {
+    name.eq_ignore_ascii_case("synchronous_commit")
+        && !DURABLE_COMMIT_LEVELS.contains(&value.trim().to_ascii_lowercase().as_str())
+}
+
 /// Validates a parameter from any source and returns the error message if it is invalid.
 pub fn problem(name: &str, value: &str) -> Option<String> {
     if is_directive(name) {
@@ -157,7 +163,7 @@ pub fn stored_problem(name: &str, value: &str) -> Option<String> {
         return Some("standbys require replica or logical".to_owned());
     }
     let value = value.trim().to_ascii_lowercase();
-    if lower == "synchronous_commit" && !DURABLE_COMMIT_LEVELS.contains(&value.as_str()) {
+    if weakens_durability(name, &value) {
         return Some(
             "commits would be acknowledged before a standby has flushed them (use on or \
              remote_apply; a role or session that can tolerate data loss may set a lower \
