@@ -4,6 +4,7 @@ mod defaults;
 mod logins;
 mod recovery;
 mod refusals;
+mod schema_changes;
 
 use std::sync::Arc;
 use std::time::Duration;

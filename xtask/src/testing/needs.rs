@@ -22,6 +22,7 @@ const TABLE: &[(&str, &[Need])] = &[
         &[Major(15), Major(16)],
     ),
     ("databases::defaults::", &[Major(18)]),
+    ("databases::schema_changes::", &[Major(17), Major(18)]),
     ("drivers::", &[Jdbc]),
     (
         "scenarios::differential::",

@@ -21,6 +21,8 @@ use crate::{Error, Major, Postgres, Tools, durable_file};
 /// Long enough for large catalogs.
 pub(super) const QUERY_LIMIT: Duration = Duration::from_secs(120);
 const MAX_NAMES: usize = 5;
+/// Each database is read at a different time, so one can be dropped, or use a new role, meanwhile.
+const SCHEMA_ATTEMPTS: u32 = 3;
 
 pub(super) const DATABASES: &str =
     "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
@@ -57,6 +59,24 @@ pub(super) fn listing(what: &str, names: &[String]) -> Option<String> {
     (!shown.is_empty()).then(|| format!("{what}: {}{}", shown.join(", "), more.unwrap_or_default()))
 }
 
+/// Runs `work` until it succeeds, at most `attempts` times. Applications can change the schema while
+/// it is read, and the client programs report that like any other failure.
+pub(super) async fn repeated<T, F: Future<Output = Result<T, Error>>>(
+    attempts: u32,
+    work: impl Fn() -> F,
+) -> Result<T, Error> {
+    for _ in 1..attempts {
+        match work().await {
+            Ok(result) => return Ok(result),
+            Err(error) => {
+                let error = cluster_host::error_chain(&error);
+                tracing::info!(%error, "repeating a failed step of the upgrade check");
+            }
+        }
+    }
+    work().await
+}
+
 impl Postgres {
     /// Checks an upgrade to `to`. The source also rehearses it, and a member that `copies` its data
     /// needs the space for that. The backup `repository` must be able to store the new version.
@@ -80,8 +100,8 @@ impl Postgres {
             "imported parameters that the new version lacks are dropped",
             &obsolete,
         ));
-        let contents = self.contents(&session).await?;
         if is_source {
+            let contents = repeated(SCHEMA_ATTEMPTS, || self.contents()).await?;
             findings.losses = self.losses(&session, &contents).await?;
             let what = "until it is confirmed, undoing the upgrade disables these subscriptions";
             findings
@@ -89,8 +109,14 @@ impl Postgres {
                 .extend(listing(what, &column(&session, SUBSCRIPTIONS).await?));
         }
         drop(session);
-        self.clear_rehearsal().await?;
-        let mut result = Box::pin(self.rehearse(&new, &contents, is_source, &mut findings)).await;
+        let rehearsal = || async {
+            self.clear_rehearsal().await?;
+            let (contents, mut findings) = (self.contents().await?, findings.clone());
+            Box::pin(self.rehearse(&new, &contents, is_source, &mut findings)).await?;
+            Ok(findings)
+        };
+        let rehearsed = repeated(SCHEMA_ATTEMPTS, rehearsal).await;
+        let mut result = rehearsed.map(|rehearsed| findings = rehearsed);
         if result.is_ok() {
             result = Box::pin(self.rehearse_start(&new, &obsolete)).await;
         }
@@ -188,9 +214,10 @@ impl Postgres {
         listing(what, &problems).map_or(Ok(obsolete), |why| Err(refusal(why)))
     }
 
-    async fn contents(&self, session: &Session) -> Result<Contents, Error> {
+    async fn contents(&self) -> Result<Contents, Error> {
+        let session = self.sessions().connect_with(QUERY_LIMIT).await?;
         let mut contents = Contents {
-            databases: column(session, DATABASES).await?,
+            databases: column(&session, DATABASES).await?,
             ..Contents::default()
         };
         for database in &contents.databases {

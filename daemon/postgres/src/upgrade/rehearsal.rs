@@ -11,7 +11,7 @@ use cluster_core::model::settings::access;
 use cluster_host::clock::millis;
 use tokio::time::{Instant, sleep};
 
-use super::check::{Contents, QUERY_LIMIT, listing};
+use super::check::{Contents, QUERY_LIMIT, listing, repeated};
 use super::{NO_WORKERS, refusal, text};
 use crate::datadir::slot::DataDirSlot;
 use crate::session::{Session, superuser_options};
@@ -21,6 +21,9 @@ use crate::{Error, Postgres, Tools, durable_file, limits};
 const PORT: u16 = 50432;
 /// `-b` is the mode in which `pg_upgrade` runs a server.
 const SERVER_OPTIONS: [&str; 3] = ["-b", "--fsync=off", NO_WORKERS];
+/// `pg_dump` fails if a table or an index is dropped while it runs. Repeating one dump costs less than
+/// repeating the rehearsal, and succeeds more often if there are many databases.
+const DUMP_ATTEMPTS: u32 = 3;
 const AVAILABLE: &str = "SELECT default_version FROM pg_available_extensions WHERE name = $1";
 
 impl Postgres {
@@ -151,14 +154,9 @@ impl Postgres {
             "-Xq --set=ON_ERROR_STOP=1 --file=dump",
         )
         .await?;
+        let schema = format!("{dump} --schema-only --format=custom");
         for database in databases {
-            run(
-                "pg_dump",
-                &old,
-                database,
-                &format!("{dump} --schema-only --format=custom"),
-            )
-            .await?;
+            repeated(DUMP_ATTEMPTS, || run("pg_dump", &old, database, &schema)).await?;
             // `initdb` has created two of the databases, which are replaced.
             let target = match database.as_str() {
                 "template1" => "--clean --dbname=postgres",
