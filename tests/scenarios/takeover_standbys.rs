@@ -15,7 +15,7 @@ use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, wait_until};
 
 use crate::takeover::{
     LONG, UnmanagedServer, fill, fingerprint_of, has_everything, is_untouched, reported_outage,
-    tool, wait_for_everything,
+    tool, unmanage, wait_for_everything,
 };
 
 /// A marker file that a clone of the primary would lack.
@@ -217,10 +217,20 @@ fn unmanage_restores_the_old_standby() -> Result<()> {
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     cluster.wait_replicating(LONG)?;
-    crate::takeover::unmanage(&cluster.members[0], &[])?;
-    crate::takeover::unmanage(&cluster.members[1], &["--standby"])?;
-    streams(&cluster, 1)?;
+    // `join --adopt` does this.
+    cluster.sql(0, "SELECT pg_drop_replication_slot('old_slot')")?;
+    unmanage(&cluster.members[0], &[])?;
+
+    ctl(&cluster.members[0], &["stop"])?;
+    let alone = unmanage(&cluster.members[1], &["--standby", "--timeout", "15s"]);
+    let alone = format!("{alone:?}");
+    ensure!(alone.contains("does not replicate"), "{alone}");
+    let _primary = UnmanagedServer::start_again(&cluster.members[0])?;
+    unmanage(&cluster.members[1], &["--standby"])?;
+    let slot = "SELECT slot_name::text FROM pg_replication_slots WHERE active";
+    ensure!(cluster.sql(0, slot)? == ["old_slot"]);
     ensure!(cluster.sql(1, "SHOW primary_conninfo")? == wanted);
+
     ensure!(cluster.sql(1, "SHOW cluster_name")? == [""]);
     cluster.finish_with(&["primary"])
 }

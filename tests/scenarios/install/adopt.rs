@@ -188,6 +188,17 @@ fn a_standby_keeps_streaming_and_joins_with_its_data() -> Result<()> {
     db1.sh("clusterctl switchover --to db2 --yes")?;
     sql(&db2, "INSERT INTO orders VALUES (2)")?;
     assert_eq!(sql(&db2, ORDERS)?, "2|3");
+
+    // Each standby gets its slot on its former upstream back.
+    db1.sh(WAIT_HEALTHY)?;
+    db1.sh("clusterctl switchover --to db1 --yes")?;
+    db1.sh(WAIT_HEALTHY)?;
+    db1.sh("clusterctl unmanage --yes")?;
+    for (standby, upstream) in [(&db2, &db1), (&db3, &db2)] {
+        standby.sh("clusterctl unmanage --standby --yes")?;
+        let slots = "SELECT slot_name FROM pg_replication_slots WHERE active";
+        assert_eq!(sql(upstream, slots)?, "old");
+    }
     machines.finish()
 }
 

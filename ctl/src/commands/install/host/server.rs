@@ -3,6 +3,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use cluster_host::installation::{self, VERSION_FILE, parse_major};
 use cluster_host::pid_file::{PID_FILE, PidFile};
@@ -156,6 +157,11 @@ impl Server {
 
     /// Runs SQL as the superuser.
     pub fn query(&self, bin_dir: &Path, database: &str, sql: &str) -> Result<String, CliError> {
+        process::run(self.psql(bin_dir, database)?.args(["-c", sql]))
+    }
+
+    /// `psql` with a connection to `database`, as the superuser.
+    pub fn psql(&self, bin_dir: &Path, database: &str) -> Result<Command, CliError> {
         let role = &self.superuser.clone().map_or_else(|| self.owner(), Ok)?;
         let postmaster = self
             .postmaster()?
@@ -167,8 +173,8 @@ impl Server {
                 "-X", "-q", "-A", "-t", "-w", "-U", role, "-d", database, "-h",
             ])
             .arg(postmaster.socket_dir.unwrap_or_else(|| "localhost".into()))
-            .args(["-p", &postmaster.port.to_string(), "-c", sql]);
-        process::run(&mut psql)
+            .args(["-p", &postmaster.port.to_string()]);
+        Ok(psql)
     }
 
     /// The systemd unit that runs, or would run, this server.

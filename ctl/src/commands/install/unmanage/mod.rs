@@ -7,6 +7,7 @@
 mod export;
 mod member;
 mod plan;
+mod replication;
 mod server;
 
 use std::fs::File;

@@ -7,6 +7,7 @@ use clusterd_guard::privileges::Account;
 
 use super::export::{self, UNIT};
 use super::plan::{Database, Plan, SAVED, Standing, Successor};
+use super::replication;
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::import_patroni::normalize_name;
 use crate::commands::install::host::server::Server;
@@ -185,6 +186,9 @@ pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
     }
     wait_for_role(plan, database, &server, deadline).await?;
     query(database, &server, DROP_SLOTS)?;
+    if service.is_none() && plan.standing == Standing::Standby {
+        replication::resume(database, &server, timeout).await?;
+    }
     if plan.unit() == Some(UNIT) {
         debian_tools::register(&server, bin_dir, UNIT);
     }
@@ -262,6 +266,6 @@ async fn wait_for_patroni(
     follow(deadline, poll, unfinished).await
 }
 
-fn query(database: &Database, server: &Server, sql: &str) -> Result<String, CliError> {
+pub(super) fn query(database: &Database, server: &Server, sql: &str) -> Result<String, CliError> {
     server.query(&database.bin_dir, "template1", sql)
 }

@@ -1,0 +1,79 @@
+//! Makes a standby that has its former configuration again stream from its former upstream.
+
+use std::time::Duration;
+
+use super::plan::Database;
+use super::server::query;
+use crate::client::follow::{Deadline, Progress, follow};
+use crate::commands::install::host::process;
+use crate::commands::install::host::server::Server;
+use crate::exit::CliError;
+
+/// The upstream may be restarting, because it is leaving the cluster too.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const DUPLICATE_OBJECT: &str = "42710";
+/// The connection string of the WAL receiver. `primary_conninfo` can be a URI.
+const CONNINFO: &str = "SELECT it || CASE \
+    WHEN it !~ '^postgres(ql)?://' THEN ' dbname=replication replication=true' \
+    WHEN strpos(it, '?') > 0 THEN '&dbname=replication&replication=true' \
+    ELSE '?dbname=replication&replication=true' END \
+    FROM current_setting('primary_conninfo') it WHERE it <> ''";
+/// The status is `streaming` even before the upstream has accepted the request for WAL. A delayed
+/// standby does not connect until it has replayed its local WAL.
+const IS_STREAMING: &str = "SELECT current_setting('recovery_min_apply_delay') <> '0' OR EXISTS \
+    (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND latest_end_lsn IS NOT NULL)";
+
+/// Creates the standby's slot, which `join --adopt` dropped, and waits until WAL arrives.
+pub async fn resume(
+    database: &Database,
+    server: &Server,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let conninfo = query(database, server, CONNINFO)?;
+    if conninfo.is_empty() {
+        return Ok(());
+    }
+    eprintln!("- wait until the standby streams");
+    let slot = query(database, server, "SHOW primary_slot_name")?;
+    let command = match slot.as_str() {
+        "" => "IDENTIFY_SYSTEM".to_owned(),
+        slot => format!("CREATE_REPLICATION_SLOT \"{slot}\" PHYSICAL RESERVE_WAL"),
+    };
+    let unfinished = |last: &str| {
+        format!(
+            "PostgreSQL runs, but does not replicate ({last}); start its upstream server or correct \
+             primary_conninfo and reload, and repeat this command"
+        )
+    };
+    let connect = async || {
+        let mut psql = server.psql(&database.bin_dir, "template1")?;
+        // The string can contain a password, so it must not be an argument.
+        psql.env("UPSTREAM", &conninfo)
+            .current_dir(&database.data_dir)
+            .args(["-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=sqlstate"])
+            .args(["-c", r"\connect -reuse-previous=off `printenv UPSTREAM`"]);
+        let finished = process::finish(psql.args(["-c", &command]))?;
+        let cause = finished.stderr.trim();
+        Ok(
+            if finished.is_success || cause.ends_with(DUPLICATE_OBJECT) {
+                Progress::Done(())
+            } else {
+                Progress::Waiting(format!("{command}: {cause}"))
+            },
+        )
+    };
+    let deadline = Deadline::after(timeout.min(CONNECT_TIMEOUT));
+    follow(deadline, connect, unfinished).await?;
+    let stream = async || {
+        Ok(match query(database, server, IS_STREAMING)?.as_str() {
+            "t" => Progress::Done(()),
+            _ => Progress::Waiting("no WAL has arrived".to_owned()),
+        })
+    };
+    let unfinished = |last: &str| {
+        format!(
+            "PostgreSQL runs, but does not replicate ({last}); see its log, and repeat this command"
+        )
+    };
+    follow(Deadline::after(timeout), stream, unfinished).await
+}
