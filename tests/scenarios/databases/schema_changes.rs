@@ -38,5 +38,13 @@ fn schema_changes_do_not_fail_the_upgrade_check() -> Result<()> {
         }
     }
     ensure!(refusals.is_empty(), "{refusals:#?}");
+
+    holder.run(&cluster, "CREATE TABLE obstacle (f regproc)")?;
+    let refusal = cluster.ctl(&["upgrade", "--to", "18", "--dry-run"]);
+    let refusal = format!("{refusal:?}");
+    ensure!(
+        refusal.contains("public.obstacle.f") && !refusal.contains("lock file"),
+        "{refusal}"
+    );
     cluster.finish()
 }

@@ -34,7 +34,7 @@ fn the_report_does_not_claim_to_override_alter_system() -> Result<()> {
     );
     let (is_possible, report) = report_with("log_min_messages", "error")?;
     ensure!(
-        is_possible && report.contains("RESET log_min_messages"),
+        is_possible && report.contains("RESET log_min_messages") && report.contains("unsafe"),
         "{report}"
     );
     let (is_possible, report) = report_with("synchronous_commit", "local")?;

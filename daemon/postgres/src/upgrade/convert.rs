@@ -6,6 +6,7 @@ use std::path::Path;
 use cluster_backup::wal::wal_reader::{self, Segments};
 use cluster_core::model::backup::tablespace::work_dir;
 use cluster_core::model::operations::upgrade::Converted;
+use cluster_host::pid_file::PID_FILE;
 use cluster_host::{files, shell};
 use walkdir::WalkDir;
 
@@ -132,6 +133,9 @@ impl Postgres {
             // Its output only names the files that have the details.
             let reports = [directory.clone(), target.join("pg_upgrade_output.d")];
             let details = reports.iter().flat_map(|path| details_in(path));
+            // A check learns that the old server is running by failing to start it.
+            let is_check = options.iter().any(|option| option == "--check");
+            let details = details.filter(|line| !(is_check && line.contains(PID_FILE)));
             let details: Vec<String> = details.take(6).collect();
             refusal(format!("{error} {}", details.join("; ")).trim_end())
         })

@@ -168,8 +168,9 @@ impl Postgres {
                 .await
                 .map_err(|error| {
                     refusal(format!(
-                        "the schema of database \"{database}\" cannot be restored: {error}; change \
-                         the object, or install the latest minor release of the new version"
+                        "the schema of database \"{database}\" cannot be restored: {error}; if the \
+                         schema was being changed, repeat the check; otherwise, change the object, \
+                         or install the latest minor release of the new version"
                     ))
                 })?;
         }

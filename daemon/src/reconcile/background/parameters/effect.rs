@@ -10,8 +10,9 @@ use cluster_core::model::settings::{Role, Settings};
 
 use crate::reconcile::background::BackgroundTasks;
 
-const REMEDY: &str = "unless this is intended, RESET the value, or remove it from postgresql.auto.conf or the \
-                      config file, and run `clusterctl reload`; set values with `clusterctl settings set`";
+const REMEDY: &str = "unless this is intended, RESET the value of a role or database, or remove the line from \
+                      postgresql.auto.conf or the config file and run `clusterctl reload`; set values with \
+                      `clusterctl settings set`";
 
 impl BackgroundTasks {
     /// Compares the server, which has loaded the settings of `state`, with them.
