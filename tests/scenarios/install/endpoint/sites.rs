@@ -44,6 +44,9 @@ fn printed_strings_and_an_attached_host_follow_a_switch_there_and_back() -> Resu
         .map(|dsn| dsn + " sslmode=verify-full sslrootcert=/var/tmp/ca.crt");
     site.psql(&strings[0], "CREATE TABLE t ()")?;
     let attached = site.through_own_pooler()?;
+    // The host is attached to the east only, so the west shuts down without pausing its pooler.
+    site.machines
+        .expect_error("varcache_apply failed: FATAL: terminating connection");
 
     for (active, passive) in [(east, west), (west, east)] {
         eventually("the passive site is ready", || {
