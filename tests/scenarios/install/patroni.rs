@@ -195,7 +195,11 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     let error = refusal(db1, &unmanage)?;
     ensure!(error.contains("pg-2 is the primary"), "{error}");
     refusal(db1, &as_standby)?;
-    db2.sh(&line(&guide, "clusterctl unmanage --dry-run")?)?;
+    // etcd renewed the lease of Patroni's last leader when it restarted.
+    let dry_run = line(&guide, "clusterctl unmanage --dry-run")?;
+    wait_until("Patroni's leader key expires", TIMEOUT, || {
+        db2.sh(&dry_run).map_err(|error| format!("{error:#}"))
+    })?;
     ctl(db1, HEALTHY)?;
     db2.sh(&unmanage)?;
     // The other two have a majority, but cannot use it.
