@@ -91,7 +91,9 @@ impl Auditor {
             let status = Arc::clone(&self.status.borrow());
             let checker = status.with_view((self.clock)(), backups::archive_checker);
             let database = self.cli.database(&status).ok();
-            if std::mem::replace(&mut audited, database) != database {
+            // An upgrade and its undo can both happen between two rounds, and each empties the catalog.
+            let current = Some((database, status.state.database_switches().count()));
+            if std::mem::replace(&mut audited, current) != current {
                 // An upgrade or its undo has replaced the database.
                 (archived, outline) = (None, None);
                 self.result.send_replace(None);
