@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::plan::Database;
-use super::server::query;
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::install::host::process;
 use crate::commands::install::host::server::Server;
@@ -29,12 +28,13 @@ pub async fn resume(
     server: &Server,
     timeout: Duration,
 ) -> Result<(), CliError> {
-    let conninfo = query(database, server, CONNINFO)?;
+    let query = |sql: &str| server.query(&database.bin_dir, "template1", sql);
+    let conninfo = query(CONNINFO)?;
     if conninfo.is_empty() {
         return Ok(());
     }
     eprintln!("- wait until the standby streams");
-    let slot = query(database, server, "SHOW primary_slot_name")?;
+    let slot = query("SHOW primary_slot_name")?;
     let command = match slot.as_str() {
         "" => "IDENTIFY_SYSTEM".to_owned(),
         slot => format!("CREATE_REPLICATION_SLOT \"{slot}\" PHYSICAL RESERVE_WAL"),
@@ -65,7 +65,7 @@ pub async fn resume(
     let deadline = Deadline::after(timeout.min(CONNECT_TIMEOUT));
     follow(deadline, connect, unfinished).await?;
     let stream = async || {
-        Ok(match query(database, server, IS_STREAMING)?.as_str() {
+        Ok(match query(IS_STREAMING)?.as_str() {
             "t" => Progress::Done(()),
             _ => Progress::Waiting("no WAL has arrived".to_owned()),
         })

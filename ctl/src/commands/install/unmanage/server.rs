@@ -266,6 +266,6 @@ async fn wait_for_patroni(
     follow(deadline, poll, unfinished).await
 }
 
-pub(super) fn query(database: &Database, server: &Server, sql: &str) -> Result<String, CliError> {
+fn query(database: &Database, server: &Server, sql: &str) -> Result<String, CliError> {
     server.query(&database.bin_dir, "template1", sql)
 }
