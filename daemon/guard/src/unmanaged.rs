@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Blocks while an unmanaged postmaster is running in the directory. Returns immediately if the
 /// member already manages the directory. `on_wait` is called once, before the first sleep.
 pub fn wait_until_gone(record: &Path, data_dir: &Path, on_wait: impl FnOnce()) {
-    let Some(pid) = unmanaged_postmaster(record, data_dir) else {
+    let Some(mut pid) = unmanaged_postmaster(record, data_dir) else {
         return;
     };
     log_line!(
@@ -30,7 +30,14 @@ pub fn wait_until_gone(record: &Path, data_dir: &Path, on_wait: impl FnOnce()) {
         data_dir.display()
     );
     on_wait();
-    while unmanaged_postmaster(record, data_dir).is_some() {
+    loop {
+        match unmanaged_postmaster(record, data_dir) {
+            Some(current) => pid = current,
+            // A postmaster removes its pid file before it exits. If it were killed in between, a
+            // unit with `Restart=on-failure` would start the old server again.
+            None if !is_managed(record) && runs_in(pid, data_dir) == Some(true) => {}
+            None => break,
+        }
         std::thread::sleep(POLL_INTERVAL);
     }
     log_line!("unmanaged postmaster {pid} has exited");
@@ -43,15 +50,19 @@ fn unmanaged_postmaster(record: &Path, data_dir: &Path) -> Option<i32> {
     let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     // A negative pid denotes a single-user backend, not a postmaster.
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
-    let is_running = pid > 1 && processes::read(pid).is_some();
-    let cwd = DirectoryId::of(Path::new(&format!("/proc/{pid}/cwd")));
-    let is_in_data_dir = match (cwd, DirectoryId::of(data_dir)) {
-        (Ok(process_dir), Ok(own_dir)) => process_dir == own_dir,
-        (Err(error), _) if error.kind() == io::ErrorKind::NotFound => false,
-        // If the directory cannot be inspected, waiting too long is safer than killing.
-        (Err(_), _) | (_, Err(_)) => true,
-    };
-    (is_running && is_in_data_dir).then_some(pid)
+    // If the directory cannot be inspected, waiting too long is safer than killing.
+    (pid > 1 && runs_in(pid, data_dir).unwrap_or(true)).then_some(pid)
+}
+
+/// Whether the process is running in the directory. `None` if either cannot be inspected.
+fn runs_in(pid: i32, data_dir: &Path) -> Option<bool> {
+    if processes::read(pid).is_none() {
+        return Some(false);
+    }
+    match DirectoryId::of(Path::new(&format!("/proc/{pid}/cwd"))) {
+        Ok(process_dir) => Some(process_dir == DirectoryId::of(data_dir).ok()?),
+        Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(false),
+    }
 }
 
 /// Whether the record has an incarnation, or the marker of an operation that creates one. An
@@ -99,5 +110,28 @@ mod tests {
         let waited = std::cell::Cell::new(false);
         wait_until_gone(&record, data, || waited.set(true));
         assert!(!waited.get(), "there is no server to wait for");
+    }
+
+    #[test]
+    fn waits_for_a_postmaster_that_has_removed_its_pid_file_but_not_exited() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let (data, record) = (directory.path(), directory.path().join("member.json"));
+        let mut child = std::process::Command::new("sh")
+            .args(["-c", "read line; sleep 0.5"])
+            .stdin(std::process::Stdio::piped())
+            .current_dir(data)
+            .spawn()
+            .expect("child process");
+        let pid_file = data.join("postmaster.pid");
+        fs::write(&pid_file, child.id().to_string()).expect("written");
+        let shut_down = || {
+            fs::remove_file(&pid_file).expect("removed");
+            drop(child.stdin.take());
+        };
+        wait_until_gone(&record, data, shut_down);
+        // What the guard does next to any server in its directory.
+        child.kill().expect("ours");
+        let status = child.wait().expect("ours");
+        assert!(status.success(), "{status}");
     }
 }
