@@ -206,6 +206,23 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
     cluster.finish()
 }
 
+/// An old pair beside a witness, as `init --adopt` and `join --adopt` leave it.
+fn take_over_pair(cluster: &mut Cluster) -> Result<()> {
+    cluster.members[2].start()?;
+    cluster.members[1].start_with(&["--take-over", "--yes"])?;
+    cluster.members[0].start_with(&["--take-over", "--yes"])?;
+    cluster.wait_replicating(LONG)?;
+    cluster.sql(0, "SELECT pg_drop_replication_slot('old_slot')")?;
+    Ok(())
+}
+
+/// The limits that override the standby's `postgresql.conf`.
+fn overridden_limits(cluster: &Cluster) -> Result<Vec<String>> {
+    let sql = "SELECT name || '=' || setting FROM pg_file_settings \
+               WHERE sourcefile LIKE '%.auto.conf' AND name LIKE 'max%'";
+    cluster.sql(1, sql)
+}
+
 #[test]
 fn unmanage_restores_the_old_standby() -> Result<()> {
     let mut cluster = ClusterBuilder::new("take-over-standby-back")
@@ -213,12 +230,7 @@ fn unmanage_restores_the_old_standby() -> Result<()> {
         .make()?;
     old_pair(&cluster)?;
     let wanted = cluster.sql(1, "SHOW primary_conninfo")?;
-    cluster.members[2].start()?;
-    cluster.members[1].start_with(&["--take-over", "--yes"])?;
-    cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    cluster.wait_replicating(LONG)?;
-    // `join --adopt` does this.
-    cluster.sql(0, "SELECT pg_drop_replication_slot('old_slot')")?;
+    take_over_pair(&mut cluster)?;
     unmanage(&cluster.members[0], &[])?;
 
     ctl(&cluster.members[0], &["stop"])?;
@@ -232,6 +244,51 @@ fn unmanage_restores_the_old_standby() -> Result<()> {
     ensure!(cluster.sql(1, "SHOW primary_conninfo")? == wanted);
 
     ensure!(cluster.sql(1, "SHOW cluster_name")? == [""]);
+    let limits = overridden_limits(&cluster)?;
+    ensure!(limits.is_empty(), "{limits:?}");
+    cluster.finish_with(&["primary"])
+}
+
+#[test]
+fn unmanage_keeps_only_the_limits_that_recovery_needs() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("take-over-standby-limits")
+        .members(2, 1)
+        .make()?;
+    old_pair(&cluster)?;
+    take_over_pair(&mut cluster)?;
+    cluster.ctl(&["settings", "set", "parameters.max_connections=150"])?;
+    for (index, name) in [(1, "m2"), (0, "m1")] {
+        cluster.ctl(&["restart", name, "--yes"])?;
+        cluster.wait_replicating(LONG)?;
+        ensure!(cluster.sql(index, "SHOW max_connections")? == ["150"]);
+    }
+    ensure!(cluster.wait_replicating(LONG)? == 0, "the primary changed");
+    unmanage(&cluster.members[0], &[])?;
+    unmanage(&cluster.members[1], &["--standby"])?;
+    let limits = overridden_limits(&cluster)?;
+    ensure!(limits == ["max_connections=150"], "{limits:?}");
+    cluster.finish_with(&["primary"])
+}
+
+#[test]
+fn unmanage_gives_up_on_a_standby_whose_wal_was_removed() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("take-over-standby-late")
+        .members(2, 1)
+        .make()?;
+    old_pair(&cluster)?;
+    take_over_pair(&mut cluster)?;
+    unmanage(&cluster.members[0], &[])?;
+    cluster.sql(0, "SELECT pg_drop_replication_slot('of_somebody')")?;
+    for _ in 0..3 {
+        cluster.sql(0, "INSERT INTO kept SELECT max(x) + 1 FROM kept k (x)")?;
+        cluster.sql(0, "SELECT pg_switch_wal()::text")?;
+        cluster.sql(0, "CHECKPOINT")?;
+    }
+    let late = unmanage(&cluster.members[1], &["--standby", "--timeout", "1day"]);
+    let late = format!("{late:?}");
+    for advice in ["new base backup", "slot old_slot"] {
+        ensure!(late.contains(advice), "{late}");
+    }
     cluster.finish_with(&["primary"])
 }
 

@@ -198,6 +198,10 @@ fn a_standby_keeps_streaming_and_joins_with_its_data() -> Result<()> {
         standby.sh("clusterctl unmanage --standby --yes")?;
         let slots = "SELECT slot_name FROM pg_replication_slots WHERE active";
         assert_eq!(sql(upstream, slots)?, "old");
+        // The limits are in `/etc/postgresql`, and the cluster has not raised them.
+        let overridden = "SELECT name FROM pg_file_settings \
+                          WHERE sourcefile LIKE '%.auto.conf' AND name LIKE 'max%'";
+        assert_eq!(sql(standby, overridden)?, "");
     }
     machines.finish()
 }

@@ -5,6 +5,7 @@
 //! that the later steps need, so a repeated command continues without the daemon.
 
 mod export;
+mod limits;
 mod member;
 mod plan;
 mod replication;

@@ -81,6 +81,15 @@ pub fn has_units(config: &Path) -> bool {
     is_same(config, &config_path(config::FILE)) && Path::new("/run/systemd/system").is_dir()
 }
 
+/// The program and the arguments with which the server ran before the takeover.
+pub fn former_command(saved: &Path) -> Result<Vec<String>, CliError> {
+    let line = files::read(&saved.join("postmaster.opts"))?.unwrap_or_default();
+    let words = line.trim_end().split(" \"");
+    Ok(words
+        .map(|word| word.strip_suffix('"').unwrap_or(word).to_owned())
+        .collect())
+}
+
 fn path_of(config: &Path) -> PathBuf {
     config.with_file_name("unmanage-unfinished")
 }
@@ -130,8 +139,8 @@ impl Plan {
         let saved = self.state_dir.join(SAVED);
         let is_untouched = self.standing == Standing::NotAdopted;
         // After a major upgrade, the former configuration belongs to other binaries.
-        let command = files::read(&saved.join("postmaster.opts"))?.unwrap_or_default();
-        let program = Path::new(command.split(" \"").next().unwrap_or_default().trim_end());
+        let command = former_command(&saved)?;
+        let program = Path::new(command.first().map_or("", String::as_str));
         let has_former = is_untouched || is_same(program, &bin_dir.join("postgres"));
         let migration = if self.has_units {
             Migration::read()?
@@ -244,8 +253,8 @@ impl Plan {
         match (self.successor(), self.standing) {
             (None, _) => format!("{member} has left the cluster."),
             (Some(_), Standing::Primary | Standing::LastPrimary) => format!(
-                "{runner} now runs the primary on {member}. On each other host, run:\n\n    \
-                 clusterctl unmanage --standby"
+                "{runner} now runs the primary on {member}. No slot retains WAL for the standbys \
+                 any more, so run this on each other host now:\n\n    clusterctl unmanage --standby"
             ),
             (Some(_), _) => format!("{runner} now runs the server on {member}."),
         }

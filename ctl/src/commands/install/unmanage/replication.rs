@@ -1,5 +1,6 @@
 //! Makes a standby that has its former configuration again stream from its former upstream.
 
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::plan::Database;
@@ -10,6 +11,8 @@ use crate::exit::CliError;
 
 /// The upstream may be restarting, because it is leaving the cluster too.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A standby that neither streams nor replays for this long needs the operator.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const DUPLICATE_OBJECT: &str = "42710";
 /// The connection string of the WAL receiver. `primary_conninfo` can be a URI.
 const CONNINFO: &str = "SELECT it || CASE \
@@ -64,16 +67,49 @@ pub async fn resume(
     };
     let deadline = Deadline::after(timeout.min(CONNECT_TIMEOUT));
     follow(deadline, connect, unfinished).await?;
-    let stream = async || {
-        Ok(match query(IS_STREAMING)?.as_str() {
-            "t" => Progress::Done(()),
-            _ => Progress::Waiting("no WAL has arrived".to_owned()),
-        })
-    };
+    wait_for_wal(&query, &slot, timeout).await
+}
+
+/// Waits while the standby replays older WAL, and then until it streams.
+async fn wait_for_wal(
+    query: &impl Fn(&str) -> Result<String, CliError>,
+    slot: &str,
+    timeout: Duration,
+) -> Result<(), CliError> {
     let unfinished = |last: &str| {
-        format!(
-            "PostgreSQL runs, but does not replicate ({last}); see its log, and repeat this command"
-        )
+        let mut text = format!(
+            "PostgreSQL runs, but does not replicate ({last}); correct the cause in its log, and \
+             repeat this command. If the upstream has removed the WAL that the standby needs, \
+             first replace the standby's data with a new base backup"
+        );
+        if !slot.is_empty() {
+            let _ = write!(
+                text,
+                ". If you give up the standby, drop the slot {slot} on the upstream, because it \
+                 retains WAL"
+            );
+        }
+        text
     };
-    follow(Deadline::after(timeout), stream, unfinished).await
+    let deadline = Deadline::after(timeout);
+    let mut replayed = None;
+    loop {
+        let poll = async || {
+            if query(IS_STREAMING)? == "t" {
+                return Ok(Progress::Done(None));
+            }
+            let position = Some(query("SELECT pg_last_wal_replay_lsn()")?);
+            Ok(if position == replayed || deadline.remaining().is_zero() {
+                Progress::Waiting("no WAL has arrived".to_owned())
+            } else {
+                Progress::Done(position)
+            })
+        };
+        let patience = Deadline::after(deadline.remaining().min(STALL_TIMEOUT));
+        replayed = follow(patience, poll, unfinished).await?;
+        if replayed.is_none() {
+            return Ok(());
+        }
+        deadline.pause().await;
+    }
 }

@@ -7,7 +7,7 @@ use clusterd_guard::privileges::Account;
 
 use super::export::{self, UNIT};
 use super::plan::{Database, Plan, SAVED, Standing, Successor};
-use super::replication;
+use super::{limits, replication};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::import_patroni::normalize_name;
 use crate::commands::install::host::server::Server;
@@ -16,7 +16,7 @@ use crate::commands::install::patroni::Service;
 use crate::exit::{CliError, ExitKind};
 
 /// Runs in the data directory as its owner, and may be repeated. `$1` is the directory of the saved
-/// files, or empty. `$2` names a file with further parameters, and `$3` is the role.
+/// files, or empty. `$2` is the role.
 ///
 /// The daemon removed the parameters that it manages from `postgresql.auto.conf`, and replaced
 /// `postmaster.opts` to prevent a manual start.
@@ -24,14 +24,14 @@ const RESET: &str = r#"
 rm -f postmaster.opts postmaster.opts.clusterd
 if [ -n "$1" ]; then
     cp "$1/postmaster.opts" .
-    for file in "$1/postgresql.auto.conf" postgresql.auto.conf "$2"; do
+    for file in "$1/postgresql.auto.conf" postgresql.auto.conf; do
         if [ -f "$file" ]; then cat "$file"; echo; fi
     done >postgresql.auto.conf.new
     sync postmaster.opts postgresql.auto.conf.new
     mv postgresql.auto.conf.new postgresql.auto.conf
 fi
 rm -f clusterd-foreign-start.conf clusterd-imported.json
-if [ "$3" = primary ]; then rm -f standby.signal; else touch standby.signal; fi
+if [ "$2" = primary ]; then rm -f standby.signal; else touch standby.signal; fi
 sync .
 "#;
 /// A standby that is still a member may be streaming, and reconnects after it is terminated.
@@ -103,7 +103,7 @@ pub fn prepare(plan: &Plan) -> Result<(), CliError> {
         )));
     }
     eprintln!("- prepare {}", data_dir.display());
-    let (saved, more) = match &database.successor {
+    let (saved, raises_limits) = match &database.successor {
         Successor::Exported(exported) => {
             let owner = Account::by_name(&database.user).map_err(CliError::unexpected)?;
             for (name, text) in exported {
@@ -113,16 +113,15 @@ pub fn prepare(plan: &Plan) -> Result<(), CliError> {
                 }
                 files::write_state(data_dir, name, text, &owner)?;
             }
-            (Path::new(""), "")
+            (Path::new(""), false)
         }
-        // Recovery rejects limits below those in the WAL. Patroni raises them by itself.
-        Successor::FormerUnit(_) | Successor::FormerCommand if !plan.is_primary => {
-            (saved.as_path(), "clusterd-foreign-start.conf")
-        }
-        Successor::FormerUnit(_) | Successor::FormerCommand | Successor::Patroni(_) => {
-            (saved.as_path(), "")
-        }
+        Successor::FormerUnit(_) | Successor::FormerCommand => (saved.as_path(), !plan.is_primary),
+        // Patroni raises a standby's limits by itself.
+        Successor::Patroni(_) => (saved.as_path(), false),
     };
+    if raises_limits {
+        limits::save(database, saved)?;
+    }
     let role = if plan.is_primary {
         "primary"
     } else {
@@ -132,7 +131,11 @@ pub fn prepare(plan: &Plan) -> Result<(), CliError> {
     shell
         .current_dir(data_dir)
         .args(["-e", "-c", &format!("umask 077{RESET}"), "sh"]);
-    process::run(shell.arg(saved).args([more, role])).map(drop)
+    process::run(shell.arg(saved).arg(role))?;
+    if raises_limits {
+        limits::raise(database, saved)?;
+    }
+    Ok(())
 }
 
 /// Gives Debian's tools their cluster and their log file back.
