@@ -343,6 +343,10 @@ pub(crate) fn has_everything(cluster: &Cluster, member: usize) -> Result<()> {
 
 /// Runs `clusterctl unmanage` on a member's host.
 pub(crate) fn unmanage(member: &Member, flags: &[&str]) -> Result<String> {
+    Host::run(unmanage_command(member, flags)?)
+}
+
+pub(crate) fn unmanage_command(member: &Member, flags: &[&str]) -> Result<std::process::Command> {
     let mut command = member
         .host
         .command(&cluster_tests::programs::binary_path("clusterctl")?);
@@ -350,7 +354,7 @@ pub(crate) fn unmanage(member: &Member, flags: &[&str]) -> Result<String> {
         .args(["unmanage", "--yes", "--config"])
         .arg(member.config_file())
         .args(flags);
-    Host::run(command)
+    Ok(command)
 }
 
 #[test]

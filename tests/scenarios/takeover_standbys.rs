@@ -11,11 +11,12 @@ use cluster_tests::clients::writer;
 use cluster_tests::clients::writer::{clock, require_no_overlap};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::write_private;
-use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, orphans, wait_until};
 
+use crate::readiness::wait_check;
 use crate::takeover::{
     LONG, UnmanagedServer, fill, fingerprint_of, has_everything, is_untouched, reported_outage,
-    tool, unmanage, wait_for_everything,
+    tool, unmanage, unmanage_command, wait_for_everything,
 };
 
 /// A marker file that a clone of the primary would lack.
@@ -286,10 +287,67 @@ fn unmanage_gives_up_on_a_standby_whose_wal_was_removed() -> Result<()> {
     }
     let late = unmanage(&cluster.members[1], &["--standby", "--timeout", "1day"]);
     let late = format!("{late:?}");
-    for advice in ["new base backup", "slot old_slot"] {
+    for advice in ["pg_basebackup -R -S old_slot", "slot old_slot"] {
         ensure!(late.contains(advice), "{late}");
     }
+
+    let standby = &cluster.members[1];
+    let config = standby.data_dir().join("postgresql.conf");
+    let own_config = fs::read_to_string(&config)?;
+    let replace_data = |options: &[&str]| {
+        fs::remove_dir_all(standby.data_dir())?;
+        let mut copy = tool(standby, "pg_basebackup");
+        copy.args(["-h", &cluster.members[0].host.address, "-U", "postgres"]);
+        copy.args(["-c", "fast", "-D"]).arg(standby.data_dir());
+        copy.args(options);
+        Host::run(copy)?;
+        anyhow::Ok(fs::write(&config, &own_config)?)
+    };
+    ctl(standby, &["stop"])?;
+    replace_data(&[])?;
+    let writable = format!(
+        "{:?}",
+        unmanage(standby, &["--standby", "--timeout", "15s"])
+    );
+    ensure!(writable.contains("standby.signal"), "{writable}");
+    ensure!(standby.postmaster_pid().is_err(), "a second primary runs");
+
+    replace_data(&["-R"])?;
+    let output = orphans::output(&mut unmanage_command(standby, &["--standby"])?)?;
+    let warns = String::from_utf8_lossy(&output.stderr).contains("drop the slot old_slot");
+    ensure!(output.status.success() && warns, "{output:?}");
+    ensure!(cluster.sql(1, "SELECT count(*)::text FROM kept")? == ["1003"]);
     cluster.finish_with(&["primary"])
+}
+
+#[test]
+fn a_standby_that_lacks_a_client_rule_of_the_primary_is_reported() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("take-over-standby-rules")
+        .members(2, 1)
+        .make()?;
+    old_pair(&cluster)?;
+    let client = "host all late 192.0.2.7/32 scram-sha-256";
+    for (index, line) in [
+        (0, client),
+        (0, "host replication all 192.0.2.8/32 scram-sha-256"),
+        (1, "host all reports 192.0.2.9/32 scram-sha-256"),
+    ] {
+        let path = cluster.members[index].data_dir().join("pg_hba.conf");
+        fs::write(&path, format!("{}{line}\n", fs::read_to_string(&path)?))?;
+    }
+    take_over_pair(&mut cluster)?;
+    let lacks = "lacks 1 of the imported access rules of m1";
+    wait_check(&cluster, "m2", "host-differences", "warning", lacks)?;
+
+    let path = cluster.members[1].data_dir().join("clusterd-imported.json");
+    let list = r#""hba": ["#;
+    let added = format!(r#"{list} "{}","#, client.replace(' ', "  "));
+    fs::write(&path, fs::read_to_string(&path)?.replace(list, &added))?;
+    cluster.ctl(&["reload", "m2"])?;
+    wait_check(&cluster, "m2", "host-differences", "passed", "")?;
+    let rules = "SELECT user_name[1] FROM pg_hba_file_rules WHERE address = '192.0.2.7'";
+    ensure!(cluster.sql(1, rules)? == ["late"]);
+    cluster.finish()
 }
 
 #[test]

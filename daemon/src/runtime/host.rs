@@ -57,7 +57,10 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
             items.insert(format!("preload_libraries.{name}"), BTreeSet::new());
         }
         findings.set_check(Code::Commands, check_commands(&config, &mut items));
-        findings.edit_host(|host| host.items = items);
+        let imported_rules = postgres
+            .as_ref()
+            .and_then(|postgres| postgres.config().imported_rule_checksums());
+        findings.edit_host(|host| (host.items, host.imported_rules) = (items, imported_rules));
         let unfinished = config.shared.unfinished().map(|command| {
             CheckResult::failed(
                 "the old value may still be valid, and the members' files may differ",

@@ -48,7 +48,13 @@ fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T
 }
 
 /// Waits until `doctor` reports this result with `text` in its message. `member` is empty for the cluster.
-fn wait_check(cluster: &Cluster, member: &str, name: &str, result: &str, text: &str) -> Result<()> {
+pub(crate) fn wait_check(
+    cluster: &Cluster,
+    member: &str,
+    name: &str,
+    result: &str,
+    text: &str,
+) -> Result<()> {
     let start = format!("{member}\t{name}\t{result}\t");
     eventually(&format!("{start}{text}"), || {
         let ended = ctl(cluster, &["doctor", "-o", "tsv"])?;

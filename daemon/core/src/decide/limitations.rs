@@ -83,6 +83,15 @@ impl Limitations {
                         .push(format!("{item} {how} {}", other.member));
                 }
             }
+            if let Some(count @ 1..) = ours.missing_rules(theirs)
+                && primary.is_some()
+                && both_may_serve
+            {
+                found.configuration.push(format!(
+                    "clusterd-imported.json lacks {count} of the imported access rules of {}",
+                    other.member
+                ));
+            }
         }
         found
     }

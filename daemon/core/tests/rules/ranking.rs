@@ -54,7 +54,13 @@ fn limitations(fixture: &Fixture, member: &str) -> Vec<String> {
 
 #[test]
 fn switchover_forecast_and_failover_avoid_the_same_member() {
-    let limit_b: [fn(&mut Fixture); 7] = [
+    let limit_b: [fn(&mut Fixture); 8] = [
+        |fixture| {
+            for (member, rules) in [("a", [1, 2]), ("b", [1, 3]), ("c", [1, 2])] {
+                let host = fixture.report(member).health.host.get_or_insert_default();
+                host.imported_rules = Some(rules.into());
+            }
+        },
         |fixture| fail(fixture, "b", "endpoint-addresses"),
         |fixture| fail(fixture, "b", "database-dependencies"),
         |fixture| fail(fixture, "b", "repository"),

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 use cluster_core::model::cluster::postgres::Sender;
+use cluster_core::model::settings::hba_rule::{Name, Rule};
 use cluster_core::model::settings::pooler_hba::{self, Translation};
 use cluster_core::model::settings::secrets::mask_line;
 use cluster_core::model::settings::{Role, Settings};
@@ -138,6 +139,18 @@ impl ConfigFiles {
         own.chain(imported.iter().map(|line| (line, "imported")))
             .map(|(line, source)| format!("{}  # {source} on {me}", mask_line(line)))
             .collect()
+    }
+
+    /// Checksums of the imported lines, for comparison with other members. Lines that admit only
+    /// replication are left out, because each server of a pair usually names the other.
+    /// `None` until the data directory has its imported configuration.
+    pub fn imported_rule_checksums(&self) -> Option<BTreeSet<u32>> {
+        let lines = self.data.has_imported().then(|| self.data.imported().hba)?;
+        let rules = lines.iter().filter_map(|line| Rule::parse(line));
+        let checksums = rules
+            .filter(|rule| rule.databases != [Name::Replication])
+            .map(|rule| crc32c::crc32c(rule.without_options().as_bytes()));
+        Some(checksums.collect())
     }
 
     /// The operator's lines followed by the imported ones.

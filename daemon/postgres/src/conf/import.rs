@@ -54,7 +54,7 @@ impl StateDir {
 impl DataDir {
     /// Imports parameters from the `postgresql.conf` of a new data directory, which no server reads.
     pub(crate) fn import_initdb_choices(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
-        if self.join(FILE).exists() {
+        if self.has_imported() {
             return Ok(());
         }
         let text = durable_file::read_lossy(&self.join("postgresql.conf"))?.unwrap_or_default();
@@ -119,6 +119,10 @@ impl DataDir {
             .retain(|name, _| !obsolete.contains(name));
         let json = self.state_dir.encode(FILE, &imported)?;
         durable_file::replace(&to.join(FILE), &json, self.owner)
+    }
+
+    pub(crate) fn has_imported(&self) -> bool {
+        self.join(FILE).exists()
     }
 
     /// The imported configuration, if any. An unreadable file is logged and ignored, so that it

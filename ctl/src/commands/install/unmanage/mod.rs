@@ -108,6 +108,9 @@ async fn carry_out(plan: &mut Plan, args: &Unmanage) -> Result<(), CliError> {
     member::retire(plan)?;
     server::release(plan)?;
     Box::pin(server::start(plan, args.timeout)).await?;
+    if server::is_plain_standby(plan) {
+        Box::pin(replication::resume(plan, args.timeout)).await?;
+    }
     if plan.has_units {
         Migration::remove()?;
     }

@@ -15,6 +15,8 @@ use crate::exit::CliError;
 
 /// The files that the takeover saved, below the state directory.
 pub const SAVED: &str = "taken-over";
+/// The file in which the postmaster records its command line.
+pub const OPTIONS: &str = "postmaster.opts";
 
 /// Why this host may leave.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq)]
@@ -59,6 +61,9 @@ pub struct Database {
     pub user: String,
     pub superuser: String,
     pub successor: Successor,
+    /// The content of `postmaster.opts` before the takeover.
+    #[serde(default)]
+    pub former_options: Option<String>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -74,6 +79,9 @@ pub struct Plan {
     /// `None` on a witness, and on a standby that stays stopped.
     pub database: Option<Database>,
     pub stage: Stage,
+    /// The slot that this command has created on the standby's upstream.
+    #[serde(default)]
+    pub slot: Option<String>,
 }
 
 /// Whether this is the configuration that our units use.
@@ -83,7 +91,7 @@ pub fn has_units(config: &Path) -> bool {
 
 /// The program and the arguments with which the server ran before the takeover.
 pub fn former_command(saved: &Path) -> Result<Vec<String>, CliError> {
-    let line = files::read(&saved.join("postmaster.opts"))?.unwrap_or_default();
+    let line = files::read(&saved.join(OPTIONS))?.unwrap_or_default();
     let words = line.trim_end().split(" \"");
     Ok(words
         .map(|word| word.strip_suffix('"').unwrap_or(word).to_owned())
@@ -112,6 +120,7 @@ impl Plan {
             is_primary: !args.standby,
             database: None,
             stage: Stage::Planned,
+            slot: None,
         };
         if let Some(postgres) = &config.postgres {
             plan.database = plan.choose(postgres, args.without_patroni)?;
@@ -183,6 +192,7 @@ impl Plan {
                 .unwrap_or("postgres")
                 .to_owned(),
             successor,
+            former_options: files::read(&saved.join(OPTIONS))?,
         }))
     }
 

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::plan::Database;
+use super::plan::Plan;
+use super::server::{base_backup_command, server};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::install::host::process;
-use crate::commands::install::host::server::Server;
 use crate::exit::CliError;
 
 /// The upstream may be restarting, because it is leaving the cluster too.
@@ -26,18 +26,23 @@ const IS_STREAMING: &str = "SELECT current_setting('recovery_min_apply_delay') <
     (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND latest_end_lsn IS NOT NULL)";
 
 /// Creates the standby's slot, which `join --adopt` dropped, and waits until WAL arrives.
-pub async fn resume(
-    database: &Database,
-    server: &Server,
-    timeout: Duration,
-) -> Result<(), CliError> {
-    let query = |sql: &str| server.query(&database.bin_dir, "template1", sql);
-    let conninfo = query(CONNINFO)?;
+pub async fn resume(plan: &mut Plan, timeout: Duration) -> Result<(), CliError> {
+    let Some(database) = &plan.database else {
+        return Ok(());
+    };
+    let (server, bin_dir) = (server(database)?, database.bin_dir.clone());
+    let query = |sql: &str| server.query(&bin_dir, "template1", sql);
+    let (conninfo, slot) = (query(CONNINFO)?, query("SHOW primary_slot_name")?);
+    if let Some(unused) = plan.slot.as_ref().filter(|created| **created != slot) {
+        eprintln!(
+            "clusterctl: warning: this standby no longer uses the slot of an earlier attempt; drop \
+             the slot {unused} on its upstream, because it retains WAL"
+        );
+    }
     if conninfo.is_empty() {
         return Ok(());
     }
     eprintln!("- wait until the standby streams");
-    let slot = query("SHOW primary_slot_name")?;
     let command = match slot.as_str() {
         "" => "IDENTIFY_SYSTEM".to_owned(),
         slot => format!("CREATE_REPLICATION_SLOT \"{slot}\" PHYSICAL RESERVE_WAL"),
@@ -49,7 +54,7 @@ pub async fn resume(
         )
     };
     let connect = async || {
-        let mut psql = server.psql(&database.bin_dir, "template1")?;
+        let mut psql = server.psql(&bin_dir, "template1")?;
         // The string can contain a password, so it must not be an argument.
         psql.env("UPSTREAM", &conninfo)
             .current_dir(&database.data_dir)
@@ -67,22 +72,28 @@ pub async fn resume(
     };
     let deadline = Deadline::after(timeout.min(CONNECT_TIMEOUT));
     follow(deadline, connect, unfinished).await?;
-    wait_for_wal(&query, &slot, timeout).await
+    let slot = Some(slot).filter(|it| !it.is_empty());
+    if slot.is_some() {
+        plan.slot.clone_from(&slot);
+        plan.advance(plan.stage)?;
+    }
+    wait_for_wal(&query, slot.as_deref(), timeout).await
 }
 
 /// Waits while the standby replays older WAL, and then until it streams.
 async fn wait_for_wal(
     query: &impl Fn(&str) -> Result<String, CliError>,
-    slot: &str,
+    slot: Option<&str>,
     timeout: Duration,
 ) -> Result<(), CliError> {
     let unfinished = |last: &str| {
         let mut text = format!(
             "PostgreSQL runs, but does not replicate ({last}); correct the cause in its log, and \
              repeat this command. If the upstream has removed the WAL that the standby needs, \
-             first replace the standby's data with a new base backup"
+             first stop the standby and replace its data with `{}`",
+            base_backup_command(slot)
         );
-        if !slot.is_empty() {
+        if let Some(slot) = slot {
             let _ = write!(
                 text,
                 ". If you give up the standby, drop the slot {slot} on the upstream, because it \

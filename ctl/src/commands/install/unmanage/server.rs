@@ -6,8 +6,8 @@ use std::time::Duration;
 use clusterd_guard::privileges::Account;
 
 use super::export::{self, UNIT};
-use super::plan::{Database, Plan, SAVED, Standing, Successor};
-use super::{limits, replication};
+use super::limits;
+use super::plan::{Database, OPTIONS, Plan, SAVED, Standing, Successor};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::import_patroni::normalize_name;
 use crate::commands::install::host::server::Server;
@@ -49,6 +49,19 @@ fn patroni(plan: &Plan) -> Option<&Service> {
     }
 }
 
+/// Whether the server is a standby that Patroni will not look after.
+pub fn is_plain_standby(plan: &Plan) -> bool {
+    plan.standing == Standing::Standby && patroni(plan).is_none()
+}
+
+/// The start of the command that makes a new standby, which uses `slot`.
+pub fn base_backup_command(slot: Option<&str>) -> String {
+    match slot {
+        Some(slot) => format!("pg_basebackup -R -S {slot}"),
+        None => "pg_basebackup -R".to_owned(),
+    }
+}
+
 /// Checks that Patroni would neither rewind the primary nor promote a standby.
 pub fn check_patroni(plan: &Plan) -> Result<(), CliError> {
     let Some(service) = patroni(plan) else {
@@ -82,7 +95,7 @@ pub fn pause_patroni(plan: &Plan) -> Result<(), CliError> {
     }
 }
 
-fn server(database: &Database) -> Result<Server, CliError> {
+pub fn server(database: &Database) -> Result<Server, CliError> {
     Server::require(&database.data_dir, Some(&database.superuser))
 }
 
@@ -155,6 +168,16 @@ pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
     let (server, deadline) = (server(database)?, Deadline::after(timeout));
     let bin_dir = &database.bin_dir;
     let is_running = server.postmaster()?.is_some();
+    // The operator may have replaced the data after an earlier attempt.
+    if is_plain_standby(plan) && !database.data_dir.join("standby.signal").exists() {
+        return Err(refused(format!(
+            "{} has no standby.signal, so its server would be a second primary; to make it a \
+             standby, {}replace the data with `{}`",
+            database.data_dir.display(),
+            if is_running { "stop it and " } else { "" },
+            base_backup_command(plan.slot.as_deref())
+        )));
+    }
     eprintln!("- start PostgreSQL");
     match &database.successor {
         Successor::Patroni(service) if !plan.is_primary => service.restore()?,
@@ -181,7 +204,10 @@ pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
         _ if is_running => {}
         Successor::Exported(_) => server.pg_ctl(bin_dir, "start")?,
         // A paused Patroni starts nothing. `restart` uses the former command line.
-        Successor::Patroni(_) | Successor::FormerCommand => server.pg_ctl(bin_dir, "restart")?,
+        Successor::Patroni(_) | Successor::FormerCommand => {
+            restore_command_line(database)?;
+            server.pg_ctl(bin_dir, "restart")?;
+        }
     }
     let service = patroni(plan);
     if let Some(service) = service.filter(|_| !plan.is_primary) {
@@ -189,9 +215,6 @@ pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
     }
     wait_for_role(plan, database, &server, deadline).await?;
     query(database, &server, DROP_SLOTS)?;
-    if service.is_none() && plan.standing == Standing::Standby {
-        replication::resume(database, &server, timeout).await?;
-    }
     if plan.unit() == Some(UNIT) {
         debian_tools::register(&server, bin_dir, UNIT);
     }
@@ -208,6 +231,17 @@ pub async fn start(plan: &Plan, timeout: Duration) -> Result<(), CliError> {
         );
     }
     Ok(())
+}
+
+/// A new base backup has no `postmaster.opts`.
+fn restore_command_line(database: &Database) -> Result<(), CliError> {
+    match &database.former_options {
+        Some(line) if !database.data_dir.join(OPTIONS).exists() => {
+            let owner = Account::by_name(&database.user).map_err(CliError::unexpected)?;
+            files::write_state(&database.data_dir, OPTIONS, line, &owner)
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 async fn wait_for_role(

@@ -27,6 +27,9 @@ pub struct HostFacts {
     /// What is compared with the paired site. Absent on a witness, and without a pairing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileSettings>,
+    /// The checksums of the access rules for clients that a takeover imported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub imported_rules: Option<BTreeSet<u32>>,
 }
 
 impl HostFacts {
@@ -36,6 +39,16 @@ impl HostFacts {
         items
             .filter(|item| !self.items.contains_key(*item))
             .collect()
+    }
+
+    /// How many of the imported access rules of `other` this host does not have. `None` if either
+    /// host does not report them.
+    pub fn missing_rules(&self, other: &HostFacts) -> Option<usize> {
+        let (own, theirs) = (
+            self.imported_rules.as_ref()?,
+            other.imported_rules.as_ref()?,
+        );
+        Some(theirs.difference(own).count())
     }
 
     /// The items that both hosts have, with different values.

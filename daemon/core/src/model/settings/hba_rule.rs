@@ -120,6 +120,11 @@ impl Rule {
         })
     }
 
+    /// The line up to its authentication method. The options can contain secrets.
+    pub fn without_options(&self) -> String {
+        self.fields[..=self.fields.len() - self.method.len()].join(" ")
+    }
+
     /// Whether it is for Unix-domain sockets.
     pub fn is_local(&self) -> bool {
         self.transports == [Transport::Local]
