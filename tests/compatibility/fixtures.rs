@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 /// Each release and its cluster feature version, oldest first.
-pub const RELEASES: [(&str, u32); 3] = [("0.1.0", 1), ("0.2.0", 6), ("0.3.0", 12)];
+pub const RELEASES: [(&str, u32); 4] = [("0.1.0", 1), ("0.2.0", 6), ("0.3.0", 12), ("0.4.0", 16)];
 
 /// Names in the public interface, one per line of a fixture.
 pub type Names = BTreeSet<String>;

@@ -129,6 +129,10 @@ formats! {
     inherited_backup: config::inherited::Inherited, Extensible, since "0.3.0";
     job_record: model::operations::job::JobRecord, Extensible, since "0.3.0";
     loaded_config: config::loaded::LoadRecord, Extensible, since "0.3.0";
+
+    restore_source: model::backup::origin::RestoreSource, Extensible, since "0.4.0";
+    saved_configuration: model::backup::origin::SavedConfiguration, Extensible, since "0.4.0";
+    shared_secrets: cluster_host::shared_secrets::Stored, Extensible, since "0.4.0";
 }
 
 #[test]

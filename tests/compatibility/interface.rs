@@ -25,7 +25,7 @@ fn commands_and_flags() -> Result<()> {
         from_help(&[program], &mut names)?;
     }
     // Hidden, but a daemon that has not been restarted yet runs them in the upgraded binary.
-    for command in "ahead catalog drill external rebuild replayable sandbox take".split(' ') {
+    for command in "ahead catalog drill external rebuild replayable sandbox source take".split(' ') {
         from_help(&["clusterd-backup", command], &mut names)?;
     }
     require_no_removals("command_line.txt", &names)
@@ -191,6 +191,10 @@ const CLUSTER_SETTINGS: &str = "mode=async; mode=sync; mode=strict; k=2; k_min=1
     drill_window_length=2h; endpoint=off; endpoint=on vip=10.0.0.9 name=db port=7432 pool_size=5 wait=9s; \
     backup_repository=/srv/backups; backup_repository=s3://bucket/prefix host_role; backup_repository=off; \
     backup_copies=/srv/one,/srv/two; backup_stream_interval=250ms; \
+    auto_sync_standbys=true; require_other_zone=true; security.allow_join=false; \
+    security.require_viewer=true; security.write_allowlist=10.0.0.0/8; security.client_auth=true; \
+    security.http_client_auth=writes; security.plain_http_probes=true; \
+    endpoint=on primary_vip=10.0.0.7 primary_name=rw read_vip=10.0.0.8 read_name=ro pooler=off; \
     backup_recipients=age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
 
 /// The same for `settings set --member`.

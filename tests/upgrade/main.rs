@@ -21,6 +21,11 @@ macro_rules! from_each_release {
             fn from_0_3_0() -> anyhow::Result<()> {
                 super::$test(&crate::release::Release::find("0_3_0")?)
             }
+
+            #[test]
+            fn from_0_4_0() -> anyhow::Result<()> {
+                super::$test(&crate::release::Release::find("0_4_0")?)
+            }
         }
     };
 }

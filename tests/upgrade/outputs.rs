@@ -27,7 +27,7 @@ const COMMANDS: &str = "list, topology, overview, status, explain, explain STAND
     maintenance on STANDBY --dry-run, settings set probe_limit=9s --dry-run, \
     doctor, token list, tls status, audit list, audit verify, dr drill list, site status, \
     endpoint status, upgrade status, handoff status, access list, access whoami, cancel restore --dry-run, \
-    backup verify --dry-run, backup prune --dry-run, backup disable --dry-run, \
+    backup verify --dry-run, backup prune --dry-run, backup disable --dry-run, webhook list, \
     switchover --to absent --yes, settings set absent=1, --absent";
 
 /// Names that contain one of these depend on timing or on the machine, and are not recorded.

@@ -257,6 +257,11 @@ fn packed_backups_from_0_3_0_restore_and_are_extended() -> Result<()> {
     restores_and_extends_a_chain(&Release::find("0_3_0")?)
 }
 
+#[test]
+fn packed_backups_from_0_4_0_restore_and_are_extended() -> Result<()> {
+    restores_and_extends_a_chain(&Release::find("0_4_0")?)
+}
+
 fn restores_and_extends_a_chain(release: &Release) -> Result<()> {
     let wanted = ClusterBuilder::new("upgrade-blocks").members(2, 1);
     let mut cluster = wanted.repository().programs(release.folder()).start()?;

@@ -15,10 +15,11 @@ use crate::targets::Test;
 use crate::tools::PROGRAMS;
 
 /// The version of each release, as it appears in the names of tests, and its commit.
-pub const RELEASES: [(&str, &str); 3] = [
+pub const RELEASES: [(&str, &str); 4] = [
     ("0_1_0", "ebb1f85429b3e8861f3ef96ce6eb6c65a2b4fd9c"),
     ("0_2_0", "2552ef177da3c1296b366f2d23fc88aad6797667"),
     ("0_3_0", "28fe1d926120b0ef4d035e0349204bdb678f53e6"),
+    ("0_4_0", "40f93d7acd6c70ca2fab6054756303e12a414edf"),
 ];
 
 /// Whether a test runs the binaries of the release `version`. Its name says so.
