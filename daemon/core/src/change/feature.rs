@@ -16,7 +16,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 16;
+pub const FEATURE_VERSION: u32 = 17;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -68,6 +68,9 @@ pub const DIRECT_ADDRESSES: u32 = 15;
 /// From this version on, members take webhooks, security switches and preloaded libraries from the
 /// settings.
 pub const CLUSTER_WIDE: u32 = 16;
+
+/// From this version on, a grant can continue a timeline, and poolers can give each client a session.
+pub const PLAIN_DEFAULTS: u32 = 17;
 
 /// Libraries prove nothing, because `[settings.parameters]` of any release can list them.
 fn has_cluster_wide(settings: &Settings) -> bool {
