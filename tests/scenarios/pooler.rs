@@ -68,10 +68,16 @@ impl Pooler {
             .replace("/var/log/postgresql/", &format!("{dir}/"))
             .replace("/var/run/postgresql/", &format!("{dir}/"))
             .replace("unix_socket_dir = /var/run/postgresql", "unix_socket_dir =")
-            .replace(
-                "pool_mode = transaction",
-                &format!("pool_mode = {pool_mode}"),
-            );
+            // Debian 12's PgBouncer lacks this setting.
+            .replace("max_db_client_connections =", ";");
+        let text = match pool_mode {
+            "session" => text,
+            // As the file's last comment says.
+            _ => {
+                text.replace("server_lifetime = 0", "")
+                    + &format!("[users]\npostgres = pool_mode={pool_mode}\n")
+            }
+        };
         fs::write(folder.join("pgbouncer.ini"), text)?;
         let users = format!("\"postgres\" \"{PASSWORD}\"\n\"clusterd\" \"{ADMIN_PASSWORD}\"\n");
         fs::write(folder.join("userlist.txt"), users)?;
@@ -549,28 +555,33 @@ fn pgbouncer_is_resumed_after_a_hang_or_daemon_crash() -> Result<()> {
     cluster.finish()
 }
 
-/// PgBouncer does not list the databases of a `*` entry while they have no connections.
+/// With the shipped file as it is, a transaction may commit, an idle session is closed without
+/// delaying the switchover, and a new client is held.
 #[test]
-fn session_pooling_is_refused_whether_or_not_a_database_is_listed() -> Result<()> {
-    let cluster = wanted("session-pool", "2s").start()?;
-    let named = "[databases]\napp = host=127.0.0.1 port=5000 pool_mode=session\n";
-    for (default, databases, scope) in [
-        ("session", HAPROXY, "by default"),
-        ("transaction", named, "for database app"),
-    ] {
-        let folder = cluster.folder.join(default);
-        fs::create_dir(&folder)?;
-        let _pooler = Pooler::start_on(&cluster.clients, folder, default, databases)?;
-        wait_until("the admin console", WAIT_TIMEOUT, || {
-            psql(&cluster, "pgbouncer", "SHOW DATABASES").map_err(|error| format!("{error:#}"))
-        })?;
-        let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
-        cluster.ctl(&["switchover", "--yes"])?;
-        let refusal = format!("pool_mode is session {scope}");
-        ensure!(
-            log(&cluster, old).contains(&refusal),
-            "not logged: {refusal}"
-        );
-    }
+fn sessions_of_a_paused_pgbouncer_end_between_transactions() -> Result<()> {
+    let cluster = wanted("session-pool", "10s").start()?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let proxy = Proxy::start(&cluster)?;
+    let pooler = Pooler::start(&cluster, "session")?;
+    let (mut idle, open) = (
+        OpenTransaction::begin(&cluster)?,
+        OpenTransaction::begin(&cluster)?,
+    );
+    idle.send("COMMIT;")?;
+    cluster.ctl(&["switchover", "--yes", "--no-wait"])?;
+    wait_until("only the open transaction is left", WAIT_TIMEOUT, || {
+        let sessions = "SELECT string_agg(state, ',') FROM pg_stat_activity WHERE query ~ '^(COMMIT|SELECT .begun.);'";
+        match cluster.sql(old, sessions) {
+            Ok(states) if states.trim() == "idle in transaction" => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+    open.commit()?;
+    let address = psql(&cluster, "postgres", "SELECT host(inet_server_addr())")?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    ensure!(address == cluster.members[new].host.address, "{address}");
+    idle.send("SELECT 1;")?;
+    ensure!(!idle.0.wait()?.success(), "the session was moved");
+    drop((pooler, proxy));
     cluster.finish()
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use cluster_core::model::settings::endpoint::{self, InvalidEndpoint};
+use cluster_core::model::settings::pool_mode::PoolMode;
 
 use super::ChangeArgs;
 use crate::units::parse_duration;
@@ -73,7 +75,7 @@ pub struct EnableEndpoint {
     #[arg(long)]
     pub pooler: bool,
     /// Stop PgBouncer and remove its address, but keep the other addresses
-    #[arg(long, conflicts_with_all = ["pooler", "vip", "name", "port", "pool_size", "wait"])]
+    #[arg(long, conflicts_with_all = ["pooler", "vip", "name", "port", "pool_size", "pool_mode", "transaction_role", "wait"])]
     pub no_pooler: bool,
     /// Assign this unused address to one of the hosts that run PgBouncer
     #[arg(long, value_name = "ADDRESS")]
@@ -87,9 +89,12 @@ pub struct EnableEndpoint {
     /// Let PgBouncer listen on this port (default: 6432)
     #[arg(long, value_name = "PORT")]
     pub port: Option<String>,
-    /// Let each pooler open this many connections to a database (default: a share of max_connections)
+    /// Let each pooler open this many connections to a database (default: derived from max_connections)
     #[arg(long, value_name = "NUMBER")]
     pub pool_size: Option<String>,
+    /// The pool mode.
+    #[command(flatten)]
+    pub pooling: Pooling,
     /// Let a switchover or restart wait this long for pooled transactions (default: 45s)
     #[arg(long, value_name = "TIME")]
     pub wait: Option<String>,
@@ -99,6 +104,34 @@ pub struct EnableEndpoint {
     /// Dry run and reason.
     #[command(flatten)]
     pub change: ChangeArgs,
+}
+
+/// The arguments that choose a pool mode. Either replaces the whole earlier choice.
+#[derive(Clone, Debug, Args)]
+pub struct Pooling {
+    /// Give each client its own session, or share sessions among the clients of every role (default for a new pooler: session)
+    #[arg(long, value_name = "MODE", value_parser = ["session", "transaction"])]
+    pub pool_mode: Option<String>,
+    /// Let the clients of this role share sessions, which hides switchovers but breaks session state; repeatable, and replaces the earlier roles
+    #[arg(long, value_name = "ROLE")]
+    pub transaction_role: Vec<String>,
+}
+
+impl Pooling {
+    /// The chosen mode; `None` without these arguments.
+    ///
+    /// # Errors
+    /// A role cannot be named, or the arguments conflict.
+    pub fn chosen(&self) -> Result<Option<PoolMode>, InvalidEndpoint> {
+        let mut endpoint = endpoint::Endpoint::default();
+        if let Some(mode) = &self.pool_mode {
+            endpoint.set("pool_mode", mode)?;
+        }
+        for role in &self.transaction_role {
+            endpoint.set("transaction_role", role)?;
+        }
+        Ok(Some(endpoint.pool_mode).filter(|it| *it != PoolMode::Unconfirmed))
+    }
 }
 
 /// Arguments of `endpoint disable`.
@@ -131,9 +164,12 @@ pub struct Attach {
     /// Listen on this port of 127.0.0.1 (default: 6432)
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
     pub port: Option<u16>,
-    /// Open at most this many connections to a database (default: 20)
+    /// Open at most this many connections to a database (default: derived from max_connections; 20 for transaction pooling)
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     pub pool_size: Option<u16>,
+    /// The pool mode.
+    #[command(flatten)]
+    pub pooling: Pooling,
     /// Check this host and the string without changing anything
     #[arg(long)]
     pub dry_run: bool,

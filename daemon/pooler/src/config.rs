@@ -5,6 +5,7 @@ use std::path::Path;
 
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::dsn::{KEEPALIVES, USER_TIMEOUT};
+use cluster_core::model::settings::pool_mode::PoolMode;
 use cluster_host::Secret;
 use cluster_proto::v1::PoolerProfile;
 
@@ -19,7 +20,10 @@ pub const AUTH_DATABASE: &str = "clusterd_endpoint";
 /// The query with which a pooler on a database host finds a role's SCRAM secret.
 pub const AUTH_QUERY: &str = "SELECT * FROM clusterd_endpoint.login($1)";
 /// The server connections of [`AUTH_DATABASE`].
-const AUTH_POOL_SIZE: u32 = 2;
+pub const AUTH_POOL_SIZE: u32 = 2;
+/// An application host's server connections to a database, for transaction pooling.
+pub const LOCAL_POOL_SIZE: u16 = 20;
+const MAX_CLIENTS: u32 = 10_000;
 
 /// Clients get an error if there is no primary for this many seconds, unless a long stop was announced.
 const HOLD_SECONDS: u32 = 60;
@@ -28,20 +32,19 @@ const HEADER: &str = "; Written by clusterd. Edits are lost.";
 
 /// The settings that all generated poolers share.
 const COMMON: &str = "\
-pool_mode = transaction
-max_client_conn = 10000
 listen_backlog = 1024
 ; The default of 15 s would outlast a failover.
 server_login_retry = 0.1
 ; A login must outlast a network blip. Older kernels repeat a lost SYN after 1, 3, 7 and 15 s.
 server_connect_timeout = 20
-; A server connection keeps plans, privileges and whatever a client has SET.
-server_lifetime = 20
+; A reload for a new CA or secret marks every server connection as obsolete. Its session must go on.
+server_fast_close = 0
 ; Idle connections use up max_connections, and DROP DATABASE waits only 5 s for them.
 server_idle_timeout = 3
+; The same patience with a silent client as PostgreSQL has.
 tcp_keepalive = 1
 tcp_keepidle = 10
-tcp_keepintvl = 2
+tcp_keepintvl = 5
 tcp_keepcnt = 5
 unix_socket_mode = 0700
 log_connections = 0
@@ -72,8 +75,10 @@ pub enum Clients {
 pub struct PoolerConfig {
     /// The port to listen on.
     pub port: u16,
-    /// The server connections for each database. Default: a share of the profile's.
+    /// The server connections for each database. Default: derived from the profile.
     pub pool_size: Option<u16>,
+    /// Which clients have a server session of their own.
+    pub pool_mode: PoolMode,
     /// Who may log in.
     pub clients: Clients,
     /// The CAs against which the primary is verified, as PEM; `None` if it cannot be.
@@ -130,10 +135,11 @@ impl PoolerConfig {
             self.port,
             hold_seconds.max(HOLD_SECONDS),
         );
-        // asyncpg sends the options of a URL that it does not know to the server.
+        // asyncpg sends the options of a URL that it does not know to the server. JDBC sends an
+        // `extra_float_digits` that equals the default in effect. Any other parameter is applied or refused.
         let ignored = KEEPALIVES.map(|(name, _)| name).join(", ") + ", " + USER_TIMEOUT.0;
         let mut main = format!(
-            "{HEADER}\n[pgbouncer]\n{COMMON}listen_port = {port}\n\
+            "{HEADER}\n[pgbouncer]\n{COMMON}listen_port = {port}\nmax_client_conn = {MAX_CLIENTS}\n\
              query_wait_timeout = {hold}\nclient_login_timeout = {hold}\n\
              unix_socket_dir = {dir}\nauth_file = {dir}/userlist.txt\n\
              ignore_startup_parameters = extra_float_digits, connect_timeout, {ignored}\n"
@@ -149,16 +155,13 @@ impl PoolerConfig {
             }
             None => main += "server_tls_sslmode = prefer\nserver_tls_ca_file =\n",
         }
-        let sizes = |limit: u32| {
-            // One role does not get all connections, so that another can always log in.
-            let of_role = limit - limit / 5;
-            format!("max_db_connections = {limit}\ndefault_pool_size = {of_role}\n")
-        };
+        let pools = self.pools(profile);
+        main += &pools.settings;
+        let limit = &pools.database_options;
         match &self.clients {
             Clients::Local(roles) => {
-                main += &sizes(self.pool_size?.into());
                 main += "listen_addr = 127.0.0.1\nauth_type = scram-sha-256\n";
-                let _ = writeln!(main, "\n[databases]\n* = {route}");
+                let _ = writeln!(main, "\n[databases]\n* = {route}{limit}");
                 files.push(("userlist.txt", roles.iter().map(user_line).collect()));
             }
             Clients::Remote {
@@ -168,9 +171,6 @@ impl PoolerConfig {
                 peers,
             } => {
                 let (profile, role) = (profile?, &auth_user.0);
-                let poolers = u32::try_from(peers.len().max(1)).unwrap_or(u32::MAX);
-                let share = (profile.connections / poolers).saturating_sub(AUTH_POOL_SIZE);
-                main += &sizes(self.pool_size.map_or(share.max(2), u32::from));
                 let _ = writeln!(
                     main,
                     "listen_addr = {listen}\npeer_id = {peer_id}\nauth_type = hba\nauth_hba_file = {dir}/hba.conf\n\
@@ -191,8 +191,8 @@ impl PoolerConfig {
                 // A database keeps its first `auth_user` until this line changes.
                 let _ = writeln!(
                     main,
-                    "\n[databases]\n* = {route} auth_user={role}\n\
-                     {AUTH_DATABASE} = {route} dbname='{}' pool_size={AUTH_POOL_SIZE} server_lifetime=3600\n\n[peers]",
+                    "\n[databases]\n* = {route} auth_user={role}{limit}\n\
+                     {AUTH_DATABASE} = {route} dbname='{}' pool_mode=transaction pool_size={AUTH_POOL_SIZE} server_lifetime=3600\n\n[peers]",
                     one_line(&profile.auth_database).replace('\'', "''"),
                 );
                 for (id, address) in peers {
@@ -207,9 +207,57 @@ impl PoolerConfig {
                 files.push(("hba.conf", hba_file(role, &profile.hba)));
             }
         }
-        files.push((MAIN_FILE, main));
+        files.push((MAIN_FILE, main + "\n[users]\n" + &pools.users));
         Some(files)
     }
+
+    fn pools(&self, profile: Option<&PoolerProfile>) -> Pools {
+        let share = match &self.clients {
+            Clients::Local(_) => LOCAL_POOL_SIZE.into(),
+            Clients::Remote { peers, .. } => {
+                let poolers = u32::try_from(peers.len().max(1)).unwrap_or(u32::MAX);
+                let share = profile.map_or(0, |it| it.connections) / poolers;
+                share.saturating_sub(AUTH_POOL_SIZE).max(2)
+            }
+        };
+        let shared = self.pool_size.map_or(share, u32::from);
+        // One role does not get all shared connections, so that another can always log in.
+        let of_role = shared - shared / 5;
+        // A VIP leads every client to one pooler, so sessions are not divided among the poolers.
+        let of_server = profile.map(|it| it.sessions).filter(|it| *it > 0);
+        let sessions = self.pool_size.map(u32::from).or(of_server);
+        let sessions = sessions.unwrap_or(MAX_CLIENTS);
+        let (mode, size, of_database) = match self.pool_mode {
+            PoolMode::Unconfirmed | PoolMode::Transaction => ("transaction", of_role, shared),
+            PoolMode::Session { .. } => ("session", sessions, 0),
+        };
+        // DISCARD ALL would leave the names of custom settings, loaded libraries and outdated role
+        // settings, and undo a login trigger's work. So a server connection serves one client only.
+        // PgBouncer has no lifetime for each role, and transaction pooling needs reuse. There, the
+        // lifetime limits how long a connection keeps plans, privileges and what a client has SET.
+        // Likewise, the limit on clients would count those that share connections.
+        let (lifetime, database_options) = match self.pool_mode == PoolMode::SESSION {
+            true => (0, format!(" max_db_client_connections={sessions}")),
+            false => (20, String::new()),
+        };
+        let user = |role| format!("{role} = pool_mode=transaction pool_size={of_role}\n");
+        Pools {
+            settings: format!(
+                "pool_mode = {mode}\ndefault_pool_size = {size}\nmax_db_connections = {of_database}\n\
+                 server_lifetime = {lifetime}\n"
+            ),
+            database_options,
+            users: self.pool_mode.transaction_roles().map(user).collect(),
+        }
+    }
+}
+
+/// The parts of the main file that follow from the pool mode.
+struct Pools {
+    settings: String,
+    /// For the applications' databases. As settings, they would also limit the console.
+    database_options: String,
+    users: String,
 }
 
 /// The first line admits the daemon's test query. Only its user can open the socket.

@@ -27,15 +27,6 @@ pub enum Error {
     /// The command timed out.
     #[error("no response within {0:?}")]
     TimedOut(Duration),
-    /// With session pooling, clients keep their server connection until they disconnect.
-    #[error(
-        "pool_mode is session {of}: PAUSE would wait until all clients disconnect (use \
-         transaction or statement)"
-    )]
-    SessionPooling {
-        /// Where `pool_mode` is set: by default, for a database or for a user.
-        of: String,
-    },
 }
 
 /// How to log in to a PgBouncer.
@@ -124,21 +115,14 @@ impl Drop for Session {
 }
 
 impl Session {
-    /// Holds new transactions, and returns once no server connection is in use.
+    /// Holds the clients that have no server connection, without waiting for the others.
+    ///
+    /// PAUSE is answered only when none is in use, but a second one is refused at once. So the first
+    /// answer on two sessions shows that the pause is in effect.
     ///
     /// # Errors
     /// The command fails.
-    pub async fn pause(&self) -> Result<(), Error> {
-        self.execute_once("PAUSE", "already suspended/paused")
-            .await
-            .map(drop)
-    }
-
-    /// Holds new transactions, without waiting for the running ones.
-    ///
-    /// PAUSE is answered only when those have ended, but a second one is refused at once. So the first
-    /// answer on two sessions shows that the pause is in effect.
-    pub(crate) async fn begin_pause(sessions: [Session; 2]) -> Result<(), Error> {
+    pub async fn begin_pause(sessions: [Session; 2]) -> Result<(), Error> {
         let [one, other] = sessions
             .each_ref()
             .map(|session| Box::pin(session.execute_once("PAUSE", "already suspended/paused")));
@@ -172,40 +156,6 @@ impl Session {
         Ok(!databases.is_empty() && databases.iter().all(is_primary))
     }
 
-    /// Fails if session pooling is in effect by default, for a database or for a user.
-    ///
-    /// # Errors
-    /// Also if a command fails.
-    pub async fn refuse_session_pooling(&self) -> Result<(), Error> {
-        let is_session = |mode: Option<&str>| mode == Some("session");
-        let refuse = |of: String| Err(Error::SessionPooling { of });
-        let config = self.rows("SHOW CONFIG").await?;
-        let mut modes = config
-            .iter()
-            .filter(|row| row.get("key") == Some("pool_mode"));
-        let default = modes.any(|row| is_session(row.get("value")));
-        let databases = self.databases().await?;
-        // The databases of a `*` entry are listed only while they have connections.
-        if default && databases.is_empty() {
-            return refuse("by default".to_owned());
-        }
-        for row in databases {
-            let own_mode = row.get("pool_mode").filter(|mode| !mode.is_empty());
-            if own_mode.map_or(default, |mode| is_session(Some(mode))) {
-                return refuse(format!(
-                    "for database {}",
-                    row.get("name").unwrap_or_default()
-                ));
-            }
-        }
-        for row in self.rows("SHOW USERS").await? {
-            if is_session(row.get("pool_mode")) {
-                return refuse(format!("for user {}", row.get("name").unwrap_or_default()));
-            }
-        }
-        Ok(())
-    }
-
     /// Disconnects the clients that use a server connection which a reload has made obsolete. They
     /// would wait indefinitely for a silent host. Does nothing before PgBouncer 1.24.
     pub(crate) async fn kill_stranded_clients(&self) -> Result<usize, Error> {
@@ -219,7 +169,7 @@ impl Session {
         for client in &clients {
             let is_linked = |server: &Row| server.get("link") == client.get("ptr");
             if servers.iter().any(is_linked) {
-                killed += usize::from(self.kill_client(client).await?);
+                killed += usize::from(self.kill_client(client.get("id")).await?);
             }
         }
         // A client whose password is being looked up is not listed, and cannot be killed singly.
@@ -237,17 +187,6 @@ impl Session {
         Ok(killed)
     }
 
-    /// The process IDs of the server connections that are in use.
-    pub(crate) async fn backends(&self) -> Result<Vec<u32>, Error> {
-        let servers = self.rows("SHOW SERVERS").await?;
-        let active = servers
-            .iter()
-            .filter(|row| row.get("state") == Some("active"));
-        Ok(active
-            .filter_map(|row| row.get("remote_pid")?.parse().ok())
-            .collect())
-    }
-
     /// Disconnects the clients with these addresses, and returns their number.
     ///
     /// # Errors
@@ -262,14 +201,15 @@ impl Session {
         let mut killed = 0;
         for client in self.rows("SHOW CLIENTS").await? {
             if address(&client).is_some_and(|it| addresses.contains(&it)) {
-                killed += usize::from(self.kill_client(&client).await?);
+                killed += usize::from(self.kill_client(client.get("id")).await?);
             }
         }
         Ok(killed)
     }
 
-    async fn kill_client(&self, client: &Row) -> Result<bool, Error> {
-        match client.get("id") {
+    /// Returns whether the client was still connected. Clients have an ID from PgBouncer 1.24 on.
+    pub(crate) async fn kill_client(&self, id: Option<&str>) -> Result<bool, Error> {
+        match id {
             Some(id) => {
                 self.execute_once(&format!("KILL_CLIENT {id}"), "not found")
                     .await

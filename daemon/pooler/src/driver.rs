@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::endpoint::PoolUsage;
+use cluster_core::model::settings::pool_mode::PoolMode;
 use cluster_host::atomic_file::{self, Options};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::config::{PoolerConfig, ROUTE_FILE, route_file};
 use crate::console::{self, Console, Session};
 use crate::logins::{self, LoginWait, Stalled};
+use crate::pools::{Backends, Overflow};
 use crate::publish;
 use crate::route::{Answer, Plan, Route};
 
@@ -38,6 +40,8 @@ enum Error {
     Console(#[from] console::Error),
     #[error("the primary has not supplied its access rules yet")]
     NoProfile,
+    #[error("PgBouncer is restarting to change its pool mode")]
+    Restarting,
 }
 
 /// Who configures the pooler.
@@ -55,6 +59,8 @@ pub struct DriverState {
     pub is_configured: bool,
     /// `None` unless PgBouncer responds and follows the plan.
     pub usage: Option<PoolUsage>,
+    /// The mode in which a PgBouncer with generated files was last seen to run.
+    pub pool_mode: Option<PoolMode>,
     /// Why the step failed.
     pub failure: Option<String>,
 }
@@ -72,7 +78,12 @@ pub struct Driver {
     has_moved: bool,
     /// That of the profile with which the pools were filled.
     defaults_hash: Option<i32>,
+    /// The mode of the generated files, once this driver has written them.
+    written_mode: Option<PoolMode>,
+    /// The mode of the PgBouncer that runs from such files.
+    running_mode: Option<PoolMode>,
     logins: LoginWait,
+    overflow: Overflow,
 }
 
 impl Driver {
@@ -88,7 +99,10 @@ impl Driver {
             needs_reload: false,
             has_moved: false,
             defaults_hash: None,
+            written_mode: None,
+            running_mode: None,
             logins: LoginWait::default(),
+            overflow: Overflow::default(),
         }
     }
 
@@ -110,12 +124,15 @@ impl Driver {
                 tracing::warn!(error, "could not update the local PgBouncer; retrying");
             }
             // A pooler that cannot be reached must not block a switchover.
-            let (usage, backends) =
-                result.map_or((None, Vec::new()), |(usage, pids)| (Some(usage), pids));
+            let (usage, backends) = result
+                .map(|(usage, pids)| (Some(usage), pids))
+                .unwrap_or_default();
             let is_postponed = self.logins.end_step();
             let delay = match failures {
                 0 if is_postponed => DRAIN_INTERVAL,
-                0 if plan.route == Route::Hold && !backends.is_empty() => DRAIN_INTERVAL,
+                0 if plan.route == Route::Hold && !backends.transactions.is_empty() => {
+                    DRAIN_INTERVAL
+                }
                 1..=50 => RETRY_DELAY,
                 _ => CHECK_INTERVAL,
             };
@@ -129,6 +146,7 @@ impl Driver {
                 DriverState {
                     is_configured,
                     usage,
+                    pool_mode: self.running_mode.clone(),
                     failure,
                 },
             );
@@ -162,19 +180,23 @@ impl Driver {
     }
 
     /// Returns the usage, and the backends in use if the plan has a round.
-    async fn step(&mut self, plan: &Plan) -> Result<(PoolUsage, Vec<u32>), Error> {
+    async fn step(&mut self, plan: &Plan) -> Result<(PoolUsage, Backends), Error> {
         if let Route::Serve(primary) = &plan.route {
             self.write_files(primary, plan).await?;
         }
+        let is_generated = matches!(self.files, Files::Generated(..));
         // A failed or abandoned step leaves no session, so the next one assumes nothing.
         let session = match self.session.take() {
             Some(session) => session,
             None => {
                 (self.is_paused, self.needs_reload) = (None, true);
-                self.console.connect().await?
+                let session = self.console.connect().await?;
+                if is_generated {
+                    self.running_mode = Some(session.pool_mode().await?);
+                }
+                session
             }
         };
-        let is_generated = matches!(self.files, Files::Generated(..));
         if is_generated {
             self.is_paused = Some(session.is_paused().await?);
         }
@@ -188,6 +210,7 @@ impl Driver {
         match &plan.route {
             Route::Unchanged => {}
             Route::Serve(primary) => {
+                self.follow_pool_mode(&session).await?;
                 self.reload(&session).await?;
                 if is_generated && plan.round == 0 {
                     self.follow_defaults(&session, plan).await?;
@@ -205,29 +228,30 @@ impl Driver {
                     self.reload(&session).await?;
                 }
             }
-            Route::Hold if !is_overdue => match session.refuse_session_pooling().await {
-                Err(console::Error::SessionPooling { .. }) => {}
-                checked => {
-                    checked?;
-                    self.pause(&session, plan).await?;
-                }
-            },
+            Route::Hold if !is_overdue => self.pause(&session, plan).await?,
             Route::Hold | Route::Off => self.resume(&session).await?,
         }
         let backends = match plan.round {
-            0 => Vec::new(),
+            0 => Backends::default(),
             _ => session.backends().await?,
         };
         let usage = session.usage().await?;
+        if is_generated && matches!(plan.route, Route::Serve(_)) && usage.waiting_clients > 0 {
+            self.overflow.refuse(&session).await?;
+        } else {
+            self.overflow = Overflow::default();
+        }
         self.session = Some(session);
         Ok((usage, backends))
     }
 
     async fn write_files(&mut self, primary: &Address, plan: &Plan) -> Result<(), Error> {
+        let mut pool_mode = None;
         let (route, others, mode) = match &self.files {
             Files::Included(file) => (file.clone(), Vec::new(), 0o666),
             Files::Generated(directory, config) => {
                 let config = config.borrow();
+                pool_mode = config.as_ref().map(|it| it.pool_mode.effective());
                 let files = config.as_ref();
                 let files = files.and_then(|it| {
                     it.files(directory, primary, plan.profile.as_ref(), plan.hold_seconds)
@@ -248,14 +272,31 @@ impl Driver {
         self.has_moved |= update(vec![(route, route_file(primary))], mode).await?;
         // If only some files are written, the next attempt must still reload.
         let had_to_reload = std::mem::replace(&mut self.needs_reload, true);
+        self.written_mode = None;
         self.needs_reload = update(others, mode).await? || had_to_reload || self.has_moved;
-        self.is_configured = true;
+        (self.is_configured, self.written_mode) = (true, pool_mode);
         Ok(())
+    }
+
+    /// A reload would change the mode under the connected clients, and so take their sessions from
+    /// them without an error. PgBouncer's service starts it again.
+    async fn follow_pool_mode(&self, session: &Session) -> Result<(), Error> {
+        let Some(mode) = &self.written_mode else {
+            return Ok(());
+        };
+        if self.running_mode.as_ref() == Some(mode) {
+            return Ok(());
+        }
+        tracing::info!(%mode, "restarting PgBouncer to change its pool mode");
+        // PgBouncer exits without a reply.
+        let _ = session.rows("SHUTDOWN").await;
+        Err(Error::Restarting)
     }
 
     async fn reload(&mut self, session: &Session) -> Result<(), Error> {
         // A login to the old primary may never finish.
         if self.needs_reload
+            && self.written_mode == self.running_mode
             && (self.has_moved || self.logins.permits(session, REFRESH_PATIENCE).await?)
         {
             session.rows("RELOAD").await?;
@@ -278,7 +319,7 @@ impl Driver {
     }
 
     /// A pool gives every client the time zone and the date style of its first server connection, and
-    /// the statements that other clients have prepared.
+    /// with transaction pooling the statements that other clients have prepared. Sessions continue.
     async fn follow_defaults(&mut self, session: &Session, plan: &Plan) -> Result<(), Error> {
         let Some(profile) = &plan.profile else {
             return Ok(());

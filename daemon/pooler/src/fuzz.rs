@@ -9,6 +9,7 @@ use tokio::net::TcpListener;
 
 use crate::console::{Console, Error};
 use crate::mutation;
+use crate::pools::Overflow;
 
 const COLUMNS: [&str; 12] = [
     "database",
@@ -59,7 +60,14 @@ async fn serve(listener: TcpListener, cells: Vec<Vec<u8>>) -> io::Result<()> {
 
 #[test]
 fn console_rows_may_contain_any_bytes() {
-    let samples = [&b"b\xfccher"[..], b"active", b"1", b"4294967295"].map(<[u8]>::to_vec);
+    let samples = [
+        &b"b\xfccher"[..],
+        b"active",
+        b"session",
+        b"1",
+        b"4294967295",
+    ]
+    .map(<[u8]>::to_vec);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     mutation::check(
         200,
@@ -73,7 +81,8 @@ fn console_rows_may_contain_any_bytes() {
                 session.logins().await?;
                 session.backends().await?;
                 session.kill_stranded_clients().await?;
-                session.refuse_session_pooling().await?;
+                session.pool_mode().await?;
+                Overflow::default().refuse(&session).await?;
                 session.usage().await?;
                 session.reopen_databases().await?;
                 session.kill_clients(&[]).await?;

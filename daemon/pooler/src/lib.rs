@@ -13,6 +13,7 @@ pub mod config;
 pub mod console;
 pub mod driver;
 mod logins;
+pub mod pools;
 pub mod route;
 pub mod services;
 

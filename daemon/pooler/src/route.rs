@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::pools::Backends;
 use crate::publish;
 
 /// How long a primary keeps a poll open if nothing changes.
@@ -90,7 +91,7 @@ pub struct Answer {
     /// The round.
     pub round: u64,
     /// Their process IDs.
-    pub backends: Vec<u32>,
+    pub backends: Backends,
 }
 
 /// What the pooler has heard from the holder of one epoch.
@@ -186,7 +187,8 @@ pub async fn follow<Reply>(
         let request = PollPrimaryRequest {
             revision: last.map(|last| last.revision),
             round,
-            backends,
+            backends: backends.transactions,
+            sessions: backends.sessions,
             ..PollPrimaryRequest::default()
         };
         let is_retry = contact.lost.is_some();

@@ -1,5 +1,5 @@
 //! What the endpoint needs in the database: roles and a function with which poolers look up SCRAM
-//! secrets, the transactions that a planned stop waits for, and the sessions of lost clients.
+//! secrets, the transactions and sessions that a planned stop ends, and the sessions of lost clients.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -48,6 +48,11 @@ const OPEN_TRANSACTIONS: &str = "\
 SELECT pid, usename::text, datname::text, extract(epoch FROM clock_timestamp() - xact_start)::float8 \
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND usename IS NOT NULL \
   AND xact_start <= clock_timestamp() - make_interval(secs => $1) ORDER BY xact_start";
+
+/// Returns a row for each session, so that the caller sees when all are gone.
+const TERMINATE_IDLE: &str = "\
+SELECT CASE WHEN xact_start IS NULL AND state IS DISTINCT FROM 'active' THEN pg_terminate_backend(pid) END \
+FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid = ANY($1::int8[]) AND pid <> pg_backend_pid()";
 
 const DEFAULTS_HASH: &str = "\
 SELECT hashtext(concat(current_setting('TimeZone'), current_setting('DateStyle'), \
@@ -106,6 +111,17 @@ impl Sessions {
             .query(limits::STATEMENT, TERMINATE_LOST, &[&clients])
             .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    /// Terminates those of these sessions that are outside a transaction. Returns whether any of the
+    /// sessions still existed.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub async fn terminate_idle(&self, pids: &[u32]) -> Result<bool, Error> {
+        let pids = Vec::from_iter(pids.iter().copied().map(i64::from));
+        let rows = self.query(limits::STATEMENT, TERMINATE_IDLE, &[&pids]);
+        Ok(!rows.await?.is_empty())
     }
 
     /// The clients' transactions of at least this age, the oldest first.

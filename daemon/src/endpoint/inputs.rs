@@ -90,6 +90,7 @@ impl EndpointTasks {
         Ok(PoolerConfig {
             port: endpoint.port,
             pool_size: endpoint.pool_size,
+            pool_mode: endpoint.pool_mode.clone(),
             clients: Clients::Remote {
                 auth_user: (login.name, login.password),
                 certificate,

@@ -9,6 +9,7 @@ use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::settings::pooler_hba::REMEDY;
+use cluster_pooler::config::AUTH_POOL_SIZE;
 use cluster_proto::v1::PoolerProfile;
 use tokio::time::{Instant, timeout};
 
@@ -17,8 +18,10 @@ use crate::status::model::LocalStatus;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The poolers leave this share of the connections to direct clients.
+/// Transaction pooling leaves this share of the connections to direct clients.
 const DIRECT_SHARE: u32 = 5;
+/// The daemon's sessions count against the connections of ordinary roles.
+const DAEMON_CONNECTIONS: u32 = 4;
 
 impl EndpointTasks {
     pub(super) async fn maintain_profile(self: Arc<Self>) {
@@ -35,12 +38,15 @@ impl EndpointTasks {
             if !is_primary {
                 if handled.take().is_some() {
                     self.coordinator.set_profile(None);
+                    self.coordinator.set_attached_profile(None);
                     self.findings.set_check(Code::EndpointAccess, None);
                 }
                 continue;
             }
             let stale_plans = self.findings.stale_plans.load(Ordering::Relaxed);
-            let key = Some((state.epoch(), (state.settings_revision(), stale_plans)));
+            let has_poolers = state.settings.pooler().is_some() || self.coordinator.has_attached();
+            let inputs = (state.settings_revision(), stale_plans, has_poolers);
+            let key = Some((state.epoch(), inputs));
             let is_moving = state.is_draining();
             let is_new = handled.map(|(epoch, _)| epoch) != Some(state.epoch());
             if handled == key && due.is_none_or(|due| Instant::now() < due) || is_moving && !is_new
@@ -49,7 +55,7 @@ impl EndpointTasks {
             }
             let result = Box::pin(self.publish_profile(&status, stale_plans)).await;
             let delay = match &result {
-                Ok(true) => state.settings.pooler().is_some().then_some(CHECK_INTERVAL),
+                Ok(true) => has_poolers.then_some(CHECK_INTERVAL),
                 Ok(false) => Some(RETRY_DELAY),
                 Err(_) if has_failed => Some(CHECK_INTERVAL),
                 Err(_) => Some(RETRY_DELAY),
@@ -85,12 +91,14 @@ impl EndpointTasks {
         if settings.pooler().is_none() {
             self.coordinator.set_profile(None);
             self.findings.set_check(Code::EndpointAccess, None);
-            return Ok(self
-                .postgres
-                .roles()
-                .maintain_endpoint(&[])
-                .await?
-                .is_some());
+            let prepared = self.postgres.roles().maintain_endpoint(&[]).await?;
+            if let Some((_, connections)) = prepared
+                .as_ref()
+                .filter(|_| self.coordinator.has_attached())
+            {
+                self.publish_server(*connections, stale_plans).await?;
+            }
+            return Ok(prepared.is_some());
         }
         let rules = self.postgres.config().pooler_rules(settings).await?;
         // A stricter rule must not wait for the database.
@@ -104,15 +112,14 @@ impl EndpointTasks {
         let Some((auth_database, connections)) = prepared.filter(|_| admits_poolers) else {
             return Ok(false);
         };
-        // PgBouncer shares a prepared statement among its clients, so it fails even for new ones
-        // until the server connection is replaced. Any change of the hash causes that.
-        let defaults_hash = self.postgres.sessions().defaults_hash().await?;
-        let defaults_hash = defaults_hash.wrapping_add(stale_plans as i32);
+        let poolers = u32::try_from(status.state.databases().count()).unwrap_or(0);
+        let for_applications = connections.saturating_sub(poolers * AUTH_POOL_SIZE);
+        let server = self.publish_server(for_applications, stale_plans).await?;
         self.coordinator.set_profile(Some(PoolerProfile {
             hba: rules.lines,
             connections: connections - connections / DIRECT_SHARE,
             auth_database,
-            defaults_hash,
+            ..server
         }));
         self.findings.set_check(
             Code::EndpointAccess,
@@ -120,5 +127,23 @@ impl EndpointTasks {
         );
         self.coordinator.set_notes(rules.notes);
         Ok(true)
+    }
+
+    /// Publishes and returns the part of the profile that application hosts get too.
+    async fn publish_server(
+        &self,
+        connections: u32,
+        stale_plans: u64,
+    ) -> Result<PoolerProfile, cluster_postgres::Error> {
+        // Transaction pooling shares a prepared statement among clients, so it fails even for new ones
+        // until the server connection is replaced. Any change of the hash causes that.
+        let defaults_hash = self.postgres.sessions().defaults_hash().await?;
+        let profile = PoolerProfile {
+            defaults_hash: defaults_hash.wrapping_add(stale_plans as i32),
+            sessions: connections.saturating_sub(DAEMON_CONNECTIONS).max(1),
+            ..PoolerProfile::default()
+        };
+        self.coordinator.set_attached_profile(Some(profile.clone()));
+        Ok(profile)
     }
 }

@@ -36,8 +36,14 @@ const GRACE: Duration = Duration::from_secs(3);
 const REMEDY: &str = "see `journalctl -u clusterd-pooler -u clusterd-vip` on this host; clusterd restarts them by itself";
 
 impl Services {
-    /// Stops the units unless their files show that they are stopped.
-    async fn stop(&mut self) {
+    /// Stops the units unless their files show that they are stopped. `port` is the pooler's, if known.
+    async fn stop(&mut self, port: Option<u16>) {
+        if let Some(port) = port.filter(|_| has_pooler()) {
+            // If this fails, idle clients delay the stop until the unit's timeout.
+            let _ = Console::over_socket(Path::new(DIRECTORY), port)
+                .run(TICK / 2, async |session| session.prepare_shutdown().await)
+                .await;
+        }
         if is_started() {
             self.request(Request::Stop, Some(TICK)).await;
         }
@@ -84,7 +90,7 @@ impl EndpointTasks {
     /// Follows the setting `endpoint` until the status is no longer published.
     pub(super) async fn supervise(self: Arc<Self>) {
         let (mut updates, mut services) = (self.status.clone(), Services::default());
-        let mut is_clean = false;
+        let (mut is_clean, mut last_port) = (false, None);
         while updates.changed().await.is_ok() {
             let status = Arc::clone(&updates.borrow_and_update());
             if !self.knows_setting(&status) {
@@ -99,10 +105,10 @@ impl EndpointTasks {
                 if !Box::pin(self.run_pooler(port, &mut services)).await {
                     return;
                 }
-                is_clean = false;
+                (is_clean, last_port) = (false, Some(port));
             }
             if !is_clean {
-                services.stop().await;
+                services.stop(last_port).await;
                 is_clean = !is_started();
             }
             if is_clean {
@@ -168,7 +174,7 @@ impl EndpointTasks {
         let responds = console.run(PROBE_LIMIT, async |_| Ok(())).await.is_ok();
         if !responds || is_other_pooler_ready(&self.latest(), self.lease.now()) {
             tracing::warn!("restarting PgBouncer, because it accepts no logins");
-            services.stop().await;
+            services.stop(Some(port)).await;
         }
     }
 
@@ -186,7 +192,7 @@ impl EndpointTasks {
         let is_off = *route == Route::Off && !stands_by;
         // PgBouncer cannot change its listen address while it runs.
         if is_off || *route != Route::Unchanged && stands_by != is_passive() {
-            services.stop().await;
+            services.stop(Some(port)).await;
             if has_pooler() && *route == Route::Off {
                 shut_down_pooler(port).await;
             }
@@ -221,13 +227,14 @@ impl EndpointTasks {
                 .await?;
         }
         let probe = channels.probe.borrow().clone();
+        let has_mode = state.pool_mode == Some(endpoint.pool_mode.effective());
         match (state.failure, probe) {
             // Without a primary, a pooler is not started.
             (Some(_), _) if !state.is_configured && *route == Route::Hold => Ok(false),
             (Some(failure), _) => Err(failure),
             (None, _) if stands_by => Ok(state.usage.is_some()),
             (None, Some(Err(error))) => Err(format!("a query through PgBouncer failed: {error}")),
-            (None, probe) => names.map(|_| probe.is_some()),
+            (None, probe) => names.map(|_| probe.is_some() && has_mode),
         }
     }
 

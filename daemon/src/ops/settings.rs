@@ -115,6 +115,7 @@ pub async fn plan(
         .whole
         .as_mut()
         .map(|whole| keep_unnamed(before, named.as_deref(), whole));
+    change.inherit_pool_mode(before);
     let next = change.applied_to(before);
     let is_promotion = before.standby_cluster.is_some() && next.standby_cluster.is_none();
     if is_promotion && !removes_source(update) {

@@ -21,8 +21,15 @@ pub fn other_site_bundle(state: &ClusterState) -> String {
 pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
     let state = &status.state;
     let poolers = DsnRole::Endpoint.servers(state.settings.pooler(), database_servers(state));
+    let pool_mode = state.settings.pooler().map(|it| &it.pool_mode);
     let mut reply = v1::EndpointStatus {
         setting: state.settings.endpoint.as_ref().map(ToString::to_string),
+        pool_mode: pool_mode.map(|it| it.name().to_owned()),
+        transaction_roles: pool_mode
+            .iter()
+            .flat_map(|it| it.transaction_roles())
+            .cloned()
+            .collect(),
         servers: poolers.iter().map(ToString::to_string).collect(),
         primary_address: DsnRole::Any.own_address(state).map(|it| it.to_string()),
         read_address: DsnRole::Replica.own_address(state).map(|it| it.to_string()),

@@ -1,5 +1,5 @@
 //! Matriarch from its package with default settings, with the primary's address, the pooler's VIP
-//! and a pooler on the application host.
+//! and a pooler on the application host. The poolers use transaction pooling.
 
 use std::fs;
 
@@ -15,6 +15,8 @@ use super::deployment::{Deployment, Hosts, MEMBERS, Route, eventually, local_tar
 const VIP: &str = "10.77.0.100";
 const PRIMARY_VIP: &str = "10.77.0.101";
 const POOLER_PORT: u16 = 6432;
+/// Only transaction pooling hides planned work, which the poolers' routes measure.
+const POOLING: &str = "--transaction-role app";
 
 /// The script that prepares every host.
 pub fn template() -> String {
@@ -38,14 +40,14 @@ impl<'a> Matriarch<'a> {
         let password = password.trim().to_owned();
         ctl(
             first,
-            &format!("endpoint enable --vip {VIP} --primary-vip {PRIMARY_VIP}"),
+            &format!("endpoint enable --vip {VIP} --primary-vip {PRIMARY_VIP} {POOLING}"),
         )?;
         let invitation = ctl(first, &format!("endpoint invite {}", application.name()))?;
         let passfile = application.root().join("root/passfile");
         fs::write(passfile, format!("*:*:*:app:{password}\n")).context("write the passfile")?;
         application.sh("chmod 600 /root/passfile")?;
         let invitation = quote(invitation.trim());
-        let attach = format!("endpoint attach {invitation} --passfile /root/passfile");
+        let attach = format!("endpoint attach {invitation} --passfile /root/passfile {POOLING}");
         ctl(application, &attach)?;
         let cluster = Self { hosts, password };
         cluster.wait_until_healthy()?;

@@ -5,7 +5,9 @@ use std::path::Path;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::dsn::{Dsn, Target};
 use cluster_core::model::security::access::{Role, check_token_name};
-use cluster_core::model::settings::endpoint::{DEFAULT_PORT, SESSION_WARNING};
+use cluster_core::model::settings::endpoint::DEFAULT_PORT;
+use cluster_core::model::settings::pool_mode::PoolMode;
+use cluster_pooler::config::LOCAL_POOL_SIZE;
 use cluster_proto::v1::{self, access_client::AccessClient};
 use clusterd_guard::privileges::Account;
 use serde_json::json;
@@ -27,7 +29,6 @@ use crate::commands::request::requester;
 use crate::exit::{CliError, ExitKind};
 use crate::output::Report;
 
-const DEFAULT_POOL_SIZE: u16 = 20;
 /// The users that PgBouncer's packages create.
 const USERS: [&str; 2] = ["pgbouncer", "postgres"];
 
@@ -84,6 +85,10 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
         .as_deref()
         .map(|path| attachment::parse_passfile(&read(path)?))
         .transpose()?;
+    let chosen = args
+        .pooling
+        .chosen()
+        .map_err(|error| usage(error.for_flags()))?;
     require_root()?;
     let stored: Option<PoolerOptions> = attachment::load(OPTIONS_FILE)?;
     let missing = || {
@@ -96,6 +101,8 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
             .map(|it| (it.role.clone(), it.password.clone()))
             .collect()
     });
+    let old_mode = stored.as_ref().map(|it| &it.pool_mode);
+    let pool_mode = chosen.or(old_mode.cloned()).unwrap_or(PoolMode::SESSION);
     let options = PoolerOptions {
         port: args
             .port
@@ -103,8 +110,8 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
             .unwrap_or(DEFAULT_PORT),
         pool_size: args
             .pool_size
-            .or(stored.as_ref().map(|it| it.pool_size))
-            .unwrap_or(DEFAULT_POOL_SIZE),
+            .or_else(|| kept_pool_size(stored.as_ref()?, &pool_mode)),
+        pool_mode,
         token: string
             .as_ref()
             .map(|it| &it.token)
@@ -115,6 +122,12 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
             .or(stored.as_ref().map(|it| it.passwords.clone()))
             .ok_or_else(missing)?,
     };
+    let mut named = args.pooling.transaction_role.iter();
+    if let Some(role) = named.find(|it| !options.passwords.contains_key(*it)) {
+        return Err(usage(format!(
+            "--transaction-role: the password file has no role {role}"
+        )));
+    }
     pgbouncer::check_version()?;
     let owner = USERS.iter().find_map(|name| Account::by_name(name).ok());
     let owner = owner.ok_or_else(|| refused("this host has no user pgbouncer or postgres"))?;
@@ -154,23 +167,20 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
         Box::pin(rehearse(&client, config, logins, &owner)).await?;
     }
     let address = Address::new("127.0.0.1", options.port).map_err(CliError::unexpected)?;
+    // The service follows changes of the passwords and the pool size without a restart.
+    let changes_mode = old_mode.is_some_and(|it| it.effective() != options.pool_mode.effective());
+    let is_moved = |it: &PoolerOptions| (it.port, &it.token) != (options.port, &options.token);
+    let restarts = changes_mode || stored.as_ref().is_some_and(is_moved);
+    let mut costs = options.pool_mode.costs(old_mode);
+    if restarts && !changes_mode {
+        costs.push("PgBouncer restarts, which ends its connections".to_owned());
+    }
+    for cost in &costs {
+        warn_or_ask(global.yes || args.dry_run, "endpoint attach", cost)?;
+    }
     if args.dry_run {
-        eprintln!("clusterctl: warning: {SESSION_WARNING}");
         let text = format!("Would run PgBouncer at {address} in {ATTACH}. Nothing was changed.");
         return Report::single("text", &text).write(global.output);
-    }
-    // The service follows changes of the passwords and the pool size without a restart.
-    let restarts = stored
-        .as_ref()
-        .is_some_and(|it| (it.port, &it.token) != (options.port, &options.token));
-    match &stored {
-        None => warn_or_ask(global.yes, "endpoint attach", SESSION_WARNING)?,
-        Some(_) if restarts => warn_or_ask(
-            global.yes,
-            "endpoint attach",
-            "PgBouncer restarts, which ends its connections",
-        )?,
-        Some(_) => {}
     }
     pgbouncer::retire_unused_service()?;
     if restarts {
@@ -207,11 +217,21 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
     }
     let dsn = Dsn::new(vec![address.clone()], Target::Pooler);
     let human = format!(
-        "PgBouncer follows the primary at {address}.\n\n{}",
+        "PgBouncer follows the primary at {address}.\nPool mode: {}\n\n{}",
+        options.pool_mode,
         connection_strings("Connection strings", &dsn)
     );
     let data = json!({ "dsn": dsn.libpq(), "url": dsn.url(), "jdbc": dsn.jdbc() });
     Report::record(human, data, ["dsn"], [&dsn.libpq()]).write(global.output)
+}
+
+/// Releases up to 0.4.0 also stored their default size, which is too small for sessions.
+fn kept_pool_size(stored: &PoolerOptions, mode: &PoolMode) -> Option<u16> {
+    let gains_sessions = stored.pool_mode.effective() == PoolMode::Transaction
+        && mode.effective() != PoolMode::Transaction;
+    stored
+        .pool_size
+        .filter(|size| !gains_sessions || *size != LOCAL_POOL_SIZE)
 }
 
 pub(super) fn detach(global: &Global, args: &Detach) -> Result<(), CliError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cluster_core::model::settings::pool_mode::PoolMode;
 use cluster_host::Secret;
 use cluster_host::atomic_file::{self, Options};
 use cluster_pooler::config::{Clients, PoolerConfig};
@@ -26,7 +27,9 @@ pub(super) const CLUSTER_FILE: &str = "cluster.json";
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PoolerOptions {
     pub port: u16,
-    pub pool_size: u16,
+    pub pool_size: Option<u16>,
+    #[serde(default)]
+    pub pool_mode: PoolMode,
     /// A token with the viewer role.
     pub token: String,
     /// The password of each role.
@@ -40,7 +43,8 @@ impl PoolerOptions {
         let roles = roles.map(|(role, password)| (role.clone(), Secret::new(password)));
         PoolerConfig {
             port,
-            pool_size: Some(self.pool_size),
+            pool_size: self.pool_size,
+            pool_mode: self.pool_mode.clone(),
             clients: Clients::Local(roles.collect()),
             server_cas: cluster.verifies_servers.then(|| cluster.bundle.clone()),
         }
@@ -163,6 +167,14 @@ pub(super) fn parse_passfile(text: &str) -> Result<Vec<Login>, CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn options_without_a_pool_mode_keep_transaction_pooling() {
+        let text = r#"{"port":6432,"pool_size":20,"token":"t","passwords":{"app":"p"}}"#;
+        let options: PoolerOptions = serde_json::from_str(text).unwrap();
+        assert_eq!(options.pool_mode, PoolMode::Unconfirmed);
+        assert_eq!(options.pool_size, Some(20));
+    }
 
     #[test]
     fn a_password_file_is_read_as_libpq_reads_it() {

@@ -83,7 +83,7 @@ fn with_options(
     args: &EnableEndpoint,
 ) -> Result<Endpoint, InvalidEndpoint> {
     let mut has_pooler = args.pooler || current.as_ref().is_some_and(|it| it.has_pooler);
-    let mut endpoint = current.unwrap_or_default();
+    let mut endpoint = current.clone().unwrap_or_default();
     let mut changes_direct_address = false;
     for (kind, is_removed, vip, names) in [
         (AddressKind::Pooler, args.no_pooler, &args.vip, &args.name),
@@ -131,7 +131,11 @@ fn with_options(
             has_pooler = true;
         }
     }
+    if let Some(mode) = args.pooling.chosen()? {
+        (endpoint.pool_mode, has_pooler) = (mode, true);
+    }
     endpoint.has_pooler = !args.no_pooler && (has_pooler || !changes_direct_address);
+    endpoint.inherit_pool_mode(current.as_ref());
     Ok(endpoint)
 }
 
@@ -276,6 +280,13 @@ fn render(status: &v1::EndpointStatus, paint: Paint) -> Report {
     match &status.setting {
         Some(setting) => text.insert_str(0, &format!("Endpoint: {setting}\n")),
         None => *text = "The endpoint is off on the database hosts.\n".to_owned(),
+    }
+    let endpoint = status
+        .setting
+        .as_ref()
+        .and_then(|it| it.parse::<Endpoint>().ok());
+    if let Some(pooler) = endpoint.filter(|it| it.has_pooler) {
+        let _ = writeln!(text, "Pool mode: {}", pooler.pool_mode);
     }
     for name in &status.attached {
         let _ = writeln!(text, "Attached: {}", crate::terminal::escape(name));

@@ -3,13 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_pooler::config::MAIN_FILE;
+use cluster_core::model::settings::pool_mode::PoolMode;
+use cluster_pooler::config::{MAIN_FILE, PoolerConfig};
 use cluster_pooler::console::Console;
 use cluster_pooler::driver::{Driver, DriverState, Files};
 use cluster_pooler::{publish, route};
 use cluster_proto::v1::PollPrimaryRequest;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::attachment::{self, CLUSTER_FILE, KnownCluster, OPTIONS_FILE, PoolerOptions, RUN_DIR};
 use super::discovery::Views;
@@ -17,8 +18,10 @@ use crate::commands::install::host::{process, refused};
 use crate::exit::{CliError, ExitKind};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a stop waits for running transactions. Shorter than the unit's `TimeoutStopSec`.
+const STOP_LIMIT: Duration = Duration::from_millis(2500);
 
-/// Returns only with an error, after which systemd starts it again.
+/// Runs until the unit is stopped. After an error, systemd starts it again.
 pub(super) async fn run() -> Result<(), CliError> {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
@@ -32,7 +35,7 @@ pub(super) async fn run() -> Result<(), CliError> {
         watch::Sender::new(attachment::load::<KnownCluster>(CLUSTER_FILE)?.ok_or_else(missing)?);
     let (port, token, views) = (options.port, options.token.clone(), Views::default());
     let (config, sources, answers) = (
-        watch::Sender::default(),
+        watch::Sender::<Option<PoolerConfig>>::default(),
         watch::Sender::default(),
         watch::Sender::default(),
     );
@@ -40,7 +43,7 @@ pub(super) async fn run() -> Result<(), CliError> {
 
     let console = Console::over_socket(Path::new(RUN_DIR), port);
     let driver = Driver::new(
-        console,
+        console.clone(),
         Files::Generated(RUN_DIR.into(), config.subscribe()),
     );
     // Hosts that were cloned from one image can have the same name.
@@ -51,11 +54,14 @@ pub(super) async fn run() -> Result<(), CliError> {
     );
     let poll = |holder, request| {
         let (pooler, is_awaited) = (pooler.clone(), true);
+        let is_confirmed = |it: &PoolerConfig| it.pool_mode != PoolMode::Unconfirmed;
+        let has_confirmed_mode = config.borrow().as_ref().is_none_or(is_confirmed);
         views.poll(
             holder,
             PollPrimaryRequest {
                 pooler,
                 is_awaited,
+                has_confirmed_mode,
                 ..request
             },
         )
@@ -72,15 +78,30 @@ pub(super) async fn run() -> Result<(), CliError> {
         }
     };
     let (answered, planned, driven) = (answers.subscribe(), plans.subscribe(), states.subscribe());
-    let exit = tokio::select! {
-        exit = run_pgbouncer(driven) => exit,
+    let mut pgbouncer = Box::pin(run_pgbouncer(driven.clone()));
+    let failure = tokio::select! {
+        // With the unit of an earlier release, PgBouncer gets the signal too.
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => None,
+        exit = &mut pgbouncer => Some(exit),
         () = Box::pin(configure) => unreachable!("the loop does not end"),
-        () = Box::pin(views.follow(&known, &token)) => "the members are no longer watched".to_owned(),
-        () = views.derive(&sources) => "the members are no longer watched".to_owned(),
-        () = Box::pin(route::follow(sources.subscribe(), answered, plans, poll)) => "the primary is no longer polled".to_owned(),
-        () = Box::pin(driver.run(planned, answers, states)) => "the primary is no longer polled".to_owned(),
+        () = Box::pin(views.follow(&known, &token)) => Some("the members are no longer watched".to_owned()),
+        () = views.derive(&sources) => Some("the members are no longer watched".to_owned()),
+        () = Box::pin(route::follow(sources.subscribe(), answered, plans, poll)) => Some("the primary is no longer polled".to_owned()),
+        () = Box::pin(driver.run(planned, answers, states)) => Some("the primary is no longer polled".to_owned()),
     };
-    Err(CliError::new(ExitKind::Failed, exit))
+    if let Some(text) = failure {
+        return Err(CliError::new(ExitKind::Failed, text));
+    }
+    if driven.borrow().is_configured {
+        let stop = console.run(STOP_LIMIT, async |session| {
+            session.prepare_shutdown().await?;
+            session.rows("SHUTDOWN WAIT_FOR_SERVERS").await
+        });
+        // PgBouncer is killed if it outlasts the limit.
+        let _ = timeout(STOP_LIMIT, async { tokio::join!(stop, pgbouncer) }).await;
+    }
+    Ok(())
 }
 
 /// Starts PgBouncer once it has its files, and describes how it ended.

@@ -33,6 +33,7 @@ const LONGER_FIELDS: &[(&str, usize)] = &[
 const LONGER_LISTS: &[(&str, usize)] = &[
     ("ChangeSettingsRequest.assignments", 8192),
     ("PollPrimaryRequest.backends", 16384),
+    ("PollPrimaryRequest.sessions", 16384),
 ];
 
 /// The compression flag and the length that precede a message.

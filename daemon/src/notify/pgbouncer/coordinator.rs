@@ -1,6 +1,6 @@
 //! Answers the polls of the poolers that follow this member, and collects their replies in a planned stop.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::{Epoch, MemberName};
 use cluster_host::clock::millis;
+use cluster_pooler::pools::Backends;
 use cluster_pooler::route::HEARTBEAT;
 use cluster_proto::v1::{PollPrimaryRequest, PoolerInstruction, PoolerProfile};
 use prost::Message as _;
@@ -54,6 +55,7 @@ struct Announcement {
     phase: Phase,
     round: u64,
     profile: Option<PoolerProfile>,
+    attached_profile: Option<PoolerProfile>,
 }
 
 struct Inner {
@@ -77,6 +79,7 @@ impl Default for Coordinator {
                 // A pooler's answer to another daemon must not count for this one.
                 round: rand::random::<u64>() >> 1,
                 profile: None,
+                attached_profile: None,
             }),
             polls: watch::Sender::default(),
             wait: watch::Sender::default(),
@@ -128,6 +131,32 @@ impl Coordinator {
         self.0
             .announcement
             .send_if_modified(|it| std::mem::replace(&mut it.profile, profile) != it.profile);
+    }
+
+    /// Sets what the poolers on application hosts are configured from.
+    pub fn set_attached_profile(&self, profile: Option<PoolerProfile>) {
+        self.0.announcement.send_if_modified(|it| {
+            std::mem::replace(&mut it.attached_profile, profile) != it.attached_profile
+        });
+    }
+
+    /// Whether the pooler of an application host follows this member.
+    pub fn has_attached(&self) -> bool {
+        !self.attached(|_| true).is_empty()
+    }
+
+    /// The names of the application hosts whose last poll matches.
+    fn attached(&self, matches: impl Fn(&PollPrimaryRequest) -> bool) -> Vec<String> {
+        let polls = self.0.polls.borrow();
+        let names = polls
+            .iter()
+            .filter_map(|(poller, (at, poll))| match poller {
+                Poller::Attached(name) if at.elapsed() < PRESENCE && matches(poll) => {
+                    Some(name.clone())
+                }
+                Poller::Attached(_) | Poller::Member(..) => None,
+            });
+        names.take(MAX_REPORTED).collect()
     }
 
     /// Replaces the access rules of the profile, if there is one.
@@ -197,13 +226,9 @@ impl Coordinator {
     /// The part of this member's report; `None` without a pooler or a wait.
     pub fn report(&self) -> Option<Box<PoolersReport>> {
         let (waited, awaited) = self.0.wait.borrow().clone();
-        let polls = self.0.polls.borrow();
-        let attached = polls.iter().filter_map(|(poller, (at, _))| match poller {
-            Poller::Attached(name) if at.elapsed() < PRESENCE => Some(name.clone()),
-            Poller::Attached(_) | Poller::Member(..) => None,
-        });
         let report = PoolersReport {
-            attached: attached.take(MAX_REPORTED).collect(),
+            attached: self.attached(|_| true),
+            unconfirmed: self.attached(|poll| !poll.has_confirmed_mode),
             waited_ms: millis(waited),
             notes: self.0.notes.borrow().clone(),
             awaited,
@@ -236,7 +261,10 @@ fn instruction(
         epoch: epoch.0,
         serves: !holds && status.admits_clients(lease),
         round: if has_round { announcement.round } else { 0 },
-        profile: announcement.profile.clone().filter(|_| is_member),
+        profile: match is_member {
+            true => announcement.profile.clone(),
+            false => announcement.attached_profile.clone(),
+        },
         revision: 0,
         hold_seconds: if is_upgrading {
             UPGRADE_HOLD_SECONDS
@@ -258,11 +286,13 @@ pub struct Round {
 
 impl Round {
     /// The backends of the awaited poolers, or of all. `None` until each of them has answered.
-    fn backends(&self, only_awaited: bool) -> Option<BTreeSet<u32>> {
-        let mut all = BTreeSet::new();
+    fn backends(&self, only_awaited: bool) -> Option<Backends> {
+        let mut all = Backends::default();
         for (at, poll) in self.coordinator.0.polls.borrow().values() {
             if at.elapsed() < PRESENCE && (poll.is_awaited || !only_awaited) {
-                all.extend((poll.round == self.number).then_some(&poll.backends)?);
+                let poll = Some(poll).filter(|it| it.round == self.number)?;
+                all.transactions.extend(&poll.backends);
+                all.sessions.extend(&poll.sessions);
             }
         }
         Some(all)
@@ -279,15 +309,20 @@ impl Round {
         let _ = timeout(limit, wait).await;
     }
 
-    /// The backends that the awaited poolers are using. Empty if one of them does not answer within `limit`.
-    pub async fn answers(&self, limit: Duration) -> BTreeSet<u32> {
-        self.wait(limit, || self.backends(true).is_some()).await;
-        self.backends(true).unwrap_or_default()
+    /// The backends that the awaited poolers, or all of them, are using. Empty if one of them does not
+    /// answer within `limit`.
+    pub async fn answers(&self, limit: Duration, only_awaited: bool) -> Backends {
+        self.wait(limit, || self.backends(only_awaited).is_some())
+            .await;
+        self.backends(only_awaited).unwrap_or_default()
     }
 
-    /// Waits until the awaited poolers, or all of them, use no backend.
+    /// Waits until the awaited poolers, or all of them, use no backend for transaction pooling.
     pub async fn drain(&self, limit: Duration, only_awaited: bool) {
-        let is_drained = || self.backends(only_awaited).is_some_and(|it| it.is_empty());
+        let is_drained = || {
+            self.backends(only_awaited)
+                .is_some_and(|it| it.transactions.is_empty())
+        };
         self.wait(limit, is_drained).await;
     }
 

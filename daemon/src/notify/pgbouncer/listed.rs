@@ -1,5 +1,5 @@
 //! Pauses the PgBouncer instances in `pgbouncer.addresses` during a switchover or a planned restart of
-//! the primary, so that their clients see only a delay.
+//! the primary, so that new clients and those of transaction pooling see only a delay.
 //!
 //! The old primary's daemon pauses the instances just before writes are stopped, and resumes them
 //! once the request has ended and a primary accepts clients. Two safeguards keep an instance from
@@ -19,7 +19,7 @@ use cluster_core::model::operations::request::Step;
 use cluster_core::model::{ClusterState, Epoch, PostgresStatus, RequestId};
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::files::{self, if_exists};
-use cluster_pooler::console::Console;
+use cluster_pooler::console::{Console, Session};
 use cluster_pooler::driver::MAX_PAUSE;
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, watch};
@@ -44,6 +44,9 @@ const RESUME_DEADLINE: Duration = Duration::from_secs(600);
 const LOAD_BALANCER_DELAY: Duration = Duration::from_millis(800);
 /// Interval at which to check whether the primary accepts clients.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Interval at which to check whether a paused instance still has transactions.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The configured PgBouncer instances; cheap to clone. With none configured, every method returns
 /// immediately.
@@ -121,9 +124,10 @@ impl ListedPoolers {
     /// Pauses all instances, waiting at most the pause limit. A failure does not block the
     /// switchover; the sessions of that instance are terminated as they would be without PgBouncer.
     /// If the request `ends` an epoch, they stay paused until a later one has a primary.
-    pub async fn pause(&self, request: &RequestId, ends: Option<Epoch>) {
+    /// Returns the backends that clients keep as their sessions, which a pause does not free.
+    pub async fn pause(&self, request: &RequestId, ends: Option<Epoch>) -> Vec<u32> {
         let Some(inner) = &self.0 else {
-            return;
+            return Vec::new();
         };
         let begin = Instant::now();
         let deadline = begin + inner.pause_limit;
@@ -136,32 +140,31 @@ impl ListedPoolers {
         let written = timeout_at(deadline, inner.record_pause(pause)).await;
         if let Err(error) = written.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))) {
             tracing::warn!(%error, "not pausing PgBouncer: could not write the pause marker file");
-            return;
+            return Vec::new();
         }
         let attempts = inner.consoles.iter().map(async |console| {
-            let Ok(console) = timeout_at(deadline, console.lock()).await else {
-                return false;
-            };
+            let console = timeout_at(deadline, console.lock()).await.ok()?;
             let left = deadline.saturating_duration_since(Instant::now());
             let paused = console.1.run(left, async |session| {
-                session.refuse_session_pooling().await?;
-                session.pause().await
-            });
-            match paused.await {
-                Ok(()) => true,
-                Err(error) => {
-                    tracing::warn!(pgbouncer = %console.0, %error, "could not pause PgBouncer");
-                    false
+                let pausing = tokio::try_join!(console.1.connect(), console.1.connect())?;
+                Session::begin_pause(pausing.into()).await?;
+                loop {
+                    let backends = session.backends().await?;
+                    if backends.transactions.is_empty() {
+                        return Ok(backends.sessions);
+                    }
+                    sleep(DRAIN_INTERVAL).await;
                 }
-            }
+            });
+            let warn = |error: &_| {
+                tracing::warn!(pgbouncer = %console.0, %error, "could not pause PgBouncer");
+            };
+            paused.await.inspect_err(warn).ok()
         });
-        let paused = join_all(attempts)
-            .await
-            .into_iter()
-            .filter(|is_paused| *is_paused)
-            .count();
+        let sessions = Vec::from_iter(join_all(attempts).await.into_iter().flatten());
         let (all, ms) = (inner.consoles.len(), begin.elapsed().as_millis());
-        tracing::info!(%request, paused, all, ms, "PgBouncers are paused");
+        tracing::info!(%request, paused = sessions.len(), all, ms, "PgBouncers are paused");
+        sessions.concat()
     }
 
     /// Spawns the tasks that resume the instances until shutdown.

@@ -138,9 +138,12 @@ pub fn slot(slot: &SlotReport) -> v1::ReplicationSlot {
 
 /// Encodes the settings as key-value rows.
 pub fn settings_rows(settings: &Settings) -> Vec<v1::SettingsRow> {
-    let rows = settings.rows().into_iter();
-    rows.map(|(key, value)| v1::SettingsRow { key, value })
-        .collect()
+    let row = |(key, value): (String, String)| {
+        let endpoint = settings.endpoint.as_ref().filter(|_| key == "endpoint");
+        let value = endpoint.map_or(value, |it| it.shown());
+        v1::SettingsRow { key, value }
+    };
+    settings.rows().into_iter().map(row).collect()
 }
 
 /// Encodes a revision of the settings.

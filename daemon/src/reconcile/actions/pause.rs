@@ -2,8 +2,11 @@
 //!
 //! A pause lasts as long as the longest running transaction, and stalls every other client meanwhile.
 //! So it begins only when no transaction is old, and is withdrawn if one turns out to be long.
+//!
+//! A pause does not reach a client that has a session of its own. The primary terminates that session
+//! between two transactions, with the error of a shutdown. PgBouncer's `server_fast_close` looks only
+//! three times a second, and so misses a busy session.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_core::change::Command;
@@ -24,6 +27,8 @@ const LONG: Duration = Duration::from_secs(3);
 /// How long the poolers may take to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which sessions are examined while clients are held.
+const SESSION_INTERVAL: Duration = Duration::from_millis(5);
 /// How long clients run undisturbed after a pause was withdrawn.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -94,10 +99,13 @@ impl ActionExecutor {
         ends: Option<Epoch>,
     ) {
         if let Some(limit) = self.poolers.pause_limit() {
-            tokio::join!(
+            let deadline = Instant::now() + limit;
+            let ((), mut sessions) = tokio::join!(
                 held.drain(limit, false),
                 Box::pin(self.poolers.pause(request, ends))
             );
+            sessions.extend(held.answers(Duration::ZERO, false).await.sessions);
+            self.close_sessions(&sessions, deadline).await;
         }
     }
 
@@ -108,7 +116,8 @@ impl ActionExecutor {
         while self.coordinator.has_awaited_pooler() {
             let mut old = self.open_transactions(wait.tolerance()).await;
             if !old.is_empty() {
-                let pooled = self.coordinator.survey().answers(ANSWER_LIMIT).await;
+                let pooled = self.coordinator.survey().answers(ANSWER_LIMIT, true).await;
+                let pooled = [pooled.transactions, pooled.sessions].concat();
                 old.retain(|transaction| pooled.contains(&transaction.pid));
             }
             if !self.keeps_waiting(wait, &old).await? {
@@ -126,12 +135,27 @@ impl ActionExecutor {
         loop {
             self.await_transactions(wait).await?;
             let mut round = self.coordinator.hold(self.applied.borrow().state.epoch());
-            round.drain(wait.tolerance(), true).await;
-            let busy: BTreeSet<u32> = round.answers(ANSWER_LIMIT).await;
-            let mut open = Vec::new();
-            if !busy.is_empty() {
-                open = self.open_transactions(Duration::ZERO).await;
-                open.retain(|transaction| busy.contains(&transaction.pid));
+            let (began, tolerance) = (Instant::now(), wait.tolerance());
+            round.drain(tolerance, true).await;
+            let busy = round.answers(ANSWER_LIMIT, true).await;
+            let mut open = self
+                .transactions_of(&busy.transactions, Duration::ZERO)
+                .await;
+            // No session is closed while the pause may still be withdrawn for a running transaction.
+            if open.is_empty() {
+                open = self.await_sessions(&busy.sessions, began, tolerance).await;
+            }
+            if open.is_empty() {
+                let closing = Instant::now();
+                if !self
+                    .close_sessions(&busy.sessions, closing + tolerance)
+                    .await
+                {
+                    // A younger transaction belongs to a client that leaves no gap to close it in.
+                    open = self
+                        .transactions_of(&busy.sessions, closing.elapsed())
+                        .await;
+                }
             }
             if !self.keeps_waiting(wait, &open).await? {
                 // Replies may still be on their way to clients.
@@ -142,6 +166,49 @@ impl ActionExecutor {
             drop(round);
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Waits for the transactions that the sessions had open at `began`. Returns those that outlast `limit`.
+    async fn await_sessions(
+        &self,
+        pids: &[u32],
+        began: Instant,
+        limit: Duration,
+    ) -> Vec<OpenTransaction> {
+        loop {
+            let open = self.transactions_of(pids, began.elapsed()).await;
+            if open.is_empty() || began.elapsed() > limit {
+                return open;
+            }
+            sleep(SESSION_INTERVAL).await;
+        }
+    }
+
+    /// Terminates each session once it is outside a transaction. Returns false if some outlast `deadline`.
+    async fn close_sessions(&self, pids: &[u32], deadline: Instant) -> bool {
+        if pids.is_empty() {
+            return true;
+        }
+        loop {
+            match self.postgres.sessions().terminate_idle(pids).await {
+                Ok(false) => return true,
+                Ok(true) if Instant::now() < deadline => sleep(SESSION_INTERVAL).await,
+                Ok(true) => return false,
+                Err(error) => {
+                    tracing::warn!(%error, "could not close the idle sessions of the poolers");
+                    return false;
+                }
+            }
+        }
+    }
+
+    async fn transactions_of(&self, pids: &[u32], older_than: Duration) -> Vec<OpenTransaction> {
+        if pids.is_empty() {
+            return Vec::new();
+        }
+        let mut open = self.open_transactions(older_than).await;
+        open.retain(|transaction| pids.contains(&transaction.pid));
+        open
     }
 
     /// Whether there is time left to wait for `blockers`.

@@ -153,7 +153,10 @@ impl Deployment {
     /// Sets up what a restore does not bring back: the endpoint, the webhook and the slot. The
     /// first member must be the primary.
     pub fn connect_clients(&mut self) -> Result<()> {
-        self.ctl(0, &format!("endpoint enable {ADDRESSES}"))?;
+        self.ctl(
+            0,
+            &format!("endpoint enable {ADDRESSES} --transaction-role app"),
+        )?;
         let url = format!("http://{}:8080/hook", self.outside.address());
         self.ctl(0, &format!("webhook add chat --format slack --url {url}"))?;
         self.test_chat()?;

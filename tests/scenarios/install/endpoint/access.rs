@@ -5,6 +5,7 @@ use cluster_tests::debian::Machines;
 use cluster_tests::debian::admin::{self, ctl, install_package};
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
+use super::sessions::Client;
 use super::{DNS_NAME, NAMES, PRIMARY_VIP, Site, VIP};
 use crate::install::ansible;
 
@@ -113,6 +114,12 @@ fn logins_survive_rotations_and_old_settings_until_the_endpoint_is_disabled() ->
     let site = Site::with_endpoint()?;
     let own = site.through_own_pooler()?;
     let mark = own.mark();
+    site.sql(&format!(
+        "CREATE ROLE other LOGIN PASSWORD '{}'",
+        site.password
+    ))?;
+    let session = Client::connect(&site, &format!("{} user=other", site.dsn("--pooled")?))?;
+    session.expect("SET app.tenant = 'a';", "")?;
     fails_with(
         site.ctl(&format!(
             "endpoint enable --vip {}",
@@ -154,6 +161,8 @@ fn logins_survive_rotations_and_old_settings_until_the_endpoint_is_disabled() ->
         "app could not log in",
     )?;
     rotate_secret(&site)?;
+    session.expect("SHOW app.tenant;", "a")?;
+    drop(session);
     site.ctl("switchover")?;
     super::expect_errors(&own, &mark, 0, "the rotations")?;
     own.finish()?;
@@ -207,6 +216,7 @@ fn play(site: &Site) -> Result<String> {
         "matriarch_endpoint": true,
         "matriarch_endpoint_vip": VIP,
         "matriarch_endpoint_names": [DNS_NAME],
+        "matriarch_endpoint_transaction_roles": ["web"],
     });
     let mut inventory = format!("all:\n  vars: {variables}\nmatriarch:\n  hosts:\n");
     for member in &site.members {
@@ -228,6 +238,11 @@ fn the_ansible_role_enables_the_endpoint_once() -> Result<()> {
         .to_owned();
     assert_eq!(verified(&site, DNS_NAME)?, "app");
     assert_eq!(site.holder(PRIMARY_VIP)?.name(), site.primary()?.name());
+    let status = site.ctl("endpoint status")?;
+    ensure!(
+        status.contains("Pool mode: session; transaction for web\n"),
+        "{status}"
+    );
     let second = play(&site)?;
     let recap = second.split_once("PLAY RECAP").context("no recap")?.1;
     assert_eq!(recap.matches("changed=0 ").count(), 3, "{second}");

@@ -11,6 +11,7 @@ mod pools;
 mod released;
 mod returning;
 mod server_logins;
+mod sessions;
 mod sites;
 
 use anyhow::{Context as _, Result, ensure};
@@ -26,6 +27,8 @@ const VIP: &str = "10.77.0.100";
 const PRIMARY_VIP: &str = "10.77.0.101";
 const READ_VIP: &str = "10.77.0.102";
 const DNS_NAME: &str = "db.example";
+/// The option with which the drivers see no error in planned work.
+const SHARED: &str = "--transaction-role app";
 
 /// The members and an application host.
 struct Site {
@@ -64,8 +67,13 @@ impl Site {
         })
     }
 
-    /// The last member joins after the endpoint is enabled. The rules admit only the application host.
+    /// A pooler with transaction pooling for the role `app`.
     fn with_endpoint() -> Result<Site> {
+        Site::with_pooler(SHARED)
+    }
+
+    /// The last member joins after the endpoint is enabled. The rules admit only the application host.
+    fn with_pooler(options: &str) -> Result<Site> {
         let mut site = Site::boot(&NAMES)?;
         let (first, client) = (&site.members[0], site.application.address());
         ctl(
@@ -76,17 +84,9 @@ impl Site {
             ),
         )?;
         admin::join(&site.members[1], "db2", first)?;
-        let unconfirmed = first
-            .sh("clusterctl endpoint enable")
-            .err()
-            .context("it did not ask")?;
-        ensure!(
-            format!("{unconfirmed:#}").contains("transaction pooling"),
-            "{unconfirmed:#}"
-        );
         ctl(
             first,
-            &format!("endpoint enable --vip {VIP} --name {DNS_NAME}"),
+            &format!("endpoint enable --vip {VIP} --name {DNS_NAME} {options}"),
         )?;
         admin::join(&site.members[2], "db3", first)?;
         first.sh("install -d -o postgres -g postgres /srv/shared/backups")?;
@@ -108,7 +108,7 @@ impl Site {
             admin::join(member, member.name(), first)?;
         }
         site.ctl(&format!(
-            "endpoint enable --vip {VIP} --primary-vip {PRIMARY_VIP} --read-vip {READ_VIP}"
+            "endpoint enable --vip {VIP} --primary-vip {PRIMARY_VIP} --read-vip {READ_VIP} {SHARED}"
         ))?;
         site.password = first
             .sh("cat /etc/clusterd/app-password")?
@@ -210,18 +210,18 @@ impl Site {
 
     /// Attaches the application host, and starts the four drivers on its own pooler.
     fn through_own_pooler(&self) -> Result<Applications> {
-        self.start(self.attach()?)
+        self.start(self.attach(SHARED)?)
     }
 
     /// Attaches the application host, and returns the strings that this prints.
-    fn attach(&self) -> Result<[String; 3]> {
+    fn attach(&self, options: &str) -> Result<[String; 3]> {
         let string = self.ctl("endpoint invite shop")?;
         self.application.sh(&format!(
             "printf '*:*:app:app:{}\\r\\n' >/root/pgpass",
             self.password
         ))?;
         let attach = format!(
-            "endpoint attach {} --passfile /root/pgpass -o json",
+            "endpoint attach {} --passfile /root/pgpass {options} -o json",
             string.trim()
         );
         let printed: Value = serde_json::from_str(&ctl(&self.application, &attach)?)?;
@@ -272,12 +272,15 @@ type Step = fn(&Site, &[Applications; 2]) -> Result<()>;
 /// The endpoint's journey, which needs installed hosts.
 #[test]
 fn applications_see_no_error_in_planned_work_and_recover_from_a_silent_host() -> Result<()> {
-    let site = Site::with_endpoint()?;
+    let site = Site::with_pooler("")?;
     access::check_logins(&site)?;
     access::check_unused_databases(&site)?;
     pools::check_console_states(&site)?;
     site.wait_until_healthy()?;
-    let paths = [site.through_vip()?, site.through_own_pooler()?];
+    let own = site.attach("")?;
+    sessions::check_and_leave(&site, &own[0]).context("session pooling")?;
+    site.wait_until_healthy()?;
+    let paths = [site.through_vip()?, site.start(own)?];
     let steps: [(&str, Step); 3] = [
         ("switch_over", planned::switch_over),
         ("stop_vip_holder", planned::stop_vip_holder),

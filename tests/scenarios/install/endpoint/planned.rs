@@ -1,10 +1,10 @@
-//! Switchovers, restarts and reboots, which no application may notice.
+//! Switchovers, restarts and reboots, which no client of transaction pooling may notice.
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::applications::Applications;
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
-use super::{Site, expect_errors};
+use super::{Site, eventually, expect_errors};
 
 /// Runs `work`, and fails if any driver on any path has had an error.
 pub(super) fn unnoticed(
@@ -46,13 +46,15 @@ fn with_open_transaction<T>(
 /// A switchover waits for an open transaction, and other clients commit meanwhile.
 pub(super) fn switch_over(site: &Site, paths: &[Applications; 2]) -> Result<()> {
     let old = site.primary()?;
+    let waits =
+        || old.sh("journalctl -u clusterd | grep -c 'waiting for a pooled transaction' || true");
+    let earlier = waits()?;
     unnoticed(paths, "a switchover behind a long transaction", || {
         let (_, transaction) = with_open_transaction(site, |commit| {
             site.ctl("switchover --no-wait")?;
-            wait_until("the switchover waits", WAIT_TIMEOUT, || {
-                let log =
-                    old.sh("journalctl -u clusterd | grep 'waiting for a pooled transaction'");
-                log.map(drop).map_err(|error| format!("{error:#}"))
+            eventually("the switchover waits", || {
+                ensure!(waits()? != earlier);
+                Ok(())
             })?;
             paths.iter().try_for_each(Applications::wait_for_commits)?;
             ensure!(site.primary()?.name() == old.name(), "it did not wait");

@@ -107,6 +107,28 @@ fn require_backups(site: &Site, host: &Machine, row: usize) -> Result<()> {
     Ok(())
 }
 
+/// The poolers have kept transaction pooling, and `doctor` says how to confirm that.
+fn confirm_pool_mode(site: &Site) -> Result<()> {
+    let settings = site.ctl("settings show")?;
+    ensure!(
+        settings.contains("pool_mode=unconfirmed-transaction"),
+        "{settings}"
+    );
+    // Without a network, so that the text does not depend on the exit code.
+    let findings = || site.members[0].sh("clusterctl doctor -o json || true");
+    let commands = ["enable", "attach"].map(|it| format!("endpoint {it} --pool-mode transaction"));
+    for (host, command) in [&site.members[0], &site.application]
+        .into_iter()
+        .zip(&commands)
+    {
+        ensure!(findings()?.contains(command), "{}", findings()?);
+        ctl(host, command)?;
+    }
+    // The service of the release runs on until it is restarted, and cannot report the choice.
+    ensure!(!findings()?.contains(&commands[0]), "{}", findings()?);
+    Ok(())
+}
+
 #[test]
 fn an_upgrade_from_0_3_0_keeps_the_endpoint_and_the_backups_working() -> Result<()> {
     let site = start_released_cluster()?;
@@ -117,7 +139,7 @@ fn an_upgrade_from_0_3_0_keeps_the_endpoint_and_the_backups_working() -> Result<
         url.truncate(url.find('?').unwrap_or(url.len()));
         site.start([libpq, url, jdbc])
     };
-    let paths = [start(printed)?, start(site.attach()?)?];
+    let paths = [start(printed)?, start(site.attach("")?)?];
     site.sql("CREATE TABLE steps (number int)")?;
     let primary = site.primary()?;
     let mut hosts = Vec::from_iter(&site.members);
@@ -136,6 +158,10 @@ fn an_upgrade_from_0_3_0_keeps_the_endpoint_and_the_backups_working() -> Result<
         site.application
             .sh(&format!("{INSTALL} {PACKAGE}"))
             .map(drop)
+    })?;
+
+    unnoticed(&paths, "the confirmation of the pool mode", || {
+        confirm_pool_mode(&site)
     })?;
 
     // These are the changelog's steps.

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use cluster_tests::debian::admin::ctl;
 
-use super::{PRIMARY_VIP, Site, eventually};
+use super::{PRIMARY_VIP, SHARED, Site, eventually};
 
 #[test]
 fn printed_strings_and_an_attached_host_follow_a_switch_there_and_back() -> Result<()> {
@@ -24,7 +24,7 @@ fn printed_strings_and_an_attached_host_follow_a_switch_there_and_back() -> Resu
     // The sites share one address, and each has its own for the pooler.
     ctl(
         west,
-        &format!("endpoint enable --primary-vip {PRIMARY_VIP} --vip 10.77.0.110"),
+        &format!("endpoint enable --primary-vip {PRIMARY_VIP} --vip 10.77.0.110 {SHARED}"),
     )?;
     eventually("the other site's address", || {
         site.dsn("--pooled")?

@@ -62,7 +62,7 @@ fn clients_of_the_endpoint_see_no_error_and_the_upgrade_can_be_undone() -> Resul
     let site = UpgradeSite::start(17, 18)?;
     site.sql(SCHEMA)?;
     let contents = site.sql(CONTENTS)?;
-    site.ctl("endpoint enable --vip 10.77.0.100")?;
+    site.ctl("endpoint enable --vip 10.77.0.100 --transaction-role app")?;
     let kept = || Ok::<_, anyhow::Error>((site.ctl("tls ca")?, site.ctl("settings show -o tsv")?));
     let before = kept()?;
 

@@ -42,11 +42,15 @@ matriarch_primary_names: []
 matriarch_read_vip: ""
 matriarch_read_names: []
 
-# Whether every database host runs PgBouncer with transaction pooling. false does not disable it.
+# Whether every database host runs PgBouncer. false does not disable it.
 matriarch_endpoint: false
 # Its virtual IP address, and the names for its certificates. Empty: none.
 matriarch_endpoint_vip: ""
 matriarch_endpoint_names: []
+# Its pool mode, session or transaction, and the roles that use transaction pooling in session mode.
+# Both empty: a new pooler uses session pooling, and an existing one keeps its mode.
+matriarch_endpoint_pool_mode: ""
+matriarch_endpoint_transaction_roles: []
 
 # Time limit for a restore or a clone.
 matriarch_timeout: 1h

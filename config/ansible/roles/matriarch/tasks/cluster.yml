@@ -36,7 +36,10 @@
       + matriarch_read_names | map('regex_replace', '^', '--read-name=') | list }}
     vip: "{{ ['--vip=' ~ matriarch_endpoint_vip] if matriarch_endpoint_vip else ['--no-vip'] }}"
     names: "{{ matriarch_endpoint_names | map('regex_replace', '^', '--name=') | list }}"
-    pooler: "{{ (['--pooler'] if direct else []) + vip + names if matriarch_endpoint | bool else [] }}"
+    mode: >-
+      {{ [matriarch_endpoint_pool_mode] | select | map('regex_replace', '^', '--pool-mode=') | list
+      + matriarch_endpoint_transaction_roles | map('regex_replace', '^', '--transaction-role=') | list }}
+    pooler: "{{ (['--pooler'] if direct else []) + vip + names + mode if matriarch_endpoint | bool else [] }}"
     enable: "{{ ['clusterctl', 'endpoint', 'enable', '--yes', '--reason=Ansible', '--output=json'] + direct + pooler }}"
   block:
     - name: Compare the options of the endpoint

@@ -79,6 +79,9 @@ pub struct ClientPorts {
 pub struct PoolersReport {
     /// The poolers on application hosts.
     pub attached: Vec<String>,
+    /// Those of them whose transaction pooling nobody has chosen.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed: Vec<String>,
     /// The access rules whose clients cannot use the endpoint.
     pub notes: Vec<String>,
     /// How long the latest planned stop has waited for pooled transactions.

@@ -130,6 +130,14 @@ pub struct SettingsChange {
 }
 
 impl SettingsChange {
+    /// Completes a requested endpoint before it is proposed. See [`Endpoint::inherit_pool_mode`].
+    pub fn inherit_pool_mode(&mut self, current: &Settings) {
+        let whole = self.whole.iter_mut().map(|it| &mut it.endpoint);
+        for endpoint in whole.chain(&mut self.endpoint).flatten() {
+            endpoint.inherit_pool_mode(current.endpoint.as_ref());
+        }
+    }
+
     /// A change that replaces all settings.
     pub fn replace_all(settings: Settings) -> SettingsChange {
         SettingsChange {

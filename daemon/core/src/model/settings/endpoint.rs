@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::pool_mode::PoolMode;
 use crate::model::units;
 
 /// PgBouncer's conventional port.
@@ -16,13 +17,6 @@ pub const DEFAULT_WAIT: Duration = Duration::from_secs(45);
 /// The leader allows a restart ten minutes, which include a checkpoint.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 const MAX_NAMES: usize = 8;
-
-/// What an operator must know before applications use a pooler.
-pub const SESSION_WARNING: &str = "the pooler uses transaction pooling, so a client has no session \
-    of its own. PHP's PDO can report a commit that did not happen, unless PDO::PGSQL_ATTR_DISABLE_PREPARES \
-    is set. Rails migrations fail, and pg_dump and pg_restore break other clients. SET, session advisory \
-    locks, LISTEN, SQL PREPARE and temporary tables do not work across transactions, often without an \
-    error. Connect such software to the primary's address (`clusterctl endpoint enable --primary-vip`)";
 
 /// Where an address of the endpoint leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -99,8 +93,10 @@ pub struct Endpoint {
     /// Whether the database hosts run PgBouncer.
     pub has_pooler: bool,
     addresses: [SharedAddress; 3],
-    /// One pooler's server connections for each database. Default: a share of `max_connections`.
+    /// One pooler's server connections for each database. Default: derived from `max_connections`.
     pub pool_size: Option<u16>,
+    /// Which clients have a server session of their own. Unconfirmed without a pooler.
+    pub pool_mode: PoolMode,
     /// How long a switchover or restart waits for pooled transactions.
     pub wait: Duration,
 }
@@ -135,6 +131,7 @@ impl Default for Endpoint {
             has_pooler: true,
             addresses: Default::default(),
             pool_size: None,
+            pool_mode: PoolMode::Unconfirmed,
             wait: DEFAULT_WAIT,
         }
     }
@@ -181,11 +178,37 @@ impl Endpoint {
             .collect()
     }
 
+    /// Completes a requested value that names no pool mode. A pooler keeps the mode that it has in
+    /// `current`, and a new one gets session pooling.
+    pub fn inherit_pool_mode(&mut self, current: Option<&Endpoint>) {
+        if self.has_pooler && self.pool_mode == PoolMode::Unconfirmed {
+            let current = current.filter(|it| it.has_pooler);
+            self.pool_mode = current.map_or(PoolMode::SESSION, |it| it.pool_mode.clone());
+        }
+    }
+
+    /// The text for operators, which also names a pool mode that is not stored.
+    pub fn shown(&self) -> String {
+        match self.has_pooler && self.pool_mode == PoolMode::Unconfirmed {
+            true => format!("{self} pool_mode={}", self.pool_mode.name()),
+            false => self.to_string(),
+        }
+    }
+
+    /// The text for a paired site, which needs only the addresses and may run an earlier release.
+    pub fn for_other_site(&self) -> String {
+        let addresses = Endpoint {
+            pool_mode: PoolMode::Unconfirmed,
+            ..self.clone()
+        };
+        addresses.to_string()
+    }
+
     /// Checks the options against each other.
     ///
     /// # Errors
     /// They conflict, or leave nothing to run.
-    pub fn checked(self) -> Result<Endpoint, InvalidEndpoint> {
+    pub fn checked(mut self) -> Result<Endpoint, InvalidEndpoint> {
         let invalid = |word: String, expected| Err(InvalidEndpoint { word, expected });
         if !self.has_pooler && self.address(AddressKind::Pooler).is_set() {
             return invalid(
@@ -209,10 +232,13 @@ impl Endpoint {
                 );
             }
         }
+        if !self.has_pooler {
+            self.pool_mode = PoolMode::Unconfirmed;
+        }
         Ok(self)
     }
 
-    /// Sets one option. A name is added to the others.
+    /// Sets one option. A name or a role is added to the others.
     ///
     /// # Errors
     /// The option is unknown, or the value is invalid.
@@ -253,6 +279,11 @@ impl Endpoint {
                 let size = value.parse().ok().filter(|size| *size > 0);
                 self.pool_size = Some(size.ok_or_else(|| invalid("a number from 1 to 65535"))?);
             }
+            "pool_mode" => self.pool_mode.set(value).map_err(invalid)?,
+            "transaction_role" => self
+                .pool_mode
+                .add_transaction_role(value)
+                .map_err(invalid)?,
             "wait" => {
                 let wait = units::duration_or_seconds(value).ok();
                 let wait = wait.filter(|wait| (Duration::from_secs(1)..=MAX_WAIT).contains(wait));
@@ -261,7 +292,8 @@ impl Endpoint {
             }
             _ => {
                 return Err(invalid(
-                    "primary_vip, primary_name, read_vip, read_name, pooler, port, vip, name, pool_size or wait",
+                    "primary_vip, primary_name, read_vip, read_name, pooler, port, vip, name, pool_size, \
+                     pool_mode, transaction_role or wait",
                 ));
             }
         }
@@ -290,9 +322,10 @@ impl Endpoint {
                 lost.join(" or ")
             )
         });
-        let pooling =
-            (old_port.is_none() && new_port.is_some()).then(|| SESSION_WARNING.to_owned());
-        loss.into_iter().chain(pooling).collect()
+        let [old_mode, new_mode] =
+            [before, next].map(|it| it.filter(|it| it.has_pooler).map(|it| &it.pool_mode));
+        let costs = new_mode.map(|mode| mode.costs(old_mode));
+        loss.into_iter().chain(costs.unwrap_or_default()).collect()
     }
 }
 
@@ -356,6 +389,12 @@ impl fmt::Display for Endpoint {
         if let Some(size) = self.pool_size {
             write!(f, " pool_size={size}")?;
         }
+        if self.pool_mode != PoolMode::Unconfirmed {
+            write!(f, " pool_mode={}", self.pool_mode.name())?;
+        }
+        for role in self.pool_mode.transaction_roles() {
+            write!(f, " transaction_role={role}")?;
+        }
         if self.wait != DEFAULT_WAIT {
             write!(f, " wait={}s", self.wait.as_secs())?;
         }
@@ -391,6 +430,55 @@ mod tests {
         assert_eq!(shown.parse(), Ok(endpoint));
     }
 
+    /// The stored text and the warnings after `requested` is set.
+    fn change(current: Option<&str>, requested: &str) -> (String, String) {
+        let current: Option<Endpoint> = current.map(|it| it.parse().expect("valid"));
+        let mut next: Endpoint = requested.parse().expect("valid");
+        next.inherit_pool_mode(current.as_ref());
+        let warnings = Endpoint::warnings(current.as_ref(), Some(&next));
+        (next.to_string(), warnings.join("\n"))
+    }
+
+    #[test]
+    fn a_new_pooler_has_sessions_and_an_existing_one_keeps_its_mode() {
+        let roles = "on pool_mode=session transaction_role=Web";
+        for (current, requested, stored) in [
+            (None, "on", "on pool_mode=session"),
+            (
+                Some("on read_name=r pooler=off"),
+                "on read_name=r",
+                "on read_name=r pool_mode=session",
+            ),
+            (Some("on"), "on pool_size=5", "on pool_size=5"),
+            (Some("on"), &Endpoint::default().shown(), "on"),
+            (Some(roles), "on", roles),
+        ] {
+            let expected = (stored.to_owned(), String::new());
+            assert_eq!(change(current, requested), expected);
+        }
+    }
+
+    #[test]
+    fn a_choice_of_the_pool_mode_says_what_it_costs() {
+        for (current, requested, shares, restarts) in [
+            (None, "transaction_role=a", true, false),
+            (Some("on"), "pool_mode=transaction", true, false),
+            (Some("on"), "pool_mode=session", false, true),
+            (Some("pool_mode=session"), "transaction_role=a", true, true),
+            (Some("transaction_role=a"), "pool_mode=session", false, true),
+        ] {
+            let (_, warnings) = change(current, requested);
+            let found = ["share server sessions", "restarts"].map(|it| warnings.contains(it));
+            assert_eq!(found, [shares, restarts], "{requested}: {warnings}");
+        }
+        for both in [
+            "pool_mode=transaction transaction_role=a",
+            "transaction_role=a pool_mode=transaction",
+        ] {
+            assert!(both.parse::<Endpoint>().is_err(), "{both}");
+        }
+    }
+
     #[test]
     fn errors_name_the_flag_that_was_typed() {
         let error = |text: &str| text.parse::<Endpoint>().expect_err(text).for_flags();
@@ -407,7 +495,7 @@ mod tests {
         assert!(Endpoint::warnings(None, Some(&endpoint)).is_empty());
         assert_eq!(
             Endpoint::warnings(Some(&endpoint), Some(&Endpoint::default())).len(),
-            2
+            1
         );
         for conflict in ["vip=10.0.0.7", "read_vip=10.0.1.9"] {
             assert!(format!("{text} {conflict}").parse::<Endpoint>().is_err());
@@ -417,7 +505,8 @@ mod tests {
     #[test]
     fn values_that_could_not_work_or_could_break_out_of_a_file_are_rejected() {
         let values = "port=80 vip=127.0.0.1 vip=0.0.0.0 vip=db vip=10.0.0.1/33 name= name=a;b name=*.a \
-            name=10.0.0.256 name=-a pool_size=0 wait=0s wait=1h size=1 maybe pooler=off read_port=5432";
+            name=10.0.0.256 name=-a pool_size=0 wait=0s wait=1h size=1 maybe pooler=off read_port=5432 \
+            pool_mode=statement transaction_role= transaction_role=* transaction_role=a,b transaction_role=pgbouncer";
         for text in values.split_whitespace() {
             assert!(text.parse::<Endpoint>().is_err(), "{text}");
         }

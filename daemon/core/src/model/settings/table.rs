@@ -190,8 +190,8 @@ pub static SETTINGS: &[Descriptor] = &[
         .with_listing(Listed::LastIfChanged),
     setting!("endpoint", endpoint, ENDPOINT,
         "The addresses and the pooler for applications. The options are `primary_vip`, `primary_name`, \
-         `read_vip`, `read_name`, `pooler`, `vip`, `name`, `port`, `pool_size` \
-         and `wait`, as for `clusterctl endpoint enable`, which also verifies the result.")
+         `read_vip`, `read_name`, `pooler`, `vip`, `name`, `port`, `pool_size`, `pool_mode`, \
+         `transaction_role` and `wait`, as for `clusterctl endpoint enable`, which also verifies the result.")
         .with_listing(Listed::LastIfChanged),
     setting!("security.allow_join", security.allow_join as AllowJoin, SWITCH,
         "Whether `clusterctl join` can fetch the secrets. Each `security` setting overrides the \

@@ -72,8 +72,9 @@ impl Comparison<'_> {
                 && (theirs.is_some() || key.starts_with("slots.") || part.is_some())
             {
                 let detail = self.values(Some(value), theirs);
-                let remedy = match part {
-                    Some((_, _, option)) => format!(
+                let pool_mode = (key == super::settings::POOL_MODE).then_some(value.as_str());
+                let remedy = match part.map(|(_, _, option)| *option).or(pool_mode) {
+                    Some(option) => format!(
                         "run `clusterctl endpoint enable {option}` on {}",
                         self.passive.0
                     ),

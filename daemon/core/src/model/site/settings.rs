@@ -218,6 +218,9 @@ impl SiteSettings {
     }
 }
 
+/// The key of the pool mode. Its value is the flags that choose it.
+pub(super) const POOL_MODE: &str = "endpoint.pool_mode";
+
 fn cluster_settings(state: &ClusterState) -> BTreeMap<String, String> {
     let settings = &state.settings;
     let own_slot = state.site.pairing.as_ref().map(|pairing| &pairing.slot);
@@ -229,6 +232,9 @@ fn cluster_settings(state: &ClusterState) -> BTreeMap<String, String> {
         if settings.endpoint.as_ref().is_some_and(|it| it.has(kind)) {
             all.insert(key.to_owned(), "on".to_owned());
         }
+    }
+    if let Some(pooler) = settings.pooler() {
+        all.insert(POOL_MODE.to_owned(), pooler.pool_mode.flags());
     }
     all.insert("mode".to_owned(), settings.mode.as_str().to_owned());
     if settings.mode != Mode::Async {

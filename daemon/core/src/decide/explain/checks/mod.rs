@@ -2,6 +2,7 @@
 //! They are shown to operators; no decision depends on them.
 
 mod member;
+mod pool_mode;
 
 use crate::decide::explain::sync_status::sync_status;
 use crate::model::cluster::check::Problem;
@@ -76,6 +77,8 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
             }
         }
     }
+    let unconfirmed = pool_mode::unconfirmed(view);
+    of_cluster.extend(unconfirmed.map(|found| (Code::PoolMode, Outcome::Warning(found))));
     let check = |member: Option<&MemberName>, (name, outcome): (&str, Outcome)| Check {
         name: name.to_owned(),
         member: member.cloned(),

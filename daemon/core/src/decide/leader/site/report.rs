@@ -73,7 +73,11 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
         },
         settings: is_steady.then(|| SiteSettings::of(view)).flatten(),
         database: SiteDatabase::of(state),
-        endpoint: state.settings.endpoint.as_ref().map(ToString::to_string),
+        endpoint: state
+            .settings
+            .endpoint
+            .as_ref()
+            .map(|it| it.for_other_site()),
     })
 }
 

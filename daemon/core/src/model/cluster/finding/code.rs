@@ -129,6 +129,7 @@ codes! {
     EndpointAccess [] "{} cannot set up logins through the pooler",
     EndpointAddresses [Transient] "A virtual IP address is not in order on {}",
     EndpointVip [Rollout] "The pooler's address is not on exactly one member",
+    PoolMode [Advisory] "Transaction pooling has not been confirmed",
 
     // Backups and jobs.
     Repository [] "{} cannot use the backup repository",
