@@ -166,7 +166,7 @@ impl Report {
         }
         if !self.costs.is_empty() {
             text += &format!(
-                "\nThe pooler's cost: medians of {} pairs of {} s runs at scale {SCALE}, with the range of the ratios.\n\n{COST_HEADER}\n{}\n",
+                "\nThe cost of transaction pooling: medians of {} pairs of {} s runs at scale {SCALE}, with the range of the ratios.\n\n{COST_HEADER}\n{}\n",
                 arguments.pairs,
                 arguments.seconds,
                 self.costs.join("\n"),

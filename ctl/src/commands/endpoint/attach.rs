@@ -168,11 +168,12 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
     }
     let address = Address::new("127.0.0.1", options.port).map_err(CliError::unexpected)?;
     // The service follows changes of the passwords and the pool size without a restart.
-    let changes_mode = old_mode.is_some_and(|it| it.effective() != options.pool_mode.effective());
-    let is_moved = |it: &PoolerOptions| (it.port, &it.token) != (options.port, &options.token);
-    let restarts = changes_mode || stored.as_ref().is_some_and(is_moved);
+    // That of an earlier release could not report that its pool mode is confirmed.
+    let restarts = stored.as_ref().is_some_and(|it| {
+        (it.port, &it.token, &it.pool_mode) != (options.port, &options.token, &options.pool_mode)
+    });
     let mut costs = options.pool_mode.costs(old_mode);
-    if restarts && !changes_mode {
+    if restarts && old_mode.is_some_and(|it| it.effective() == options.pool_mode.effective()) {
         costs.push("PgBouncer restarts, which ends its connections".to_owned());
     }
     for cost in &costs {

@@ -11,7 +11,7 @@ use cluster_tests::debian::admin::{self, archive_wal, ctl};
 use cluster_tests::debian::{Machine, PACKAGE};
 
 use super::planned::unnoticed;
-use super::{NAMES, Site, VIP, faults};
+use super::{NAMES, Site, VIP, eventually, faults};
 
 const COMMIT: &str = "28fe1d92";
 const INSTALL: &str = "DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends";
@@ -114,7 +114,6 @@ fn confirm_pool_mode(site: &Site) -> Result<()> {
         settings.contains("pool_mode=unconfirmed-transaction"),
         "{settings}"
     );
-    // Without a network, so that the text does not depend on the exit code.
     let findings = || site.members[0].sh("clusterctl doctor -o json || true");
     let commands = ["enable", "attach"].map(|it| format!("endpoint {it} --pool-mode transaction"));
     for (host, command) in [&site.members[0], &site.application]
@@ -124,9 +123,10 @@ fn confirm_pool_mode(site: &Site) -> Result<()> {
         ensure!(findings()?.contains(command), "{}", findings()?);
         ctl(host, command)?;
     }
-    // The service of the release runs on until it is restarted, and cannot report the choice.
-    ensure!(!findings()?.contains(&commands[0]), "{}", findings()?);
-    Ok(())
+    eventually("doctor no longer asks", || {
+        ensure!(!findings()?.contains("--pool-mode"), "{}", findings()?);
+        Ok(())
+    })
 }
 
 #[test]
@@ -160,9 +160,8 @@ fn an_upgrade_from_0_3_0_keeps_the_endpoint_and_the_backups_working() -> Result<
             .map(drop)
     })?;
 
-    unnoticed(&paths, "the confirmation of the pool mode", || {
-        confirm_pool_mode(&site)
-    })?;
+    unnoticed(&paths[..1], "the confirmation", || confirm_pool_mode(&site))?;
+    paths[1].wait_for_commits()?;
 
     // These are the changelog's steps.
     for host in &hosts {
