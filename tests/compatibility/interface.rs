@@ -25,7 +25,8 @@ fn commands_and_flags() -> Result<()> {
         from_help(&[program], &mut names)?;
     }
     // Hidden, but a daemon that has not been restarted yet runs them in the upgraded binary.
-    for command in "ahead catalog drill external rebuild replayable sandbox source take".split(' ') {
+    for command in "ahead catalog drill external rebuild replayable sandbox source take".split(' ')
+    {
         from_help(&["clusterd-backup", command], &mut names)?;
     }
     require_no_removals("command_line.txt", &names)

@@ -570,7 +570,8 @@ fn sessions_of_a_paused_pgbouncer_end_between_transactions() -> Result<()> {
     idle.send("COMMIT;")?;
     cluster.ctl(&["switchover", "--yes", "--no-wait"])?;
     wait_until("only the open transaction is left", WAIT_TIMEOUT, || {
-        let sessions = "SELECT state FROM pg_stat_activity WHERE query ~ '^(COMMIT|SELECT .begun.);'";
+        let sessions =
+            "SELECT state FROM pg_stat_activity WHERE query ~ '^(COMMIT|SELECT .begun.);'";
         match cluster.sql(old, sessions) {
             Ok(states) if states == ["idle in transaction"] => Ok(()),
             other => Err(format!("{other:?}")),

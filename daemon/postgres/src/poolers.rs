@@ -120,8 +120,10 @@ impl Sessions {
     /// The server does not respond.
     pub async fn terminate_idle(&self, pids: &[u32]) -> Result<bool, Error> {
         let pids = Vec::from_iter(pids.iter().copied().map(i64::from));
-        let rows = self.query(limits::STATEMENT, TERMINATE_IDLE, &[&pids]);
-        Ok(!rows.await?.is_empty())
+        let rows = self
+            .query(limits::STATEMENT, TERMINATE_IDLE, &[&pids])
+            .await?;
+        Ok(!rows.is_empty())
     }
 
     /// The clients' transactions of at least this age, the oldest first.

@@ -149,7 +149,7 @@ impl Report {
         );
         if !self.rows.is_empty() {
             text += &format!(
-                "\nA row covers those of the {} rounds in which the VIP was placed as shown. The outage and a driver's cell, its errors / its longest stall, are\n\
+                "\nThe paths \"VIP\" and \"application host\" use transaction pooling. A row covers those of the {} rounds in which the VIP was placed as shown. The outage and a driver's cell, its errors / its longest stall, are\n\
                  the worst of these rounds, and \"Stall ÷ outage\" divides the worst by the worst. The last two columns use the median of each round's longest\n\
                  stall; of two rounds, the longer. A driver hangs if it has not recovered {} s after the servers.\n\n\
                  {} Median stall | Patroni ÷ Matriarch |\n|---|---|---|{}\n",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::model::cluster::view::ReceivedReport;
 use crate::model::settings::endpoint::Endpoint;
+use crate::model::settings::pool_mode::PoolMode;
 use crate::model::{ClusterState, MemberName, RecoverySetting, Settings, SettingsChange};
 
 use super::command::security::webhooks::WebhooksCommand;
@@ -81,6 +82,12 @@ fn has_direct_address(settings: &Settings) -> bool {
     settings.endpoint.iter().any(Endpoint::has_direct_address)
 }
 
+fn names_pool_mode(change: &SettingsChange) -> bool {
+    let whole = change.whole.iter().map(|it| &it.endpoint);
+    let mut endpoints = whole.chain(&change.endpoint).flatten();
+    endpoints.any(|it| it.pool_mode != PoolMode::Unconfirmed)
+}
+
 fn has_sync_policy(settings: &Settings) -> bool {
     settings.auto_sync_standbys || settings.require_other_zone
 }
@@ -136,6 +143,7 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. } if names_pool_mode(change) => PLAIN_DEFAULTS,
             Command::ChangeSettings { change, .. }
                 if !change.security.is_empty()
                     || !change.webhooks.is_empty()
