@@ -119,7 +119,8 @@ impl Journey {
         if cluster.ctl(&SHOW_SETTINGS)? != self.settings {
             let file = cluster.folder.join("initial-settings.yaml");
             std::fs::write(&file, &self.settings)?;
-            cluster.ctl(&["settings", "apply", &file.to_string_lossy(), "--yes"])?;
+            let file = file.to_string_lossy();
+            cluster.ctl(&["settings", "apply", "--replace", &file, "--yes"])?;
             cluster.ctl(&["restart", "--pending", "--yes"])?;
             // The revision has changed.
             self.settings = cluster.ctl(&SHOW_SETTINGS)?;

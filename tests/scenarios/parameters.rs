@@ -88,7 +88,7 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing(cluster: &mut Clus
     let output = cluster.ctl(&["settings", "apply", &file])?;
     ensure!(output.contains("already have these values"), "{output}");
     std::fs::write(&file, "keep_window = 1m\n")?;
-    for (flag, resets) in [("--merge", false), ("--replace", true)] {
+    for (flag, resets) in [("--yes", false), ("--merge", false), ("--replace", true)] {
         let output = cluster.ctl(&["settings", "apply", &file, flag, "--dry-run"])?;
         ensure!(output.contains("WARNING: keep_window 1min"), "{output}");
         ensure!(output.contains("work_mem 8MB ->") == resets, "{output}");

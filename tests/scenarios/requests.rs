@@ -250,6 +250,7 @@ fn settings_are_changed_through_any_member() -> Result<()> {
     cluster.ctl(&[
         "settings",
         "apply",
+        "--replace",
         &file,
         "--yes",
         "--reason",

@@ -683,9 +683,9 @@ pub struct Diff {
 pub struct ApplySettings {
     /// Read KEY = VALUE lines, or the JSON, YAML or TSV of `settings show`, from this file (`-`: stdin)
     ///
-    /// By default, postgresql.conf or ALTER SYSTEM lines are merged, and any other file replaces all settings.
+    /// Settings that the file omits are kept, unless you pass --replace.
     pub file: PathBuf,
-    /// Keep the settings that the file omits
+    /// Keep the settings that the file omits (default)
     #[arg(long, conflicts_with = "replace")]
     pub merge: bool,
     /// Reset the settings that the file omits to their defaults

@@ -6,7 +6,8 @@ use cluster_core::model::settings::libraries::PARAMETER;
 use cluster_core::model::{Settings, SettingsChange};
 
 /// Restores to `whole` each group of settings of which the document, `named`, mentions none. Returns
-/// a note for each. A rollback has no document, and keeps only the endpoint and the webhooks.
+/// a note for each. A rollback has no document, and keeps only the endpoint, the webhooks and
+/// the replication slots.
 pub(super) fn keep_unnamed(
     before: &Settings,
     named: Option<&SettingsChange>,
@@ -24,6 +25,14 @@ pub(super) fn keep_unnamed(
         notes.push("the webhooks are kept; `clusterctl webhook` changes them".to_owned());
     }
     let Some(named) = named else {
+        // No later rollback could bring back the changes that a dropped slot retained.
+        for (name, slot) in &before.slots {
+            if whole.slots.insert(name.clone(), slot.clone()).as_ref() != Some(slot) {
+                notes.push(format!(
+                    "slot {name} is kept; `clusterctl settings set slots.{name}=` drops it"
+                ));
+            }
+        }
         return notes;
     };
     let given = whole.rows();
@@ -58,6 +67,15 @@ mod tests {
     use cluster_core::model::Assignment;
 
     use super::*;
+
+    #[test]
+    fn a_rollback_drops_no_slot() {
+        let (mut before, mut whole) = (Settings::default(), Settings::default());
+        let slot = "logical app pgoutput".parse().expect("a slot");
+        before.slots.insert("cdc".to_owned(), slot);
+        let notes = keep_unnamed(&before, None, &mut whole);
+        assert_eq!((whole, notes.len()), (before, 1));
+    }
 
     #[test]
     fn a_document_removes_only_what_it_knows() {

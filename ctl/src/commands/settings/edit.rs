@@ -105,19 +105,12 @@ pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), CliErr
         _ => format!("{}: ", args.file.display()),
     };
     let (mut message, origins) = request(&args.change, &name, &text)?;
-    let is_explicit = args.merge || args.replace;
-    if is_explicit {
-        message.replaces = args.replace;
-    } else if !message.replaces {
-        eprintln!("The file has only PostgreSQL parameters; all other settings are kept.");
-    }
-    let names_omissions = message.replaces && !is_explicit;
-    let result = super::submit(context, message, "settings apply", names_omissions).await;
+    message.replaces = args.replace;
+    let result = super::change(context, message, "settings apply").await;
     result.map_err(|error| origins.locate(&name, error))
 }
 
-/// The request for a file, whose errors begin with `prefix`. The output of pgtune must not reset
-/// backups, slots or access rules.
+/// The request that merges a file, whose errors begin with `prefix`.
 fn request(
     change: &ChangeArgs,
     prefix: &str,
@@ -131,7 +124,6 @@ fn request(
     let message = v1::ChangeSettingsRequest {
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
-        replaces: !input.is_for_postgres,
         assignments: input.accept(),
         ..v1::ChangeSettingsRequest::default()
     };
@@ -177,7 +169,6 @@ pub fn text(reply: &v1::SettingsReply) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::settings::table::SETTINGS;
     use cluster_core::model::{Assignment, Settings, SettingsChange};
 
     use super::*;
@@ -186,7 +177,6 @@ mod tests {
 
     fn applied(text: &str) -> Settings {
         let input = input::read(text).expect(text);
-        assert!(!input.is_for_postgres);
         let assignments: Vec<Assignment> = input.assignments.iter().map(input::typed).collect();
         let (change, problems) = SettingsChange::read(&assignments);
         assert_eq!(problems, Vec::<String>::new(), "{text}");
@@ -271,19 +261,6 @@ mod tests {
         for format in [Format::Json, Format::Yaml, Format::Tsv] {
             let shown = report.text(format).expect("serializable");
             assert_eq!(applied(&shown), settings, "{shown}");
-        }
-    }
-
-    #[test]
-    fn a_file_for_postgres_replaces_nothing_else() {
-        let change = ChangeArgs {
-            dry_run: false,
-            reason: None,
-        };
-        let replaces = |text: &str| request(&change, "", text).expect(text).0.replaces;
-        assert!(!replaces("work_mem = 8MB"));
-        for setting in SETTINGS {
-            assert!(replaces(&format!("work_mem = 8MB\n{} = 1", setting.key)));
         }
     }
 }

@@ -146,18 +146,8 @@ async fn set(context: &Context, args: &SetSettings) -> Result<(), CliError> {
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn change(
     context: &Context,
-    message: v1::ChangeSettingsRequest,
-    verb: &str,
-) -> Result<(), CliError> {
-    submit(context, message, verb, false).await
-}
-
-/// Like [`change`]. With `names_omissions`, it also asks before resetting a key that is not assigned.
-async fn submit(
-    context: &Context,
     mut message: v1::ChangeSettingsRequest,
     verb: &str,
-    names_omissions: bool,
 ) -> Result<(), CliError> {
     let asks = !message.dry_run && !context.global.yes;
     if asks || message.assignments.iter().any(is_quoted) {
@@ -165,13 +155,8 @@ async fn submit(
             dry_run: true,
             ..message.clone()
         };
-        let mut preview = send(context, dry_run_request).await?;
+        let preview = send(context, dry_run_request).await?;
         avoid_stored_quotes(&mut message.assignments, &preview.changes)?;
-        if names_omissions {
-            preview
-                .weakens
-                .extend(omissions(&message.assignments, &preview.changes));
-        }
         if asks && consent::ask(context, &preview, verb)? {
             // The answer covers only the settings that were shown.
             message.expected_revision.get_or_insert(preview.revision);
@@ -184,29 +169,6 @@ async fn submit(
         eprintln!("clusterctl: warning: the change is not in effect on {members}");
     }
     context.write(&changed(&reply, is_dry_run))
-}
-
-/// Lists the changes to keys that are not assigned.
-fn omissions(assignments: &[v1::Assignment], changes: &[String]) -> Option<String> {
-    // `nostream` and `replicatefrom` are listed as tags.
-    let plain = |text: &str| text.replacen(".tags.", ".", 1);
-    let assigned: Vec<String> = assignments
-        .iter()
-        .map(|one| plain(&input::typed(one).row_key()) + " ")
-        .collect();
-    let omitted: Vec<String> = changes
-        .iter()
-        .filter(|change| {
-            !assigned
-                .iter()
-                .any(|key| plain(change).starts_with(key.as_str()))
-        })
-        .map(|change| readable::changes(change))
-        .collect();
-    (!omitted.is_empty()).then(|| {
-        let list = omitted.join("\n  ");
-        format!("settings that the file omits are reset (--merge keeps them):\n  {list}")
-    })
 }
 
 fn is_quoted(assignment: &v1::Assignment) -> bool {
@@ -298,20 +260,6 @@ pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_changes_that_the_file_does_not_name_are_omissions() {
-        let file = input::read("sync_standbys = 2\nmembers.a.nostream = on").expect("valid");
-        let changes = [
-            "k 1 -> 2",
-            "members.a.tags.nostream as announced -> true",
-            "keep_window 840h -> none",
-        ]
-        .map(str::to_owned);
-        assert_eq!(omissions(&file.assignments, &changes[..2]), None);
-        let text = omissions(&file.assignments, &changes).expect("one is omitted");
-        assert!(text.ends_with(":\n  keep_window 35d -> 7d"), "{text}");
-    }
 
     #[test]
     fn a_member_that_would_store_the_quotes_is_detected() {

@@ -167,8 +167,9 @@ fn logins_survive_rotations_and_old_settings_until_the_endpoint_is_disabled() ->
     super::expect_errors(&own, &mark, 0, "the rotations")?;
     own.finish()?;
 
-    site.members[0]
-        .sh("echo mode=sync >/root/old.conf; clusterctl --yes settings apply /root/old.conf")?;
+    site.members[0].sh(
+        "echo mode=sync >/root/old.conf; clusterctl --yes settings apply --replace /root/old.conf",
+    )?;
     site.ctl("endpoint enable --port 7432")?;
     assert_eq!(verified(&site, VIP)?, "app");
 

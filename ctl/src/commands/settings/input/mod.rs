@@ -23,8 +23,6 @@ pub use origins::Origins;
 pub struct Input {
     /// The assignments, without repetitions.
     pub assignments: Vec<v1::Assignment>,
-    /// Whether the file was written for PostgreSQL, and so describes no other setting.
-    pub is_for_postgres: bool,
     /// How each ambiguous value was read.
     pub warnings: Vec<String>,
     /// Where the file has each assignment.
@@ -105,7 +103,6 @@ pub fn read(text: &str) -> Result<Input, Vec<String>> {
     Ok(Input {
         origins: Origins(entries.iter().filter_map(origin).collect()),
         assignments: distinct(&entries)?,
-        is_for_postgres,
         warnings: entries
             .into_iter()
             .filter_map(|entry| entry.warning)
@@ -200,7 +197,6 @@ mod tests {
             let input = read(text).expect(text);
             let expected = "p.work_mem=8MB|p.random_page_cost=1.1";
             assert_eq!(sent(&input.assignments), expected, "{text}");
-            assert!(input.is_for_postgres, "{text}");
         }
     }
 
@@ -237,9 +233,6 @@ mod tests {
             ),
         ] {
             assert_eq!(sent(&read(text).expect(text).assignments), expected);
-        }
-        for text in ["mode = sync\nwork_mem = 8MB", "parameters.jit = off", ""] {
-            assert!(!read(text).expect(text).is_for_postgres, "{text}");
         }
     }
 
