@@ -6,6 +6,7 @@
 pub mod atomic_file;
 pub mod clock;
 pub mod config_files;
+pub mod debian;
 pub mod disk_space;
 mod error;
 pub mod executable;

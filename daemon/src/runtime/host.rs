@@ -20,7 +20,7 @@ use crate::config::{Config, GuardStarter};
 use crate::sys::secret::ClusterSecret;
 use crate::sys::tasks::{auxiliary, blocking};
 use crate::sys::timers::interval;
-use crate::takeover::{boot_problems, unregister_upgraded_clusters};
+use crate::takeover::{boot_problems, unregister_clusters};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while a unit is not enabled. An adoption enables them only after the daemon has started.
@@ -44,6 +44,7 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
         .as_ref()
         .map(|(postgres, _, _)| postgres.clone());
     let (secret, shared) = (secret.clone(), config.shared.clone());
+    let durable = subsystems.durable.clone();
     let check = Arc::new(move || {
         let mut items = configured_items(&config, &secret);
         for library in postgres
@@ -72,8 +73,10 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
             .postgres
             .as_ref()
             .map(|postgres| postgres.data_dir.as_path());
-        let outdated = data_dir.and_then(|it| unregister_upgraded_clusters(Path::new("/"), it));
-        findings.set_check(Code::DebianCluster, outdated);
+        // Until a takeover is complete, its rollback needs the cluster.
+        let owned = data_dir.filter(|_| durable.get().incarnation.is_some());
+        let registered = owned.and_then(|it| unregister_clusters(Path::new("/"), it));
+        findings.set_check(Code::DebianCluster, registered);
         let found = boot_problems(Path::new("/"), &units, data_dir).into_iter();
         let (problems, fixes): (Vec<_>, Vec<_>) =
             found.map(|found| (found.description, found.fix)).unzip();

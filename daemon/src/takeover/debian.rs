@@ -1,11 +1,13 @@
 //! The clusters of Debian's postgresql-common that still name an adopted data directory.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_host::shell::quote;
-use cluster_host::{files, installation};
+use cluster_host::{debian, files};
+
+/// PostgreSQL's `CONF_FILE_MAX_DEPTH`.
+const MAX_INCLUDE_DEPTH: u32 = 10;
 
 /// A cluster that `pg_lsclusters` lists.
 pub(super) struct DebianCluster {
@@ -22,11 +24,13 @@ pub(super) fn clusters_in(root: &Path, data_dir: &Path) -> Vec<DebianCluster> {
     };
     for version in files::names(&all).unwrap_or_default() {
         for name in files::names(&all.join(&version)).unwrap_or_default() {
-            let config_file = all.join(&version).join(&name).join("postgresql.conf");
-            let text = files::read_lossy(&config_file).unwrap_or_default();
-            let parameters = cluster_postgres::parse_conf_file(&text);
-            let named = parameters.get("data_directory").map(fs::canonicalize);
-            if named.is_some_and(|path| path.is_ok_and(|path| path == data_dir)) {
+            let config_dir = all.join(&version).join(&name);
+            let config_file = config_dir.join(debian::REGISTERED);
+            // The order of `cluster_data_directory` in PgCommon.pm.
+            let named = configured_data_dir(&config_file, 0)
+                .or_else(|| Some(config_dir.join("pgdata")).filter(|it| it.is_symlink()))
+                .unwrap_or(config_dir);
+            if config_file.exists() && named.canonicalize().is_ok_and(|path| path == data_dir) {
                 found.push(DebianCluster {
                     version: version.clone(),
                     name,
@@ -38,28 +42,50 @@ pub(super) fn clusters_in(root: &Path, data_dir: &Path) -> Vec<DebianCluster> {
     found
 }
 
-/// Unregisters the clusters whose data has been upgraded to another version. Dropping the old
-/// version's cluster is the usual step after an upgrade on Debian, and would delete the new data.
-/// Returns a failed check if one remains.
-pub fn unregister_upgraded_clusters(root: &Path, data_dir: &Path) -> Option<CheckResult> {
-    let major = installation::data_major(data_dir).ok()?;
-    let clusters = clusters_in(root, data_dir).into_iter();
-    let mut outdated = clusters.filter(|it| it.version != major.to_string());
-    outdated.find_map(|cluster| {
-        let DebianCluster { version, name, .. } = &cluster;
-        let unused = cluster.config_file.with_extension("conf.unused");
-        let Err(error) = fs::rename(&cluster.config_file, &unused) else {
+/// The last `data_directory` in a file and in those that it includes, as Patroni's does.
+fn configured_data_dir(file: &Path, depth: u32) -> Option<PathBuf> {
+    let text = files::read_lossy(file)
+        .ok()
+        .filter(|_| depth <= MAX_INCLUDE_DEPTH)?;
+    let directory = file.parent()?;
+    let included = |path: &PathBuf| configured_data_dir(path, depth + 1);
+    let mut lines = text
+        .lines()
+        .rev()
+        .flat_map(cluster_postgres::parse_conf_file);
+    lines.find_map(|(name, value)| match name.as_str() {
+        "data_directory" => Some(PathBuf::from(value)),
+        "include" | "include_if_exists" => included(&directory.join(value)),
+        "include_dir" => {
+            let mut all = files::with_extension(&directory.join(value), &["conf"]).ok()?;
+            all.sort();
+            all.iter().rev().find_map(included)
+        }
+        _ => None,
+    })
+}
+
+/// Unregisters the clusters that name a member's data directory. Returns a failed check if one remains.
+pub fn unregister_clusters(root: &Path, data_dir: &Path) -> Option<CheckResult> {
+    clusters_in(root, data_dir).into_iter().find_map(|cluster| {
+        let DebianCluster {
+            version,
+            name,
+            config_file,
+        } = &cluster;
+        let Err(error) = debian::unregister(config_file.parent()?) else {
             tracing::info!(
                 version,
                 name,
-                "unregistered the old version's Debian cluster"
+                "unregistered the Debian cluster that named the data directory"
             );
             return None;
         };
-        let [from, to] = [&cluster.config_file, &unused].map(|it| it.display().to_string());
+        let renamed = config_file.with_file_name(debian::ADOPTED);
+        let [from, to] = [config_file, &renamed].map(|it| it.display().to_string());
         Some(CheckResult::failed(
             format!(
-                "`pg_dropcluster {version} {name}` would delete the upgraded data, and {from} \
+                "`pg_dropcluster {version} {name}` would delete the member's data, and {from} \
                  could not be renamed: {error}"
             ),
             format!(
@@ -73,30 +99,43 @@ pub fn unregister_upgraded_clusters(root: &Path, data_dir: &Path) -> Option<Chec
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
-    fn only_a_cluster_of_another_version_in_our_directory_is_unregistered() {
+    fn every_cluster_in_our_directory_is_unregistered() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         let file = |cluster| root.join(format!("etc/postgresql/{cluster}/postgresql.conf"));
-        let all = ["17/main", "17/other", "18/main"];
-        for (cluster, data) in all.into_iter().zip([root, Path::new("/"), root]) {
-            fs::create_dir_all(file(cluster).parent().unwrap()).unwrap();
-            let text = format!("data_directory = '{}'", data.display());
+        let ours = format!("data_directory = '{}'\n", root.display());
+        let all = [
+            ("17/main", ours.as_str()),
+            ("17/other", "data_directory = '/'"),
+            ("17/patroni", "include 'conf.d/base.conf'"),
+            ("18/moved", "data_directory = '/'\ninclude_dir = 'conf.d'"),
+        ];
+        for (cluster, text) in all {
+            let included = file(cluster).with_file_name("conf.d/base.conf");
+            fs::create_dir_all(included.parent().unwrap()).unwrap();
+            fs::write(included, &ours).unwrap();
             fs::write(file(cluster), text).unwrap();
         }
-        assert_eq!(unregister_upgraded_clusters(root, root), None);
-        assert_eq!(all.map(|it| file(it).exists()), [true; 3]);
+        assert_eq!(unregister_clusters(root, root), None);
+        let remain = all.map(|(cluster, _)| file(cluster).exists());
+        assert_eq!(remain, [false, true, false, false]);
 
-        fs::write(root.join("PG_VERSION"), "18\n").unwrap();
-        let obstacle = file("17/main").with_extension("conf.unused");
+        // A file that appears later does not replace the original.
+        let main = file("17/main");
+        fs::write(&main, format!("{ours}# new")).unwrap();
+        let obstacle = main.with_extension("conf.unused");
         fs::create_dir(&obstacle).unwrap();
-        let check = unregister_upgraded_clusters(root, root).unwrap();
+        let check = unregister_clusters(root, root).unwrap();
         assert!(check.problem().unwrap().remedy.contains("mv "), "{check:?}");
 
         fs::remove_dir(&obstacle).unwrap();
-        assert_eq!(unregister_upgraded_clusters(root, root), None);
-        assert_eq!(all.map(|it| file(it).exists()), [false, true, true]);
+        assert_eq!(unregister_clusters(root, root), None);
+        let kept = fs::read_to_string(main.with_file_name(debian::ADOPTED));
+        assert_eq!((main.exists(), kept.unwrap()), (false, ours));
     }
 }

@@ -32,7 +32,7 @@ use crate::reconcile::durable::DurableRecord;
 pub(crate) use autostart::boot_problems;
 use checks::{AssessmentInput, Blocker, Findings};
 pub use context::{RuntimeHold, TakeoverContext};
-pub(crate) use debian::unregister_upgraded_clusters;
+pub(crate) use debian::unregister_clusters;
 pub use first_start::{RolledBack, StartGuard, remove_rollback_note};
 pub use handover::TakeOver;
 pub use preflight::config_problems;

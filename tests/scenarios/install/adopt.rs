@@ -51,7 +51,7 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     let string = result["join_string"].as_str().context("no join string")?;
     assert_eq!(result["parameters"], serde_json::json!({}));
     assert_eq!(sql(&db1, "SHOW shared_buffers")?, "128MB");
-    db1.sh("pg_lsclusters >&2; pg_lsclusters | grep ' online,recovery '; (pg_ctlcluster $(ls /etc/postgresql) main start 2>&1 || true) | grep disabled")?;
+    assert_eq!(db1.sh("pg_lsclusters --no-header")?, "");
     // In `sync` mode, a member without standbys accepts writes.
     sql(&db1, "INSERT INTO orders VALUES (0)")?;
     db1.sh("PGPASSWORD=old-password psql -h 127.0.0.1 -U app postgres -c 'SELECT 1'")?;
@@ -110,6 +110,13 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
     let units = db1.sh("systemctl list-units --no-legend --state=active 'postgresql@*'")?;
     assert_eq!(units.trim(), "");
     assert_eq!(sql(&db1, ORDERS)?, "1001|500500");
+
+    // Debian's tools cannot delete the adopted data.
+    db1.sh(
+        "systemctl stop clusterd clusterd-guard; pg_dropcluster --stop $(ls /etc/postgresql) main
+         test -s /var/lib/postgresql/*/main/global/pg_control; systemctl start clusterd",
+    )?;
+    db1.sh(WAIT_HEALTHY)?;
 
     // A host that joined gets a unit, and keeps the cluster's settings and access rules.
     db2.sh("clusterctl settings set parameters.work_mem=9MB --yes")?;
@@ -175,6 +182,7 @@ fn a_standby_keeps_streaming_and_joins_with_its_data() -> Result<()> {
         standby.sh(&format!(
             "clusterctl join {string} --adopt; test -e /var/lib/postgresql/*/main/kept"
         ))?;
+        assert_eq!(standby.sh("pg_lsclusters --no-header")?, "");
     }
     for upstream in [&db1, &db2] {
         assert_eq!(
@@ -188,6 +196,12 @@ fn a_standby_keeps_streaming_and_joins_with_its_data() -> Result<()> {
     db1.sh("clusterctl switchover --to db2 --yes")?;
     sql(&db2, "INSERT INTO orders VALUES (2)")?;
     assert_eq!(sql(&db2, ORDERS)?, "2|3");
+
+    // Release 0.4.0 left the cluster registered.
+    db3.sh(
+        "cd /etc/postgresql/*/main; mv postgresql.conf.adopted postgresql.conf; echo disabled >start.conf
+         timeout 60 sh -c 'while [ -e postgresql.conf ]; do sleep 0.2; done'",
+    )?;
 
     // Each standby gets its slot on its former upstream back.
     db1.sh(WAIT_HEALTHY)?;

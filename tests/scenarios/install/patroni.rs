@@ -20,6 +20,8 @@ const ROWS: &str = "SELECT count(*) FROM orders";
 const STREAMING: &str = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
 const OTHER_SLOTS: &str = "SELECT string_agg(slot_name, ',' ORDER BY slot_name) \
                            FROM pg_replication_slots WHERE slot_name NOT LIKE 'clusterd%'";
+/// Debian's Patroni package uses postgresql-common.
+const IS_REGISTERED: &str = "pg_lsclusters | grep -q shop";
 const HEALTHY: &str = "wait --healthy --timeout 170s";
 
 fn template() -> String {
@@ -129,6 +131,13 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     ];
     let [db1, db2, db3] = &hosts;
     start_patroni(&hosts)?;
+    for host in [db1, db2] {
+        host.sh(&format!(
+            "install -d -o postgres /etc/postgresql/17/shop; cd /etc/postgresql/17/shop
+             echo \"include 'postgresql.base.conf'\" >postgresql.conf; echo manual >start.conf
+             echo \"data_directory = '{DATA}'\" >postgresql.base.conf; {IS_REGISTERED}"
+        ))?;
+    }
     let mut guide = Runbook::read("guides/migration.md")?;
     let line = |guide: &Runbook, command: &str| -> Result<String> {
         Ok(format!(
@@ -165,6 +174,7 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     // No host was cloned. After the reboot, a rewind of the last primary may remove its file.
     for host in &hosts {
         host.sh(&format!("test -e {DATA}/of-{}", host.name()))?;
+        host.sh(&format!("! {IS_REGISTERED}"))?;
     }
 
     for host in &hosts {
@@ -208,6 +218,8 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     }
     db1.sh(&as_standby)?;
     db3.sh(&as_standby)?;
+    db1.sh(IS_REGISTERED)?;
+    db2.sh(IS_REGISTERED)?;
     shows(db2, STREAMING, "2")?;
     sql(db2, "INSERT INTO orders VALUES (0)")?;
     for host in &hosts {

@@ -71,7 +71,7 @@ fn init_sizes_the_database_and_package_updates_wait_for_a_rolling_restart() -> R
     ))?;
     assert_eq!(sql(&db2, STARTED)?, started);
 
-    // After a major upgrade, an adopted Debian cluster of another version names the member's data.
+    // A Debian cluster of another version names the member's data.
     db1.sh(
         "install -d -o postgres /etc/postgresql/98/main
          echo \"data_directory = '$(echo /var/lib/postgresql/*/main)'\" >/etc/postgresql/98/main/postgresql.conf

@@ -7,10 +7,13 @@ use cluster_host::installation::DEBIAN_ROOT;
 
 use super::config::PostgresTable;
 use super::files;
+use super::postgres::is_same;
 use super::server::Server;
 use crate::exit::CliError;
 
 const COMMON: &str = "/etc/postgresql-common";
+/// The default of Debian's libpq.
+const SOCKET_DIR: &str = "/var/run/postgresql";
 /// The package's `postinst` writes the same file on members that an earlier release installed.
 const APT_FILE: &str = "/etc/apt/apt.conf.d/02matriarch";
 const APT_TEXT: &str = r#"// Matriarch runs PostgreSQL on this host. Remove unused versions by name.
@@ -32,12 +35,12 @@ pub fn settings(postgres: &PostgresTable) -> Result<Vec<(PathBuf, String)>, CliE
         no_clusters.to_owned(),
     )];
     // Without any cluster, pg_wrapper leaves the choice to libpq, whose defaults are ours.
-    let clusters = Server::debian_clusters()?;
-    let is_found = match clusters.as_slice() {
-        [] => postgres.port == 5432,
-        [only] => only.data_dir == postgres.data_dir,
-        _ => false,
-    };
+    // An adopted one is about to be unregistered.
+    let mut clusters = Server::debian_clusters()?.into_iter();
+    let mut socket_dir = postgres.socket_dir.iter();
+    let is_found = clusters.all(|it| is_same(&it.data_dir, &postgres.data_dir))
+        && postgres.port == 5432
+        && socket_dir.all(|it| is_same(it, Path::new(SOCKET_DIR)));
     let version = postgres.bin_dir.strip_prefix(DEBIAN_ROOT).ok();
     let version = version.and_then(|path| path.iter().next());
     if !is_found && let (Some(version), Some(socket_dir)) = (version, &postgres.socket_dir) {

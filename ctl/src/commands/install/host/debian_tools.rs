@@ -1,12 +1,13 @@
 //! What `pg_lsclusters` and `/var/log/postgresql` show of a member, and of a former one.
 //!
-//! A new member is not registered with postgresql-common, because `pg_dropcluster` and a purge of
+//! A member is not registered with postgresql-common, because `pg_dropcluster` and a purge of
 //! the server's package would then delete its data.
 
 use std::path::{Path, PathBuf};
 
-use cluster_host::installation;
+use cluster_host::{debian, installation};
 use clusterd_guard::links;
+use serde::{Deserialize, Serialize};
 
 use super::config::{Effective, PostgresTable};
 use super::postgres::is_same;
@@ -19,17 +20,8 @@ const LOGS: &str = "/var/log/postgresql";
 /// The file in `state_dir` that receives the server's stderr. It must match clusterd's.
 pub const STDERR_FILE: &str = "postgres/postgresql.log";
 
+/// Release 0.4.0 kept an adopted cluster registered, and cleared its `external_pid_file` here.
 const DROP_IN: &str = "conf.d/zz-matriarch.conf";
-const DROP_IN_TEXT: &str = "\
-# Matriarch runs this server, and reads no file in this directory: see `clusterctl settings show`.
-# Without a PID file, pg_lsclusters looks for the server's socket.
-external_pid_file = ''
-";
-const DISABLED: &str = "\
-# Matriarch runs this server: see `clusterctl status`. `clusterctl unmanage` gives it back. To do
-# that by hand, also remove conf.d/zz-matriarch.conf and the link in /var/log/postgresql.
-disabled
-";
 
 /// The server works without any of this, so a failure does not end the command.
 fn warn(outcome: Result<(), CliError>) {
@@ -39,31 +31,38 @@ fn warn(outcome: Result<(), CliError>) {
     }
 }
 
-/// Links Debian's log file to the member's log. An adopted cluster is also shown as online, and
-/// `pg_ctlcluster` refuses to start or promote it.
-pub(super) fn show_member(host: &Host, config: &Effective) {
-    if let Some(postgres) = &config.postgres {
-        warn(try_show_member(host, postgres, &config.state_dir));
+/// Unregisters the clusters in the member's data directory, and links Debian's log file to the
+/// member's log. A takeover must be complete, because its rollback needs the cluster.
+pub(super) fn claim(host: &Host, config: &Effective) -> Result<(), CliError> {
+    let Some(postgres) = &config.postgres else {
+        return Ok(());
+    };
+    for server in Server::debian_clusters()? {
+        if let Some(cluster) = &server.debian
+            && is_same(&server.data_dir, &postgres.data_dir)
+        {
+            let directory = &cluster.config_dir;
+            let what = format!("unregister Debian's cluster in {}", directory.display());
+            host.step(&what, || {
+                debian::unregister(directory).map_err(|cause| {
+                    files::error("rename", &directory.join(debian::REGISTERED), cause)
+                })
+            })?;
+        }
     }
+    warn(link_log(host, postgres, &config.state_dir));
+    Ok(())
 }
 
-fn try_show_member(
-    host: &Host,
-    postgres: &PostgresTable,
-    state_dir: &Path,
-) -> Result<(), CliError> {
+fn link_log(host: &Host, postgres: &PostgresTable, state_dir: &Path) -> Result<(), CliError> {
     let major = installation::major_in(&postgres.bin_dir);
     let mut log = major.map(|major| {
         let other = Path::new(CLUSTERS).join(format!("{major}/main/postgresql.conf"));
         log_file(major, if other.exists() { "matriarch" } else { "main" })
     });
-    for server in Server::debian_clusters()? {
-        if let Some(debian) = &server.debian
-            && is_same(&server.data_dir, &postgres.data_dir)
-        {
-            host.write(&debian.config_dir.join("start.conf"), DISABLED)?;
-            host.write(&debian.config_dir.join(DROP_IN), DROP_IN_TEXT)?;
-            log = Some(log_file(server.major, &debian.name));
+    for server in Server::adopted_clusters(&postgres.data_dir)? {
+        if let Some(cluster) = &server.debian {
+            log = Some(log_file(server.major, &cluster.name));
         }
     }
     let is_needed = Path::new(LOGS).is_dir() && log_links(state_dir)?.is_empty();
@@ -92,27 +91,52 @@ fn log_links(state_dir: &Path) -> Result<Vec<PathBuf>, CliError> {
     Ok(found)
 }
 
-/// Undoes `show_member`. A cluster in `standalone`, which another unit than Debian's will run, is
-/// still found by its socket.
-pub fn release(state_dir: &Path, standalone: Option<&Path>) -> Result<(), CliError> {
-    let mut ours = log_links(state_dir)?;
-    for server in Server::debian_clusters()? {
-        let Some(debian) = &server.debian else {
-            continue;
-        };
-        let start = debian.config_dir.join("start.conf");
-        if files::read(&start)?.as_deref() == Some(DISABLED) {
-            files::write(&start, "manual\n", 0o644)?;
+/// Removes the links to the member's log.
+pub fn unlink_log(state_dir: &Path) -> Result<(), CliError> {
+    log_links(state_dir)?
+        .iter()
+        .try_for_each(|path| remove(path))
+}
+
+fn remove(path: &Path) -> Result<(), CliError> {
+    let removed = links::pin(path).and_then(|it| std::fs::remove_file(it.path()));
+    removed.map_err(|cause| files::error("remove", path, cause))
+}
+
+/// A cluster that the adoption unregistered.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Adopted {
+    /// The directory of its configuration files.
+    pub config_dir: PathBuf,
+    /// Whether its configuration applies to the data directory again.
+    pub is_resumed: bool,
+}
+
+impl Adopted {
+    /// Registers the cluster again or gives it up, unless that has been done.
+    pub fn release(&self) -> Result<(), CliError> {
+        let directory = &self.config_dir;
+        let (hidden, file) = (
+            directory.join(debian::ADOPTED),
+            directory.join(debian::REGISTERED),
+        );
+        if hidden.symlink_metadata().is_err() {
+            return Ok(());
         }
-        if !standalone.is_some_and(|it| is_same(it, &server.data_dir)) {
-            ours.extend(Some(debian.config_dir.join(DROP_IN)).filter(|it| it.exists()));
+        if !self.is_resumed {
+            return files::move_aside(&hidden);
         }
+        files::write(&directory.join("start.conf"), "manual\n", 0o644)?;
+        if directory.join(DROP_IN).exists() {
+            remove(&directory.join(DROP_IN))?;
+        }
+        if file.symlink_metadata().is_ok() {
+            files::move_aside(&file)?;
+        }
+        std::fs::rename(&hidden, &file)
+            .and_then(|()| cluster_host::files::sync(directory))
+            .map_err(|cause| files::error("rename", &hidden, cause))
     }
-    for path in ours {
-        let removed = links::pin(&path).and_then(|it| std::fs::remove_file(it.path()));
-        removed.map_err(|cause| files::error("remove", &path, cause))?;
-    }
-    Ok(())
 }
 
 /// Lists the running `server` as the cluster `standalone`, if it has Debian's binaries and is not

@@ -218,7 +218,7 @@ impl Host {
             unused::make_room(self, config.postgres.as_ref())?;
         }
         self.install_services(config)?;
-        debian_tools::show_member(self, config);
+        debian_tools::claim(self, config)?;
         let units: &[&str] = if existing.is_witness {
             &[systemd::DAEMON]
         } else {

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use cluster_host::installation::{self, VERSION_FILE, parse_major};
 use cluster_host::pid_file::{PID_FILE, PidFile};
-use cluster_host::user;
+use cluster_host::{debian, user};
 
 use super::layout::Layout;
 use super::postgres::is_same;
@@ -41,6 +41,17 @@ pub struct DebianCluster {
 impl Server {
     /// The clusters that postgresql-common knows.
     pub fn debian_clusters() -> Result<Vec<Server>, CliError> {
+        Server::configured_in(debian::REGISTERED)
+    }
+
+    /// The clusters in `data_dir` that an adoption has unregistered.
+    pub fn adopted_clusters(data_dir: &Path) -> Result<Vec<Server>, CliError> {
+        let mut found = Server::configured_in(debian::ADOPTED)?;
+        found.retain(|server| is_same(&server.data_dir, data_dir));
+        Ok(found)
+    }
+
+    fn configured_in(config_file: &str) -> Result<Vec<Server>, CliError> {
         let mut found = Vec::new();
         for version_dir in files::list(Path::new("/etc/postgresql"))? {
             let version = file_name(&version_dir);
@@ -48,7 +59,7 @@ impl Server {
                 continue;
             };
             for config_dir in files::list(&version_dir)? {
-                let file = config_dir.join("postgresql.conf");
+                let file = config_dir.join(config_file);
                 if !file.is_file() {
                     continue;
                 }
@@ -247,6 +258,13 @@ impl Server {
 }
 
 impl DebianCluster {
+    /// Whether `pg_dropcluster` has removed the configuration files that its server would need.
+    pub fn is_dropped(&self) -> bool {
+        !["start.conf", "pg_hba.conf"]
+            .iter()
+            .any(|name| self.config_dir.join(name).exists())
+    }
+
     /// Whether `postgresql.service` starts it. That is the default without a `start.conf`.
     pub fn starts_at_boot(&self) -> bool {
         let text = std::fs::read_to_string(self.config_dir.join("start.conf")).unwrap_or_default();

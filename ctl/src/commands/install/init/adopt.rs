@@ -280,6 +280,10 @@ pub fn review(
         }
         None => "It then listens on all addresses, unless postgres.listen is set.",
     };
+    if server.debian.is_some() {
+        plan += "\nDebian's tools no longer list the cluster, so that they cannot delete its data. \
+                 Their option --cluster and their backup timers stop working for it.";
+    }
     if args.host.dry_run {
         eprintln!("{plan}");
         return Ok(());

@@ -102,11 +102,11 @@ async fn carry_out(plan: &mut Plan, args: &Unmanage) -> Result<(), CliError> {
     if plan.stage < Stage::Prepared {
         eprintln!("- stop clusterd and its guard");
         Box::pin(member::stop(plan, args.timeout)).await?;
+        server::release(plan)?;
         server::prepare(plan)?;
         plan.advance(Stage::Prepared)?;
     }
     member::retire(plan)?;
-    server::release(plan)?;
     Box::pin(server::start(plan, args.timeout)).await?;
     if server::is_plain_standby(plan) {
         Box::pin(replication::resume(plan, args.timeout)).await?;

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::export::{self, UNIT};
 use crate::cli::install::Unmanage;
 use crate::commands::install::host::config::{self, Effective, PostgresTable};
+use crate::commands::install::host::debian_tools::Adopted;
 use crate::commands::install::host::postgres::is_same;
-use crate::commands::install::host::server::Server;
+use crate::commands::install::host::server::{DebianCluster, Server};
 use crate::commands::install::host::{config_path, files, refused, systemd};
 use crate::commands::install::patroni::{Migration, Service};
 use crate::exit::CliError;
@@ -82,6 +83,9 @@ pub struct Plan {
     /// The slot that this command has created on the standby's upstream.
     #[serde(default)]
     pub slot: Option<String>,
+    /// Debian's clusters in the data directory.
+    #[serde(default)]
+    pub adopted: Vec<Adopted>,
 }
 
 /// Whether this is the configuration that our units use.
@@ -121,9 +125,28 @@ impl Plan {
             database: None,
             stage: Stage::Planned,
             slot: None,
+            adopted: Vec::new(),
         };
         if let Some(postgres) = &config.postgres {
-            plan.database = plan.choose(postgres, args.without_patroni)?;
+            let mut server = Server::at(&postgres.data_dir)?;
+            let mut adopted = Server::adopted_clusters(&postgres.data_dir)?;
+            // The daemon may still unregister this one before it stops.
+            adopted.extend(server.clone().filter(|it| it.debian.is_some()));
+            let major = server.as_ref().map(|it| it.major);
+            let former = adopted.iter().find(|it| Some(it.major) == major);
+            let former = former.and_then(|it| it.debian.as_ref());
+            if let (Some(server), Some(former)) = (&mut server, former) {
+                server.debian = Some(former.clone());
+            }
+            plan.database = plan.choose(postgres, server, args.without_patroni)?;
+            let is_exported = matches!(plan.successor(), Some(Successor::Exported(_)));
+            let resumed = former.filter(|it| !is_exported && !it.is_dropped());
+            for cluster in adopted.iter().filter_map(|it| it.debian.as_ref()) {
+                plan.adopted.push(Adopted {
+                    config_dir: cluster.config_dir.clone(),
+                    is_resumed: resumed.is_some_and(|it| it.config_dir == cluster.config_dir),
+                });
+            }
         }
         Ok(plan)
     }
@@ -131,9 +154,10 @@ impl Plan {
     fn choose(
         &self,
         postgres: &PostgresTable,
+        server: Option<Server>,
         without_patroni: bool,
     ) -> Result<Option<Database>, CliError> {
-        let Some(server) = Server::at(&postgres.data_dir)? else {
+        let Some(server) = server else {
             if self.is_primary {
                 return Err(refused(format!(
                     "{} has no database",
@@ -150,7 +174,11 @@ impl Plan {
         // After a major upgrade, the former configuration belongs to other binaries.
         let command = former_command(&saved)?;
         let program = Path::new(command.first().map_or("", String::as_str));
-        let has_former = is_untouched || is_same(program, &bin_dir.join("postgres"));
+        let is_dropped = server
+            .debian
+            .as_ref()
+            .is_some_and(DebianCluster::is_dropped);
+        let has_former = is_untouched || !is_dropped && is_same(program, &bin_dir.join("postgres"));
         let migration = if self.has_units {
             Migration::read()?
         } else {

@@ -10,6 +10,7 @@ use super::limits;
 use super::plan::{Database, OPTIONS, Plan, SAVED, Standing, Successor};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::commands::import_patroni::normalize_name;
+use crate::commands::install::host::debian_tools::Adopted;
 use crate::commands::install::host::server::Server;
 use crate::commands::install::host::{debian_tools, files, process, refused, systemd};
 use crate::commands::install::patroni::Service;
@@ -151,13 +152,10 @@ pub fn prepare(plan: &Plan) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Gives Debian's tools their cluster and their log file back.
+/// Gives Debian's tools their cluster and their log file back. The daemon must be stopped.
 pub fn release(plan: &Plan) -> Result<(), CliError> {
-    if !plan.has_units {
-        return Ok(());
-    }
-    let standalone = plan.database.as_ref().filter(|_| plan.unit() == Some(UNIT));
-    debian_tools::release(&plan.state_dir, standalone.map(|it| it.data_dir.as_path()))
+    plan.adopted.iter().try_for_each(Adopted::release)?;
+    debian_tools::unlink_log(&plan.state_dir)
 }
 
 /// Starts the server under its successor, and waits until it serves in its role.
