@@ -52,9 +52,12 @@ pub const DEBIAN_13: Image = Image {
     ],
 };
 
-/// pg_cron, nftables, and those of their dependencies that [`DEBIAN_13`] lacks.
-pub const DEBIAN_13_EXTRAS: [&str; 4] = [
+/// Extensions, nftables, and those of their dependencies that [`DEBIAN_13`] lacks.
+pub const DEBIAN_13_EXTRAS: [&str; 7] = [
     "postgresql-17-cron",
+    "postgresql-17-partman",
+    "postgresql-17-pgvector",
+    "python3-psycopg2",
     "nftables",
     "libnftables1",
     "libjansson4",

@@ -9,6 +9,7 @@ mod health;
 mod journals;
 mod package;
 mod patroni;
+mod plain;
 mod readme;
 mod restore;
 mod rpm;

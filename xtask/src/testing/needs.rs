@@ -45,6 +45,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::package::debian_13", &[Debian13Image]),
     ("install::package::lintian", &[Lintian]),
     ("install::patroni::", &[Debian13Image]),
+    ("install::plain::", &[Debian13Extras, Major(18)]),
     ("install::readme::", &[Image]),
     ("install::restore::", &[Debian13Image]),
     ("install::rpm::", &[Image, Rpmbuild, Major(17), Major(18)]),
