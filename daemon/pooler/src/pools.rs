@@ -7,6 +7,7 @@ use cluster_core::model::settings::pool_mode::PoolMode;
 use tokio::time::Instant;
 
 use crate::console::{Error, Row, Session};
+use crate::logins;
 
 /// The least time between two looks at a queue.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(900);
@@ -30,16 +31,13 @@ pub struct Backends {
 impl Session {
     /// The pool mode of a generated configuration, as the running PgBouncer has it.
     pub(crate) async fn pool_mode(&self) -> Result<PoolMode, Error> {
-        let config = self.rows("SHOW CONFIG").await?;
-        let is_transaction = |row: &Row, column| row.get(column) == Some("transaction");
-        if config
-            .iter()
-            .any(|row| row.get("key") == Some("pool_mode") && is_transaction(row, "value"))
-        {
+        if self.setting("pool_mode").await?.as_deref() == Some("transaction") {
             return Ok(PoolMode::Transaction);
         }
         let users = self.rows("SHOW USERS").await?;
-        let users = users.iter().filter(|row| is_transaction(row, "pool_mode"));
+        let users = users
+            .iter()
+            .filter(|row| row.get("pool_mode") == Some("transaction"));
         let names = users.filter_map(|row| row.get("name").map(str::to_owned));
         Ok(PoolMode::Session {
             transaction_roles: names.collect(),
@@ -78,6 +76,12 @@ impl Session {
         self.rows("RECONNECT").await.map(drop)
     }
 
+    async fn setting(&self, name: &str) -> Result<Option<String>, Error> {
+        let config = self.rows("SHOW CONFIG").await?;
+        let row = config.iter().find(|row| row.get("key") == Some(name));
+        Ok(row.and_then(|it| it.get("value")).map(str::to_owned))
+    }
+
     async fn session_pools(&self) -> Result<BTreeMap<PoolName, Row>, Error> {
         let pools = self.rows("SHOW POOLS").await?.into_iter();
         let pools = pools.filter(|row| row.get("pool_mode") == Some("session"));
@@ -93,10 +97,17 @@ impl Session {
                 .iter()
                 .all(|it| row.get(it) != Some("0"))
         });
-        let mut queues = BTreeMap::from_iter(pools.into_keys().map(|it| (it, Queue::default())));
-        if queues.is_empty() {
-            return Ok(queues);
+        if pools.is_empty() {
+            return Ok(BTreeMap::new());
         }
+        let number = |text: Option<&str>| text.and_then(|it| it.parse::<u32>().ok());
+        let size = number(self.setting("default_pool_size").await?.as_deref());
+        let queue = |row: &Row| Queue {
+            has_room: number(row.get("sv_active")) < size,
+            ..Queue::default()
+        };
+        let mut queues =
+            BTreeMap::from_iter(pools.into_iter().map(|(name, row)| (name, queue(&row))));
         for (command, state) in [("SHOW CLIENTS", "waiting"), ("SHOW SERVERS", "new")] {
             for row in self.rows(command).await? {
                 if row.get("state") == Some(state)
@@ -121,6 +132,8 @@ struct Queue {
     clients: Vec<String>,
     /// The server login in progress. A pool makes one at a time.
     login: Option<String>,
+    /// Whether the pool may open another connection, so that only the server can stand in the way.
+    has_room: bool,
     /// The clients that have found no session since the previous look.
     unserved: BTreeSet<String>,
 }
@@ -144,7 +157,7 @@ impl Queue {
     }
 }
 
-/// Disconnects the clients that find no session while the primary serves.
+/// Gives an error to the clients that find no session while the primary serves.
 ///
 /// PgBouncer would let them wait as long as for a new primary. Its limit on clients does not cover a
 /// server whose connections are used up by others, or a role's or a database's `CONNECTION LIMIT`.
@@ -163,14 +176,22 @@ impl Overflow {
         let mut queues = session.queues().await?;
         for (name, queue) in &mut queues {
             let unserved = before.get(name).map(|it| queue.follow(it));
+            let [database, role] = name;
+            if queue.has_room && !queue.unserved.is_empty() && !database.is_empty() {
+                // PgBouncer passes on the server's error only until a pool's first login, and this
+                // makes the next login the first. A name that it cannot parse leaves the other way.
+                logins::finish(session).await?;
+                let name = database.replace('"', "\"\"");
+                let _ = session.rows(&format!("RECONNECT \"{name}\"")).await;
+            }
             let mut clients = 0;
             for id in unserved.iter().flatten() {
                 clients += usize::from(session.kill_client(Some(id)).await?);
             }
-            if let ([database, role], 1..) = (name, clients) {
+            if clients > 0 {
                 tracing::warn!(
-                    ?database,
-                    ?role,
+                    database,
+                    role,
                     clients,
                     "disconnected clients of PgBouncer that found no free server connection"
                 );
@@ -193,7 +214,7 @@ mod tests {
                 .map(str::to_owned)
                 .collect(),
             login: text.matches(char::is_numeric).next().map(str::to_owned),
-            unserved: BTreeSet::new(),
+            ..Queue::default()
         });
         assert!(second.follow(&first).is_empty());
         third.follow(&second).concat()

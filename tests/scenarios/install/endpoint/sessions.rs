@@ -113,7 +113,7 @@ fn check_new_defaults(site: &Site, dsns: &[String]) -> Result<()> {
         })?;
         client.expect("SHOW app.tenant;", "a")?;
     }
-    Ok(())
+    site.sql("ALTER ROLE app RESET work_mem").map(drop)
 }
 
 fn connect_all<'a>(site: &'a Site, dsns: &[String]) -> Result<Vec<Client<'a>>> {
@@ -137,9 +137,12 @@ fn check_capacity(site: &Site, dsns: &[String]) -> Result<()> {
     let clients = connect_all(site, dsns)?;
     site.sql("ALTER ROLE app CONNECTION LIMIT 2")?;
     for dsn in dsns {
-        fails_with(site.psql(dsn, "SELECT 1"), "FATAL")?;
+        fails_with(site.psql(dsn, "SELECT 1"), "too many connections for role")?;
     }
     site.sql("ALTER ROLE app CONNECTION LIMIT -1")?;
+    for dsn in dsns {
+        site.psql(dsn, "SELECT 1")?;
+    }
     clients
         .iter()
         .try_for_each(|it| it.expect("SELECT 1;", "1"))
@@ -205,7 +208,8 @@ pub(super) fn check_and_leave(site: &Site, own: &str) -> Result<()> {
     check_new_defaults(site, &dsns).context("new defaults")?;
     check_capacity(site, &dsns).context("capacity")?;
     switch_over(site, &dsns).context("a switchover")?;
-    ensure!(!site.ctl("doctor")?.contains("--pool-mode"));
+    let findings = site.members[0].sh("clusterctl doctor || true")?;
+    ensure!(!findings.contains("pool-mode"), "{findings}");
 
     let clients = connect_all(site, &dsns)?;
     let hosts = [(&site.members[0], "enable"), (&site.application, "attach")];
