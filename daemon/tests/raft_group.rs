@@ -412,6 +412,7 @@ fn first_grant() -> Grant {
         reason: Cause::FirstPrimary,
         loss: None,
         last_write_unix_ms: None,
+        continues: false,
     }
 }
 

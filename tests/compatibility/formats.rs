@@ -248,8 +248,13 @@ fn feature_version_9() -> Result<()> {
 }
 
 /// Requests that the daemon sends only if the guard announces them.
-const ANNOUNCED_GUARD_REQUESTS: [&str; 3] =
-    ["accept_connections", "arm_suspending", "refuse_connections"];
+const ANNOUNCED_GUARD_REQUESTS: [&str; 5] = [
+    "accept_connections",
+    "arm_suspending",
+    "hold_connections",
+    "refuse_connections",
+    "start_primary",
+];
 
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
 #[test]

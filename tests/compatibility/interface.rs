@@ -149,7 +149,11 @@ fn protobuf_types(
 
 #[test]
 fn reason_codes() -> Result<()> {
-    let codes = reason::ALL.iter().map(|(code, _)| (*code).to_owned());
+    // Their steps no longer exist. The codes must not get another meaning.
+    let retired = ["lower-parameters"];
+    let current = reason::ALL.iter().map(|(code, _)| *code);
+    let codes = current.inspect(|code| assert!(!retired.contains(code)));
+    let codes = codes.chain(retired).map(str::to_owned);
     require_no_removals("reason_codes.txt", &codes.collect())
 }
 

@@ -1,12 +1,10 @@
-//! Tests lowering the parameters that recovery refuses to lower, by a separate run that records the
-//! new values in WAL.
+//! Tests lowering the parameters that recovery refuses to lower, by a start without recovery.
 
 use anyhow::{Context, Result};
+use cluster_core::model::Lsn;
 use cluster_core::model::cluster::parameters::PendingRestart;
-use cluster_core::model::{Lsn, TimelineId};
 use cluster_postgres::ConfigInputs;
 
-use crate::interrupted::HeldTool;
 use crate::place::{LIMIT, Server, on_every_major};
 
 fn inputs_with(server: &Server, name: &str, value: &str) -> ConfigInputs {
@@ -20,16 +18,6 @@ async fn start_sealed(server: &Server, inputs: &ConfigInputs) -> Result<Lsn> {
     server.postgres.start_standby(inputs).await?;
     server.postgres.wait_until_responding(LIMIT).await?;
     Ok(server.wait_end_of_wal().await?.verified_end())
-}
-
-/// Stops a primary cleanly and returns its end of WAL.
-async fn stop_cleanly(server: &Server, timeline: TimelineId) -> Result<Lsn> {
-    server.stop().await?;
-    let control = server.postgres.control().read().await?;
-    let end = server
-        .postgres
-        .end_of_wal_on_disk(control.checkpoint, timeline);
-    Ok(end.await?)
 }
 
 async fn pending_change(server: &Server, name: &str) -> Result<Option<PendingRestart>> {
@@ -65,29 +53,9 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         assert!(held.is_held, "a plain restart cannot lower the value");
 
         b.postgres.detach(LIMIT).await?;
-        let start = stop_cleanly(&a, TimelineId(2)).await?;
-        let wrong = a
-            .postgres
-            .lower_parameters(&lower, TimelineId(2), Lsn(start.0 - 8));
-        assert!(
-            wrong.await.is_err(),
-            "must refuse a position other than the start of the grant"
-        );
-        let end = a
-            .postgres
-            .lower_parameters(&lower, TimelineId(2), start)
-            .await?;
-        // A few records, plus a full-page image of each catalog page whose hint bits were not set
-        // yet.
-        assert!(
-            start < end && end.0 - start.0 < 64 << 10,
-            "{start} to {end}"
-        );
-        assert!(a.postgres.data().has_standby_signal());
-        assert_eq!(start_sealed(&a, &lower).await?, end);
+        a.stop().await?;
+        a.start_primary(&lower, 2).await?;
         assert_eq!(a.text("SHOW max_connections").await?, "40");
-        let promotion = a.promote(2, 3).await?;
-        assert_eq!((promotion.timeline, promotion.fork), (TimelineId(3), end));
         assert_eq!(a.number(stamp).await?, 1, "timestamps are kept");
         assert!(pending_change(&a, name).await?.is_none());
 
@@ -135,7 +103,7 @@ fn crashed_standby_keeps_old_values_until_a_clean_shutdown() {
         a.run("COMMIT PREPARED 'x'").await?;
         b.wait_replayed(a.flushed().await?).await?;
         b.postgres.detach(LIMIT).await?;
-        let start = stop_cleanly(&a, TimelineId(2)).await?;
+        a.stop().await?;
         let set = |server: &Server| {
             let mut inputs = server.inputs();
             let name = "max_prepared_transactions".to_owned();
@@ -143,11 +111,7 @@ fn crashed_standby_keeps_old_values_until_a_clean_shutdown() {
             inputs
         };
         let lower = set(&a);
-        a.postgres
-            .lower_parameters(&lower, TimelineId(2), start)
-            .await?;
-        start_sealed(&a, &lower).await?;
-        a.promote(2, 3).await?;
+        a.start_primary(&lower, 2).await?;
         let follows = ConfigInputs {
             upstream: Some(a.upstream(&b, 2)),
             ..set(&b)
@@ -168,44 +132,10 @@ fn crashed_standby_keeps_old_values_until_a_clean_shutdown() {
     });
 }
 
-/// If the run is killed after it has begun to write, the server still starts as a standby and can
-/// be promoted.
-#[test]
-fn server_still_starts_after_a_killed_lowering_run() {
-    on_every_major(|bin| async move {
-        let tool = HeldTool::new(&bin, "postgres", "--single")?;
-        let a = Server::new(tool.bin(), "a").await?;
-        a.bootstrap().await?;
-        let lower = inputs_with(&a, "max_connections", "40");
-        a.postgres.apply_config(&lower).await?;
-        let start = stop_cleanly(&a, TimelineId(2)).await?;
-        let control = a.data_dir().join("global/pg_control");
-        let signal = a.data_dir().join("standby.signal");
-        let before = std::fs::read(&control)?;
-        let killer = tool.kill_next_run(move || {
-            !signal.exists() && std::fs::read(&control).is_ok_and(|now| now != before)
-        })?;
-        let run = a.postgres.lower_parameters(&lower, TimelineId(2), start);
-        let result = run.await;
-        killer.await??;
-        assert!(result.is_err(), "it was killed");
-        // As if the daemon had died with it.
-        let _ = std::fs::remove_file(a.data_dir().join("standby.signal"));
-        assert!(start_sealed(&a, &lower).await? >= start);
-        assert_eq!(
-            a.postgres.config().refusal(&a.postgres.config().inputs()),
-            None,
-            "no parameter must be reported as rejected"
-        );
-        assert_eq!(a.promote(2, 3).await?.timeline, TimelineId(3));
-        Ok(())
-    });
-}
-
 /// With more prepared transactions than the lower value allows, PostgreSQL rejects it and the
 /// server keeps the old value.
 #[test]
-fn value_rejected_by_the_lowering_run_is_reverted() {
+fn a_rejected_lower_value_is_reverted() {
     on_every_major(|bin| async move {
         let name = "max_prepared_transactions";
         let a = Server::new(&bin, "a").await?;
@@ -223,14 +153,10 @@ fn value_rejected_by_the_lowering_run_is_reverted() {
                 .context("a restart is pending")?
                 .is_held
         );
-        let start = stop_cleanly(&a, TimelineId(3)).await?;
-        let run = a.postgres.lower_parameters(&lower, TimelineId(3), start);
-        assert!(run.await.is_err(), "a prepared transaction exists");
-        assert_eq!(
-            start_sealed(&a, &lower).await?,
-            start,
-            "nothing was written"
-        );
+        a.stop().await?;
+        let rejected = a.start_primary(&lower, 3).await;
+        assert!(rejected.is_err(), "a prepared transaction exists");
+        a.start_primary(&lower, 4).await?;
         assert_eq!(a.text("SHOW max_prepared_transactions").await?, "5");
         let refusal = a
             .postgres

@@ -9,7 +9,8 @@ use cluster_core::model::TimelineId;
 use crate::interrupted::{HeldTool, kill_when};
 use crate::place::{LIMIT, Server, on_every_major, os_user};
 
-/// Whether `pg_ctl start` leaves a running server, with a configuration file that knows nothing of clusterd.
+/// Whether `pg_ctl start` leaves a running server, with a configuration file that knows nothing of
+/// clusterd, or `pg_ctl restart` does with the options of the last start.
 fn starts_by_hand(bin: &Path, server: &Server, data: &Path) -> Result<bool> {
     let (config, log) = (server.path().join("manual.conf"), data.join("manual.log"));
     let directory = data.display();
@@ -28,13 +29,16 @@ fn starts_by_hand(bin: &Path, server: &Server, data: &Path) -> Result<bool> {
     let options = format!("--config-file={}", config.display());
     // In PostgreSQL 18, `start` also succeeds if a server that was shut down in recovery exits at once.
     pg_ctl(&["-w", "-o", &options, "start"])?;
+    if !pg_ctl(&["status"])?.status.success() {
+        pg_ctl(&["-w", "restart"])?;
+    }
     let has_started = pg_ctl(&["status"])?.status.success();
     if has_started {
         pg_ctl(&["-w", "-m", "fast", "stop"])?;
     } else {
         let log = std::fs::read_to_string(&log)?;
         ensure!(
-            log.contains("postmaster.opts"),
+            log.contains("postmaster.opts") || log.contains("start-this-server-with-clusterd"),
             "failed for another reason: {log}"
         );
     }
@@ -72,32 +76,35 @@ fn interrupted_promotion_blocks_a_manual_start_and_a_complete_one_does_not() {
 }
 
 #[test]
-fn interrupted_single_user_run_blocks_a_manual_start() {
+fn interrupted_start_as_the_primary_blocks_a_manual_start() {
     on_every_major(|bin| async move {
-        let tool = HeldTool::new(&bin, "postgres", "--single")?;
+        let tool = HeldTool::new(&bin, "postgres", "config_file=")?;
         let a = Server::new(tool.bin(), "a").await?;
         a.bootstrap().await?;
+        a.run("CREATE UNLOGGED TABLE t AS SELECT 1 AS i").await?;
         a.stop().await?;
-        let checkpoint = a.postgres.control().read().await?.checkpoint;
-        let end = a
-            .postgres
-            .end_of_wal_on_disk(checkpoint, TimelineId(2))
-            .await?;
-        // The copy is what a power failure at that moment would leave.
-        let copy = a.path().join("copy");
-        let mut cp = Command::new("cp");
-        cp.arg("-a").arg(a.data_dir()).arg(&copy);
-        let killer = tool.kill_next_run(move || cp.status().is_ok())?;
-        let inputs = a.inputs();
-        ensure!(
-            a.postgres
-                .lower_parameters(&inputs, TimelineId(2), end)
-                .await
-                .is_err()
-        );
+        // By then the postmaster has written its options, and recovery has yet to look for the signal.
+        let pid_file = a.data_dir().join("postmaster.pid");
+        let killer = tool.kill_next_run(move || {
+            std::fs::read_to_string(&pid_file).is_ok_and(|text| text.contains("starting"))
+        })?;
+        ensure!(a.start_primary(&a.inputs(), 2).await.is_err());
         killer.await??;
-        ensure!(!copy.join("standby.signal").exists());
-        ensure!(!starts_by_hand(&bin, &a, &copy)?);
+        a.crash().await?;
+        ensure!(!a.postgres.data().has_standby_signal());
+        ensure!(
+            !starts_by_hand(&bin, &a, &a.data_dir())?,
+            "a second primary"
+        );
+
+        a.start_primary(&a.inputs(), 3).await?;
+        ensure!(a.number("SELECT count(*) FROM t").await? == 1);
+        ensure!(a.postgres.data().has_standby_signal());
+        let options = std::fs::read_to_string(a.data_dir().join("postmaster.opts"))?;
+        ensure!(options.contains("\"-D\""), "{options}");
+        a.stop().await?;
+        std::fs::remove_file(a.data_dir().join("standby.signal"))?;
+        ensure!(starts_by_hand(&bin, &a, &a.data_dir())?);
         Ok(())
     });
 }

@@ -18,7 +18,7 @@ use cluster_postgres::{
 use cluster_tests::programs;
 use clusterd::fencing::supervisor::GuardSupervisor;
 use clusterd_guard::clock::boottime_ns;
-use clusterd_guard::protocol::{Answer, Arm, Request};
+use clusterd_guard::protocol::{Answer, Arm, FirstDeadline, Request};
 use tempfile::TempDir;
 
 /// Long enough for a loaded machine, short enough for a test to end.
@@ -295,6 +295,26 @@ impl Server {
         };
         self.supervisor.ask(Request::Arm(request)).await?;
         Ok(())
+    }
+
+    /// Starts a cleanly stopped primary without recovery.
+    pub async fn start_primary(&self, inputs: &ConfigInputs, epoch: u64) -> Result<()> {
+        let control = self.postgres.control().read().await?;
+        let timeline = control.checkpoint_timeline;
+        let end = self
+            .postgres
+            .end_of_wal_on_disk(control.checkpoint, timeline)
+            .await?;
+        let until = boottime_ns() + 600_000_000_000;
+        let lease = || FirstDeadline {
+            epoch,
+            valid_until_ns: until,
+            kill_at_ns: until,
+        };
+        Ok(self
+            .postgres
+            .start_primary(inputs, (timeline, end), lease)
+            .await?)
     }
 
     /// Arms and promotes.

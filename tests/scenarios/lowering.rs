@@ -1,8 +1,6 @@
 //! Lowering `max_connections` on an existing cluster: the primary records the value during an
 //! in-place restart, then the standbys follow.
 
-use std::path::Path;
-
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
@@ -77,21 +75,7 @@ fn a_lower_value_reaches_every_member_while_clients_write(cluster: &mut Cluster)
 }
 step!(a_lower_value_reaches_every_member_while_clients_write);
 
-/// Whether the process that records lowered values runs in this data directory.
-fn recording(data_dir: &Path) -> bool {
-    let path = data_dir.display().to_string();
-    let processes = Path::new("/proc")
-        .read_dir()
-        .into_iter()
-        .flatten()
-        .flatten();
-    processes
-        .filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok())
-        .map(|words| String::from_utf8_lossy(&words).into_owned())
-        .any(|words| words.contains("--single") && words.contains(&path))
-}
-
-/// The daemon dies while the values are recorded, and its successor knows nothing about it. There
+/// The daemon dies while the primary starts with the values, and its successor knows nothing about it. There
 /// is a primary again, nothing is lost, and a second request completes.
 #[test]
 fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Result<()> {
@@ -106,14 +90,8 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
     let before = incarnations(&cluster)?;
     let mut roll = cluster.ctl_command(&["restart", "--pending", "--yes", "--no-wait"])?;
     roll.output()?;
-    let data_dir = cluster.members[primary].data_dir();
     let log = cluster.members[primary].log();
-    // The process runs for about 100 ms, so a scan on a busy machine may miss it. The daemon is
-    // then killed just after it.
-    let has_begun = || {
-        let text = std::fs::read_to_string(&log).unwrap_or_default();
-        recording(&data_dir) || text.contains("recorded the lowered parameters")
-    };
+    let has_begun = || std::fs::read_to_string(&log).is_ok_and(|it| it.contains("start-primary"));
     let begin = std::time::Instant::now();
     while !has_begun() {
         ensure!(begin.elapsed() < WAIT_TIMEOUT, "it never ran");
@@ -123,7 +101,7 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
     let logged_before_restart = std::fs::read(&log)?.len();
     cluster.members[primary].start()?;
     let successor = cluster.wait_replicating(WAIT_TIMEOUT)?;
-    // The single-user run writes WAL that no standby receives. If the daemon died after that and a
+    // The start writes WAL that no standby has received yet. If the daemon died after that and a
     // standby was promoted, the old primary has diverged and needs a rewind, but never a clone.
     let after = incarnations(&cluster)?;
     for member in (0..3).filter(|member| *member != primary || successor == primary) {

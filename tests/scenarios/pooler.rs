@@ -436,7 +436,7 @@ fn clients_of_a_paused_pgbouncer_notice_no_restart_of_the_primary() -> Result<()
         Ok(())
     })?;
 
-    // A rolling restart that lowers a parameter, which adds a single-user run.
+    // A rolling restart that lowers a parameter, which restarts the primary in place.
     cluster.ctl(&["settings", "set", "parameters.max_connections=60"])?;
     wait_until("a restart is pending", WAIT_TIMEOUT, || {
         match cluster.get(0, "/patroni") {

@@ -94,7 +94,7 @@ pub(crate) fn fill(cluster: &Cluster) -> Result<()> {
         "CREATE TABLE kept AS SELECT g AS number FROM generate_series(1, 1000) g",
         "CREATE ROLE app_reader LOGIN PASSWORD 'of-the-app'",
         "GRANT SELECT ON kept TO app_reader",
-        "CREATE UNLOGGED TABLE scratch (x int)",
+        "CREATE UNLOGGED TABLE scratch AS SELECT 1 AS x",
         "SELECT pg_create_physical_replication_slot('of_somebody', true)",
     ] {
         cluster.sql(0, sql)?;
@@ -148,7 +148,6 @@ fn unmanaged_server_is_untouched_by_normal_start_or_dry_run() -> Result<()> {
         "Estimated downtime",
         "s without writes; the actual downtime is logged afterwards",
         "two CHECKPOINTs just before the shutdown",
-        "EMPTIED, now and at every later start of a primary: postgres.public.scratch",
         "Rollback steps",
         "`clusterctl unmanage` on the host that is the current primary",
         "This server can be taken over",
@@ -284,20 +283,20 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
         outage < gap + Duration::from_secs(3),
         "reported {gap:?}, observed {outage:?}"
     );
-    // One restart: the old and the new server each started once, and the cluster is on timeline 2.
+    // One restart: the old and the new server each opened once, on the same timeline.
     let new = cluster.members[0]
         .state_dir()
         .join("postgres/postgresql.log");
-    let new_starts = fs::read_to_string(new)?
-        .matches("starting PostgreSQL")
-        .count();
+    let new_starts = fs::read_to_string(new)?.matches("ready to accept").count();
     ensure!(
         (old.starts()?, new_starts) == (1, 1),
         "started {new_starts} times"
     );
     let timeline = "SELECT timeline_id::text FROM pg_control_checkpoint()";
     cluster.sql(0, "CHECKPOINT")?;
-    ensure!(cluster.sql(0, timeline)? == ["2"], "another timeline");
+    ensure!(cluster.sql(0, timeline)? == ["1"], "another timeline");
+    let unlogged = cluster.sql(0, "SELECT x::text FROM scratch")?;
+    ensure!(unlogged == ["1"], "the unlogged table has {unlogged:?}");
     for member in 0..3 {
         wait_for_everything(&cluster, member)?;
     }

@@ -86,6 +86,17 @@ fn start_without_standby_signal_is_caught() {
 }
 
 #[test]
+fn a_primary_that_starts_without_a_deadline_is_caught() {
+    let (kind, mutant) = (Kind::SYNC, Mutant::StartsPrimaryUnarmed);
+    must_be_caught_within(10 * MUTANT_SCHEDULES, kind, mutant, &["S3:"]);
+}
+
+#[test]
+fn continuing_a_timeline_after_a_crash_is_caught() {
+    must_be_caught(Mutant::ContinuesAfterCrash, &["S2:"]);
+}
+
+#[test]
 fn a_primary_that_opens_before_activation_is_caught() {
     must_be_caught(Mutant::OpenBeforeActivation, &["S10:"]);
 }

@@ -32,6 +32,7 @@ pub mod startup;
 pub mod sys;
 pub mod tools;
 pub mod unmanaged;
+pub mod waiting_room;
 pub mod watchdog;
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! A listening socket that is bound to a network interface matches only packets from that
 //! interface. Bound to one that does not exist, it matches none, and the kernel answers as it does
-//! for a closed port. See `docs/internals/decisions/0019-closed-standbys-refuse-connections.md`.
+//! for a closed port. See `docs/internals/decisions/0019-closed-servers-look-unavailable.md`.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -51,7 +51,7 @@ fn bind(socket: BorrowedFd<'_>, is_reachable: bool) -> io::Result<()> {
 
 /// Copies of the listening TCP sockets of a process. They must not be kept, or the port would stay
 /// in use after the process has exited.
-fn listeners(pid: i32) -> io::Result<Vec<OwnedFd>> {
+pub(crate) fn listeners(pid: i32) -> io::Result<Vec<OwnedFd>> {
     let process = Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidInput)?;
     let process = pidfd_open(process, PidfdFlags::empty())?;
     let mut listeners = Vec::new();

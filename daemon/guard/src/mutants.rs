@@ -40,6 +40,8 @@ pub enum Mutant {
     /// `standby.signal` is not recreated under a running primary, so it could be restarted as a
     /// primary.
     SignalNotPutBack,
+    /// A manual start is possible while `standby.signal` is removed for a start as a primary.
+    StartsWithoutBarrier,
     /// PostgreSQL restarts by itself after a crash and continues in the same epoch.
     RestartsByItself,
     /// A promotion uses the timeline that PostgreSQL picks instead of the allocated one.

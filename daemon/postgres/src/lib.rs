@@ -36,6 +36,7 @@ mod state_dir;
 mod status;
 mod supervisor;
 mod tool;
+mod unlogged;
 mod unmanaged;
 mod upgrade;
 mod version;
@@ -88,6 +89,7 @@ pub use server::checkpoints::LatestCheckpoint;
 pub use server::priority::Examined;
 pub use server::probe::Probed;
 pub use server::promote::Promotion;
+pub use server::reachability::Reachability;
 pub use session::Sessions;
 pub use slots::{Slots, UnsafeSubscription, WantedSlot};
 pub use state_dir::StateDir;
@@ -97,6 +99,7 @@ pub use unmanaged::activity::ServerActivity;
 pub use unmanaged::facts::{ExistingParameter, ExistingRole, ExistingSlot, ServerFacts};
 pub use unmanaged::server::UnmanagedServer;
 pub use unmanaged::standby::UnmanagedStandby;
+pub use upgrade::check::listing;
 pub use version::Major;
 pub use wal::WalDir;
 pub use wal::archiver::ArchiverStatus;
@@ -134,6 +137,8 @@ struct Inner {
     prewarmer: Prewarmer,
     scrubber: Scrubber,
     observer: tokio::sync::Mutex<Observer>,
+    /// Whether the stopped primary with this system identifier and checkpoint has unlogged relations.
+    unlogged: Mutex<Option<((u64, cluster_core::model::Lsn), bool)>>,
     /// Why the latest observation was made without SQL.
     sql_refusal: Mutex<Option<String>>,
     /// The postmaster that is known to use the configured upstream, and since when.
@@ -218,6 +223,7 @@ impl Postgres {
             swaps: AtomicU64::default(),
             stays_stopped: tokio::sync::Mutex::default(),
             stopping: Mutex::default(),
+            unlogged: Mutex::default(),
             is_opening: AtomicBool::default(),
             is_rewound: AtomicBool::new(is_rewound),
             is_reading_files: Arc::default(),

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use clusterd_guard::protocol::FirstDeadline;
+use ipnet::IpNet;
 
 use crate::options::StopMode;
 
@@ -74,10 +76,12 @@ pub struct SupervisorError(pub String);
 #[async_trait]
 pub trait Supervisor: Send + Sync + 'static {
     /// Starts a postmaster and returns its PID. Fails while any process of an earlier one remains.
+    /// Without a `lease`, the directory must have `standby.signal`.
     async fn start_postmaster(
         &self,
         program: Program,
         data_dir: PathBuf,
+        lease: Option<FirstDeadline>,
     ) -> Result<i32, SupervisorError>;
     /// Asks the postmaster to stop; does not wait.
     async fn stop(&self, mode: StopMode) -> Result<(), SupervisorError>;
@@ -91,6 +95,8 @@ pub trait Supervisor: Send + Sync + 'static {
     /// Makes a standby refuse TCP connections until the next reload or promotion. Returns false if
     /// no postmaster is listening.
     async fn refuse_connections(&self) -> Result<bool, SupervisorError>;
+    /// Makes the TCP connections from other sources wait. Returns false if no postmaster is listening.
+    async fn hold_connections(&self, admitted: &[IpNet]) -> Result<bool, SupervisorError>;
     /// Makes the server, if one is running, accept TCP connections.
     async fn accept_connections(&self) -> Result<(), SupervisorError>;
     /// Kills every process of the server and verifies that none is left.

@@ -386,6 +386,7 @@ async fn grpc_routers(
         ))
         .add_service(v1::planned_server::PlannedServer::new(
             grpc::planned::PlannedService {
+                local: Arc::clone(&deps.local),
                 cluster: cluster.clone(),
                 lease: Arc::clone(&deps.lease),
                 forecast: Arc::clone(&deps.forecast),

@@ -1,5 +1,6 @@
 //! Implements [`Supervisor`] with requests to `clusterd-guard`.
 
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,10 +9,11 @@ use async_trait::async_trait;
 use cluster_postgres::{Program, ServerProcess, StopMode, Supervisor, SupervisorError, ToolExit};
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{
-    Answer, Exit, RefusalCode, Request, RunTool, StartPostmaster, Status, StopMode as GuardStop,
-    ToolStop,
+    Answer, Exit, FirstDeadline, Hello, Network, RefusalCode, Request, RunTool, StartPostmaster,
+    Status, StopMode as GuardStop, ToolStop,
 };
 
+use ipnet::IpNet;
 use tokio::time::{Instant, sleep};
 
 use crate::fencing::guard_client::{Error as GuardError, Guard};
@@ -125,10 +127,11 @@ impl GuardSupervisor {
     /// the guard does not support it.
     async fn change_sockets(
         &self,
-        request: fn(u64) -> Request,
+        is_supported: fn(&Hello) -> bool,
+        request: impl FnOnce(u64) -> Request,
     ) -> Result<Option<bool>, SupervisorError> {
         let hello = self.guard.hello().await?;
-        if !hello.can_refuse_connections {
+        if !is_supported(&hello) {
             return Ok(None);
         }
         let Some(set) = hello.status.set else {
@@ -211,6 +214,7 @@ impl Supervisor for GuardSupervisor {
         &self,
         program: Program,
         data_dir: PathBuf,
+        lease: Option<FirstDeadline>,
     ) -> Result<i32, SupervisorError> {
         let meta = data_dir
             .metadata()
@@ -225,7 +229,10 @@ impl Supervisor for GuardSupervisor {
             output: program.output,
         };
         self.wait_for_teardown().await?;
-        let (_, postmaster) = self.guard.start_postmaster(request).await?;
+        let (_, postmaster) = match lease {
+            None => self.guard.start_postmaster(request).await?,
+            Some(lease) => self.guard.start_primary(request, lease).await?,
+        };
         Ok(postmaster.pid)
     }
 
@@ -260,15 +267,35 @@ impl Supervisor for GuardSupervisor {
     }
 
     async fn refuse_connections(&self) -> Result<bool, SupervisorError> {
-        let changed = self.change_sockets(|set_id| Request::RefuseConnections { set_id });
+        let changed = self.change_sockets(
+            |it| it.can_refuse_connections,
+            |set_id| Request::RefuseConnections { set_id },
+        );
         changed.await?.ok_or_else(|| {
             let text = "this needs Linux 5.6, and a guard of this release that runs as root";
             SupervisorError(text.to_owned())
         })
     }
 
+    async fn hold_connections(&self, admitted: &[IpNet]) -> Result<bool, SupervisorError> {
+        let network = |it: &IpNet| Network {
+            octets: match it.addr() {
+                IpAddr::V4(address) => address.octets().to_vec(),
+                IpAddr::V6(address) => address.octets().to_vec(),
+            },
+            prefix: it.prefix_len(),
+        };
+        let admitted = admitted.iter().map(network).collect();
+        let request = |set_id| Request::HoldConnections { set_id, admitted };
+        let changed = self.change_sockets(|it| it.can_hold_connections, request);
+        let unsupported = || SupervisorError("this needs a guard of this release".to_owned());
+        changed.await?.ok_or_else(unsupported)
+    }
+
     async fn accept_connections(&self) -> Result<(), SupervisorError> {
-        let changed = self.change_sockets(|set_id| Request::AcceptConnections { set_id });
+        let is_supported = |it: &Hello| it.can_refuse_connections || it.can_hold_connections;
+        let changed =
+            self.change_sockets(is_supported, |set_id| Request::AcceptConnections { set_id });
         changed.await.map(drop)
     }
 

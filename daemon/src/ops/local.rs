@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::OpError;
-use super::local_control::{Diagnostics, LocalControl};
+use super::local_control::{Diagnostics, LocalControl, UNKNOWN_UNLOGGED};
 use crate::config::masked::MaskedConfig;
 use crate::notify::callbacks::Callbacks;
 use crate::status::model::{LocalStatus, Propose, ProposeError};
@@ -165,6 +165,24 @@ impl LocalControl for LocalOperations {
     fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
         let state = Arc::clone(&self.status.borrow().state);
         Some(self.advisor.advice(&state))
+    }
+
+    async fn unlogged_note(&self) -> Option<String> {
+        let names = async {
+            let postgres = self.postgres.clone()?;
+            let task = self
+                .io_runtime
+                .spawn(async move { postgres.unlogged_names().await });
+            tokio::time::timeout(limits::LOCAL, task)
+                .await
+                .ok()?
+                .ok()?
+                .ok()
+        };
+        match names.await {
+            Some(names) => cluster_postgres::listing("unlogged tables are emptied", &names),
+            None => Some(UNKNOWN_UNLOGGED.to_owned()),
+        }
     }
 
     async fn reload_witness(

@@ -28,11 +28,18 @@ pub trait LocalControl: Send + Sync {
     ) -> Option<Result<String, String>> {
         None
     }
+    /// What a change of primary does to unlogged tables, for its plan. `None` if there are none.
+    async fn unlogged_note(&self) -> Option<String> {
+        Some(UNKNOWN_UNLOGGED.to_owned())
+    }
     /// This member's weak security settings, or `None` if they are not known.
     fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
         None
     }
 }
+
+/// The note of a member that cannot list the unlogged tables.
+pub const UNKNOWN_UNLOGGED: &str = "unlogged tables, if there are any, are emptied";
 
 /// Diagnostics collected from one member.
 #[derive(Clone, Debug, Default)]

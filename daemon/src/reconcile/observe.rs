@@ -24,7 +24,9 @@ pub struct Observation {
 /// Queries the guard first and PostgreSQL second, so that an empty process set can be related to
 /// the status that follows it.
 pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observation {
-    let (set, process, may_finish) = match guard.fresh_status().await {
+    let of_guard = guard.fresh_status().await;
+    let can_start_primary = of_guard.as_ref().is_ok_and(|it| it.can_start_primary);
+    let (set, process, may_finish) = match of_guard {
         Ok(status) if process_set(&status).is_suspended && status.killing.is_none() => {
             let why = "it is suspended until its lease is renewed".to_owned();
             return Observation {
@@ -44,6 +46,9 @@ pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observatio
         }
     };
     let (mut status, refusal) = postgres.observe_process(process.map_err(Into::into)).await;
+    if let PostgresStatus::Stopped(stopped) = &mut status {
+        stopped.restartable.take_if(|_| !can_start_primary);
+    }
     // A primary that stops unasked is killed to speed up the failover. A shutdown by the guard is
     // deliberate and bounded, so the member only keeps the lease and waits for the outcome.
     if status == PostgresStatus::Stopping && may_finish && is_shutting_down(guard).await {

@@ -79,7 +79,10 @@ pub(super) fn initial_report(config: &Config, durable: &DurableRecord) -> Member
         lease_left_ms: None,
         applied_index: 0,
         not_promotable: Vec::new(),
-        health: Default::default(),
+        health: cluster_core::model::cluster::member::Health {
+            feature_version: Some(cluster_core::change::feature::FEATURE_VERSION),
+            ..Default::default()
+        },
         busy: None,
         hears: Vec::new(),
         drained: None,

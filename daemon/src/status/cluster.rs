@@ -274,7 +274,6 @@ pub fn notes(
     if let Some(blocked) = local_status.with_view(now, decide::blocked) {
         notes.push(format!("possible data loss: {}", blocked.at_risk));
     }
-    notes.push("the new primary starts a new timeline; UNLOGGED tables are emptied".to_owned());
     for facts in topology::members(local_status, now) {
         if let Some(PostgresStatus::Primary(primary)) = facts.report.map(|r| &r.postgres) {
             if primary.prepared_transactions > 0 {

@@ -2,7 +2,8 @@
 //! fails.
 //!
 //! The new server starts in recovery, with no upstream and no clients, before the member records
-//! the data as its own. Until then it has written no WAL, so a rollback is always safe.
+//! the data as its own. Until then it has written no WAL, so a rollback is always safe. A primary
+//! with unlogged tables only rehearses that start, and stays stopped until its grant.
 
 use std::path::Path;
 use std::time::Duration;
@@ -136,6 +137,9 @@ async fn start(
     );
     start_guard(config).await?;
     let inputs = start_inputs(&config.name, &store.state().state);
+    if !inspection.is_standby() && postgres.has_unlogged().await? {
+        return Ok(postgres.start_until_recovery(&inputs, STOP_LIMIT).await?);
+    }
     postgres.start_standby(&inputs).await?;
     match postgres.wait_until_responding(START_LIMIT).await {
         Ok(()) | Err(Error::TimedOut { .. }) => Ok(()),

@@ -203,10 +203,14 @@ fn check_wal(ledger: &Ledger, standby: &UnmanagedStandby, local: LocalEvidence) 
         };
     }
     // An epoch whose member was never promoted has no fork.
-    let forks = ledger
-        .entries
-        .iter()
-        .filter(|entry| entry.parent == timeline);
+    let forks = ledger.forks().filter(|entry| entry.parent == timeline);
+    // The primary has continued the adopted timeline from here.
+    let mut on_timeline = ledger.entries.iter().filter(|it| it.timeline == timeline);
+    let is_continued = on_timeline
+        .find_map(|entry| entry.fork)
+        .is_some_and(|start| {
+            standby.replayed == start || standby.replayed > start && local.follows_primary
+        });
     let ends: Vec<Lsn> = forks.filter_map(|entry| entry.fork).collect();
     match ends.iter().max() {
         _ if ends.contains(&standby.replayed) => WalCheck::Verified,
@@ -217,6 +221,7 @@ fn check_wal(ledger: &Ledger, standby: &UnmanagedStandby, local: LocalEvidence) 
         None if timeline > ledger.base => WalCheck::Diverged(format!(
             "is on timeline {timeline}, which its primary never had"
         )),
+        _ if is_continued => WalCheck::Verified,
         Some(_) | None => WalCheck::Pending,
     }
 }

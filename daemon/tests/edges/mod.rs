@@ -154,6 +154,7 @@ pub fn formed_state(primary: &str) -> (ClusterState, u64) {
         reason: Cause::FirstPrimary,
         loss: None,
         last_write_unix_ms: None,
+        continues: false,
     };
     step(&mut state, &mut index, Command::Grant(Box::new(grant)));
     let promoted = Command::Promoted {
@@ -284,6 +285,7 @@ pub fn standby(is_streaming: bool, replayed: u64) -> PostgresStatus {
 
 pub fn stopped() -> PostgresStatus {
     PostgresStatus::Stopped(Stopped {
+        restartable: None,
         clean: true,
         was_in_recovery: true,
         checkpoint_timeline: TimelineId(2),

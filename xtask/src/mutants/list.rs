@@ -174,6 +174,14 @@ pub const ROWS: &[Row] = &[
         "mutants::start_without_standby_signal_is_caught",
     ),
     schedules(
+        "StartsPrimaryUnarmed",
+        "mutants::a_primary_that_starts_without_a_deadline_is_caught",
+    ),
+    schedules(
+        "ContinuesAfterCrash",
+        "mutants::continuing_a_timeline_after_a_crash_is_caught",
+    ),
+    schedules(
         "OpenBeforeActivation",
         "mutants::a_primary_that_opens_before_activation_is_caught",
     ),
@@ -393,6 +401,12 @@ pub const ROWS: &[Row] = &[
         "postgres",
         "server::external_pg_ctl_start_of_an_old_primary_is_read_only",
         "left: \"f\"",
+    ),
+    programs(
+        "StartsWithoutBarrier",
+        "postgres",
+        "manual_start::interrupted_start_as_the_primary_blocks_a_manual_start",
+        "a second primary",
     ),
     programs(
         "RestartsByItself",

@@ -14,10 +14,6 @@ use crate::output::confirm;
 use crate::output::{Report, text};
 use crate::units::{format_bytes, format_duration};
 
-/// Side effects of every restart of the primary, shown before the prompt.
-const START_COSTS: &str =
-    "Restarting the primary ends open sessions, empties UNLOGGED tables and starts a new timeline.";
-
 impl Context {
     /// Shows the member list and prompts for confirmation, unless `--yes` or `--dry-run` is given.
     async fn confirm(
@@ -54,6 +50,27 @@ impl Context {
         }
     }
 
+    /// Shows the plan of a change of primary to an operator who is about to be asked.
+    async fn preview(
+        &self,
+        verb: &str,
+        operation: OperatorRequest,
+        change: &ChangeArgs,
+        waiting: WaitOptions,
+    ) -> Result<(), CliError> {
+        if change.dry_run || self.global.yes {
+            return Ok(());
+        }
+        confirm::require_terminal(false, verb)?;
+        let dry_run = ChangeArgs {
+            dry_run: true,
+            reason: None,
+        };
+        let plan = request::submit(&self.client, operation, &dry_run, waiting).await?;
+        eprint!("{}", plan.human);
+        Ok(())
+    }
+
     async fn submit(
         &self,
         kind: RequestKind,
@@ -80,9 +97,22 @@ impl Context {
 pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliError> {
     let to = args.to.as_deref().unwrap_or("the best standby");
     let at = schedule::scheduled_time(args.scheduled.as_ref());
+    let operation = || OperatorRequest {
+        kind: RequestKind::Switchover(v1::Switchover {
+            to: args.to.clone().unwrap_or_default(),
+        }),
+        description: format!("switchover to {to}"),
+        expected_primary: args.from.clone().unwrap_or_default(),
+        accept_wal_loss: false,
+    };
     context
         .warn_of_limitations(args.to.as_deref(), &args.change)
         .await;
+    if at.is_none() {
+        context
+            .preview("switchover", operation(), &args.change, args.waiting)
+            .await?;
+    }
     context
         .confirm("switchover", &args.change, |status| {
             let primary = status.primary().unwrap_or("(no primary)");
@@ -100,19 +130,8 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliE
     if let Some(at) = at {
         return schedule::switchover(context, args, at).await;
     }
-    let kind = RequestKind::Switchover(v1::Switchover {
-        to: args.to.clone().unwrap_or_default(),
-    });
-    let description = format!("switchover to {to}");
-    context
-        .submit(
-            kind,
-            description,
-            args.from.as_ref(),
-            &args.change,
-            args.waiting,
-        )
-        .await
+    let report = request::submit(&context.client, operation(), &args.change, args.waiting).await?;
+    context.write(&report)
 }
 
 /// Runs `failover`.
@@ -121,24 +140,16 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), CliE
 /// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError> {
     let to = &args.to;
-    let submit = async |change: &ChangeArgs| {
-        let operation = OperatorRequest {
-            kind: RequestKind::Failover(v1::Failover { to: to.clone() }),
-            description: format!("failover to {to}"),
-            expected_primary: String::new(),
-            accept_wal_loss: args.accept_wal_loss,
-        };
-        request::submit(&context.client, operation, change, args.waiting).await
+    let operation = || OperatorRequest {
+        kind: RequestKind::Failover(v1::Failover { to: to.clone() }),
+        description: format!("failover to {to}"),
+        expected_primary: String::new(),
+        accept_wal_loss: args.accept_wal_loss,
     };
     context.warn_of_limitations(Some(to), &args.change).await;
-    if !args.change.dry_run && !context.global.yes {
-        confirm::require_terminal(false, "failover")?;
-        let preview = ChangeArgs {
-            dry_run: true,
-            reason: None,
-        };
-        eprint!("{}", submit(&preview).await?.human);
-    }
+    context
+        .preview("failover", operation(), &args.change, args.waiting)
+        .await?;
     context
         .confirm("failover", &args.change, |status| {
             format!(
@@ -148,7 +159,8 @@ pub async fn failover(context: &Context, args: &Failover) -> Result<(), CliError
             )
         })
         .await?;
-    context.write(&submit(&args.change).await?)
+    let report = request::submit(&context.client, operation(), &args.change, args.waiting).await?;
+    context.write(&report)
 }
 
 /// Describes the known risk of data loss when failing over to `to`.
@@ -213,7 +225,7 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), CliError> 
             let when = at.map_or_else(String::new, |at| format!(" at {at}"));
             let mut question = format!("Restart PostgreSQL{when} on {}.", members.join(", "));
             if members.contains(&status.primary) {
-                question = format!("{question} This includes the primary. {START_COSTS}");
+                question = format!("{question} This includes the primary, and ends its sessions.");
             }
             question
         })
@@ -269,11 +281,11 @@ async fn restart_pending(context: &Context, args: &Restart) -> Result<(), CliErr
                 "The primary is restarted first, in place, because it must record the lower \
                  value before the standbys can use it"
             } else {
-                "The primary is restarted last, through a switchover"
+                "The primary is restarted last, through a switchover unless it has unlogged tables"
             };
             format!(
                 "Restart the members with a pending restart, one at a time:\n{}{order}: its \
-                 sessions are terminated and writes pause briefly. {START_COSTS}",
+                 sessions are terminated and writes pause briefly.",
                 lines.concat()
             )
         })

@@ -187,6 +187,7 @@ pub(super) fn impact(change: &v1::PrimaryChange) -> String {
         ms => Estimate::measured(ms),
     });
     let loss = match (change.max_loss_ms, change.title.as_str()) {
+        (Some(0), _) if change.resets_unlogged => "data loss: unlogged tables".to_owned(),
         (Some(0), _) => "data loss: none".to_owned(),
         (None, "restore") => "discarded: commits after the target".to_owned(),
         (None, "restore-undo") => "discarded: commits since the restore".to_owned(),

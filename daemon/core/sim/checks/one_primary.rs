@@ -75,14 +75,7 @@ impl World {
 
     /// S10: a client writes only after activation.
     pub fn check_write(&mut self, node: usize) {
-        let timeline = self.nodes[node]
-            .postgres
-            .data
-            .as_ref()
-            .map(|data| data.timeline());
-        let epoch = timeline
-            .and_then(|timeline| self.log.newest().ledger.entry(timeline))
-            .map(|entry| entry.epoch);
+        let epoch = self.epoch_of(node);
         let is_activated = epoch.is_some_and(|epoch| self.activated.contains(&epoch));
         // A host that was frozen may thaw after its site has become passive and reset the ledger.
         let is_forgotten = epoch.is_none() && self.nodes[node].thawed_until > self.now;

@@ -1,14 +1,15 @@
 //! Properties of server starts, promotions and copies.
 //!
 //! - S2: each timeline is opened once, by its grantee, at the granted LSN.
-//! - S10: a server starts in recovery and admits clients only after activation.
+//!   It is continued only from its end, by a primary that was shut down cleanly.
+//! - S10: any other server starts in recovery. A server admits clients only after activation.
 //! - S11: the source of a rewind or clone is an activated primary.
 
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, TimelineId};
 
 use crate::world::World;
-use crate::world::postgres::Process;
+use crate::world::postgres::{Data, Process};
 
 impl World {
     /// Runs before PostgreSQL starts.
@@ -63,11 +64,7 @@ impl World {
             ));
         }
         let parent = line.len().checked_sub(2).map(|at| line[at].0);
-        // Only the records of lowered parameters may follow the granted LSN.
-        let recorded = host.postgres.data.as_ref().and_then(|data| data.recorded);
-        let recorded = recorded.filter(|(from, _)| *from == entry.start);
-        let begin = recorded.map_or(entry.start, |(_, to)| to);
-        if parent != Some(entry.parent) || line.last() != Some(&(timeline, begin)) {
+        if parent != Some(entry.parent) || line.last() != Some(&(timeline, entry.start)) {
             violations.push(format!(
                 "S2: timeline {timeline} does not begin at the granted LSN"
             ));
@@ -82,6 +79,40 @@ impl World {
             violations.push(format!("S2: timeline {timeline} is opened twice"));
         }
         violations.iter().for_each(|text| self.violated(text));
+    }
+
+    /// Runs before PostgreSQL starts as a primary.
+    pub fn check_continuation(&mut self, node: usize, epoch: Epoch) {
+        self.check_version(node);
+        let host = &self.nodes[node];
+        let entry = self.log.newest().ledger.of_epoch(epoch);
+        let Some((entry, data)) = entry.zip(host.postgres.data.as_ref()) else {
+            return self.violated("S2: started as a primary without a grant");
+        };
+        let mut copies = self.nodes.iter().filter_map(|it| it.postgres.data.as_ref());
+        let is_ahead = |other: &Data| {
+            other.system_identifier == data.system_identifier
+                && other.end_on(entry.timeline) > Some(data.end)
+        };
+        let violation = if !entry.continues()
+            || (&entry.member, Some(entry.incarnation)) != (&host.name, host.durable.incarnation)
+            || (entry.timeline, entry.start) != (data.timeline(), data.end)
+        {
+            "not where it was granted"
+        } else if !data.ended_clean || data.was_in_recovery || host.durable.marker.is_some() {
+            "without a clean shutdown as the primary"
+        } else if copies.any(is_ahead) {
+            "before its end"
+        } else if host.durable.used < epoch || host.durable.min_epoch > epoch {
+            "without a durably used grant, or after a later promise"
+        } else if !self.history.promoted.insert(epoch) {
+            "twice"
+        } else {
+            return;
+        };
+        self.violated(&format!(
+            "S2: epoch {epoch} continues its timeline {violation}"
+        ));
     }
 
     /// Runs when a primary admits clients.
@@ -125,14 +156,7 @@ impl World {
     /// Runs when a rewind or clone has copied the data of `from`.
     pub fn check_copied(&mut self, node: usize, from: usize) {
         let _ = node;
-        let timeline = self.nodes[from]
-            .postgres
-            .data
-            .as_ref()
-            .map(|data| data.timeline());
-        let epoch = timeline
-            .and_then(|timeline| self.log.newest().ledger.entry(timeline))
-            .map(|entry| entry.epoch);
+        let epoch = self.epoch_of(from);
         let is_activated = epoch.is_some_and(|epoch| self.activated.contains(&epoch));
         let is_waited_for = self.may_be_strict() && epoch.is_some();
         if !is_activated && !is_waited_for {

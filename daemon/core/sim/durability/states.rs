@@ -483,5 +483,6 @@ fn grant(
         reason: Cause::PrimarySilent,
         loss: None,
         last_write_unix_ms: None,
+        continues: false,
     }))
 }

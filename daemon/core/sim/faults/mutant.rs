@@ -36,6 +36,10 @@ pub enum Mutant {
     ReceiverSurvivesDetach,
     /// A crashed primary is started as a primary.
     StartWithoutSignal,
+    /// A primary that continues its timeline starts before the guard has its deadline.
+    StartsPrimaryUnarmed,
+    /// A server offers to continue its timeline however it has stopped.
+    ContinuesAfterCrash,
     /// Clients are admitted before the start of the new epoch is on a write quorum.
     OpenBeforeActivation,
     /// The leader confirms renewals without contacting a quorum.
@@ -85,7 +89,9 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants of the single-cluster simulation.
-    pub const ALL: [Mutant; 17] = [
+    pub const ALL: [Mutant; 19] = [
+        Mutant::StartsPrimaryUnarmed,
+        Mutant::ContinuesAfterCrash,
         Mutant::ResumesOnOwnState,
         Mutant::DeafLeaderAccuses,
         Mutant::GuardNeverKills,

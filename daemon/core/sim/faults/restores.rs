@@ -139,7 +139,6 @@ impl World {
         data.has_signal = true;
         data.ended_clean = true;
         data.was_in_recovery = true;
-        data.recorded = None;
         Some(data)
     }
 

@@ -217,5 +217,6 @@ fn grant(state: &ClusterState, member: usize) -> Command {
         reason: Cause::PrimarySilent,
         loss: None,
         last_write_unix_ms: None,
+        continues: false,
     }))
 }

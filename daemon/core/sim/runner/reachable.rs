@@ -242,6 +242,14 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
         ("accepted", "RecordOutage", ""),
         "only the daemon measures outages; covered by a scenario",
     ),
+    (
+        ("accepted", "RecordUnloggedReset", ""),
+        "only the daemon looks for unlogged tables; covered by a scenario",
+    ),
+    (
+        ("reason", "awaiting-restart", ""),
+        "no simulated member leaves; covered by rule tests and a scenario",
+    ),
     (("reason", "strayed", ""), MANUAL_PROMOTION),
     (("action", "Quarantine", ""), MANUAL_PROMOTION),
     (("reason", "replay-everything", ""), NEVER_HELD),

@@ -274,14 +274,8 @@ impl World {
                 ActionOutcome::StoppedForRestart(*epoch),
                 current_step,
             ),
-            Action::StopToLower { epoch } => self.stop_cleanly(
-                node,
-                action,
-                ActionOutcome::StoppedToLower(*epoch),
-                current_step,
-            ),
-            Action::LowerParameters { start, .. } => {
-                self.lower_parameters(node, action, *start, current_step)
+            Action::StartPrimary { epoch, start, .. } => {
+                self.start_primary(node, action, (*epoch, *start), current_step)
             }
             Action::MarkUsed { epoch } => {
                 let durable = &mut self.nodes[node].durable;
@@ -442,6 +436,17 @@ impl World {
         None
     }
 
+    /// Durably marks the epoch as used, and returns how long that takes.
+    pub fn use_grant(&mut self, node: usize, epoch: Epoch) -> Micros {
+        let durable = &mut self.nodes[node].durable;
+        if self.mutant != Mutant::PromoteWithoutUsed {
+            durable.used = durable.used.max(epoch);
+        }
+        durable.promoted = epoch;
+        durable.line = durable.line.max(Some(epoch));
+        self.random.between(MS, 20 * MS)
+    }
+
     fn promote(
         &mut self,
         node: usize,
@@ -450,15 +455,7 @@ impl World {
         step: u8,
     ) -> Option<Micros> {
         match step {
-            0 => {
-                let durable = &mut self.nodes[node].durable;
-                if self.mutant != Mutant::PromoteWithoutUsed {
-                    durable.used = durable.used.max(epoch);
-                }
-                durable.promoted = epoch;
-                durable.line = durable.line.max(Some(epoch));
-                Some(self.random.between(MS, 20 * MS))
-            }
+            0 => Some(self.use_grant(node, epoch)),
             1 => {
                 if !self.arm_guard(node, epoch) {
                     return None;
@@ -793,8 +790,7 @@ pub fn name(action: &Action) -> &'static str {
         Action::Drain { .. } => "Drain",
         Action::Undrain => "Undrain",
         Action::StopForRestart { .. } => "StopForRestart",
-        Action::StopToLower { .. } => "StopToLower",
-        Action::LowerParameters { .. } => "LowerParameters",
+        Action::StartPrimary { .. } => "StartPrimary",
         Action::MarkUsed { .. } => "MarkUsed",
         Action::Fence { .. } => "Fence",
         Action::Quarantine { .. } => "Quarantine",
@@ -832,8 +828,7 @@ pub const NAMES: &[&str] = &[
     "Drain",
     "Undrain",
     "StopForRestart",
-    "StopToLower",
-    "LowerParameters",
+    "StartPrimary",
     "MarkUsed",
     "Fence",
     "Quarantine",
@@ -869,10 +864,10 @@ pub fn describe_action(action: &Action) -> String {
         Action::Submit(command) => format!("submits {}", describe_command(command)),
         Action::Open { epoch } => format!("opens to clients in epoch {epoch}"),
         Action::Drain { to, .. } => format!("drains for {to}"),
-        Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
+        Action::StopForRestart { epoch } => {
             format!("stops cleanly in epoch {epoch}")
         }
-        Action::LowerParameters { .. } => "records lower parameters".to_owned(),
+        Action::StartPrimary { .. } => "starts as the primary".to_owned(),
         Action::MarkUsed { epoch } => format!("marks epoch {epoch} used"),
         Action::Fence { why } => format!("kills PostgreSQL: {why}"),
         Action::Quarantine { why } => format!("quarantines its data: {why}"),

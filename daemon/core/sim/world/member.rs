@@ -12,6 +12,7 @@ use cluster_core::decide::pacing::member_may_idle;
 use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
 use cluster_core::model::backup::drill::DrillFault;
 use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
+use cluster_core::model::cluster::postgres::Restartable;
 use cluster_core::model::cluster::view::{MemberView, ProcessSet};
 use cluster_core::model::{ClusterState, MemberKind, MemberReport, PostgresStatus};
 
@@ -150,6 +151,11 @@ impl World {
         {
             standby.receiver = None;
         }
+        if let (Mutant::ContinuesAfterCrash, PostgresStatus::Stopped(stopped)) =
+            (self.mutant, &mut postgres)
+        {
+            stopped.restartable = Some(Restartable { has_unlogged: true });
+        }
         if is_marked && !host.postgres.runs() {
             let why = "an interrupted step".to_owned();
             postgres = PostgresStatus::Unusable {
@@ -173,7 +179,7 @@ impl World {
             has_failed: false,
             progress_age_ms: host.postgres.impairments.storage_progresses.then_some(200),
         });
-        let pending_restart = crate::world::lowering::pending(&host.postgres);
+        let pending_restart = crate::world::restart::pending(&host.postgres);
         let health = (probe.is_some()
             || pending_restart.is_some()
             || host.missing_volume.is_some())
@@ -471,8 +477,10 @@ impl World {
         host.daemon.is_dirty |= before != std::mem::discriminant(&host.postgres.process);
         if let Some(timeline) = opened {
             self.nodes[node].daemon.is_dirty = true;
-            self.check_promotion(node, timeline);
-            self.begin_commits(node, timeline);
+            if self.nodes[node].postgres.continues_in.is_none() {
+                self.check_promotion(node, timeline);
+            }
+            self.begin_commits(node);
             self.trace_member(node, || {
                 format!("PostgreSQL is out of recovery on timeline {timeline}")
             });

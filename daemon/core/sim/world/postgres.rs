@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use cluster_core::model::backup::restore::RestoredCopy;
-use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Standby, Stopped};
+use cluster_core::model::cluster::postgres::{
+    Follows, Primary, Receiver, Restartable, Standby, Stopped,
+};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, RequestId, TimelineId};
@@ -30,8 +32,6 @@ pub struct Data {
     pub system_identifier: u64,
     /// A parameter is configured lower than the value recorded in WAL.
     pub waits_to_lower: bool,
-    /// The start and end LSN of the latest run that recorded lower parameter values.
-    pub recorded: Option<(Lsn, Lsn)>,
     /// A page is damaged. Streaming does not spread that; a clone does.
     pub is_damaged: bool,
 }
@@ -83,7 +83,6 @@ pub fn initial_data(system_identifier: u64) -> Data {
         was_in_recovery: false,
         system_identifier,
         waits_to_lower: false,
-        recorded: None,
         is_damaged: false,
     }
 }
@@ -168,6 +167,10 @@ pub struct Postgres {
     /// Additional time until recovery is consistent.
     pub startup_takes: Micros,
     pub impairments: Impairments,
+    /// The epoch in which it was started as a primary, without recovery.
+    pub continues_in: Option<Epoch>,
+    /// Its databases have unlogged tables.
+    pub has_unlogged: bool,
     /// Number of starts.
     pub starts: u32,
     /// The server was not started by the daemon.
@@ -197,6 +200,8 @@ impl Postgres {
             tool_runs: false,
             cannot_start: false,
             startup_takes: 0,
+            continues_in: None,
+            has_unlogged: false,
             starts: 0,
             impairments: Impairments::default(),
             is_foreign: false,
@@ -236,7 +241,8 @@ impl Postgres {
         {
             data.ended_clean =
                 self.stops_clean && !matches!(self.process, Process::Starting { .. });
-            data.was_in_recovery = !matches!(self.process, Process::Writable(_));
+            data.was_in_recovery =
+                !matches!(self.process, Process::Writable(_)) && self.continues_in.is_none();
         }
         self.process = Process::None;
         self.commits = None;
@@ -258,6 +264,7 @@ impl Postgres {
     /// Starts in recovery. The caller has checked signal, marker and processes.
     pub fn start(&mut self, ready_at: Micros) {
         self.starts += 1;
+        self.continues_in = None;
         self.process = Process::Starting {
             until: ready_at + self.startup_takes,
         };
@@ -266,7 +273,7 @@ impl Postgres {
         self.stops_clean = false;
     }
 
-    /// Advances the processes to `now`. Returns the new timeline if a promotion completed.
+    /// Advances the processes to `now`. Returns the timeline if the server has become writable.
     pub fn advance(&mut self, now: Micros, replay_step: u64) -> Option<TimelineId> {
         if self.dies_at.is_some_and(|at| at <= now) {
             self.terminate();
@@ -281,6 +288,17 @@ impl Postgres {
             Process::Starting { .. } if self.cannot_start => {
                 self.process = Process::None;
                 None
+            }
+            Process::Starting { until } if *until <= now && self.continues_in.is_some() => {
+                let fork = data.end;
+                // The record of the changed parameters.
+                data.end = Lsn(fork.0 + 56);
+                data.waits_to_lower = false;
+                self.process = Process::Writable(Writable {
+                    fork,
+                    is_open: false,
+                });
+                Some(data.timeline())
             }
             Process::Starting { until } if *until <= now => {
                 let replayed = data.redo;
@@ -344,7 +362,7 @@ impl Postgres {
             };
         }
         match &self.process {
-            Process::None => PostgresStatus::Stopped(stopped(data)),
+            Process::None => PostgresStatus::Stopped(stopped(data, self.has_unlogged)),
             Process::Starting { until } => PostgresStatus::Starting {
                 for_ms: (now + self.startup_takes).saturating_sub(*until) / 1000,
                 rewound_for: None,
@@ -367,7 +385,7 @@ impl Postgres {
     }
 }
 
-fn stopped(data: &Data) -> Stopped {
+fn stopped(data: &Data, has_unlogged: bool) -> Stopped {
     // The control file advances only with flushed pages, so the last records may lie beyond it.
     let flushed = Lsn(data.end.0 - data.end.0 % 64).max(data.redo);
     Stopped {
@@ -382,6 +400,8 @@ fn stopped(data: &Data) -> Stopped {
         },
         min_recovery_timeline: data.was_in_recovery.then(|| data.timeline()),
         has_signal: data.has_signal,
+        restartable: (data.ended_clean && !data.was_in_recovery)
+            .then_some(Restartable { has_unlogged }),
     }
 }
 

@@ -11,7 +11,7 @@ use cluster_core::model::replication::sync_standbys::{
 };
 use cluster_core::model::settings::Mode;
 use cluster_core::model::wal::tail::WalTail;
-use cluster_core::model::{Epoch, Lsn, PostgresStatus, SyncQuorum, SyncQuorumId, TimelineId};
+use cluster_core::model::{Epoch, Lsn, PostgresStatus, SyncQuorum, SyncQuorumId};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;
@@ -148,11 +148,20 @@ impl World {
         self.kind.mode != Mode::Async
     }
 
+    /// The epoch in which the node's server last became writable.
+    pub fn epoch_of(&self, node: usize) -> Option<Epoch> {
+        let postgres = &self.nodes[node].postgres;
+        let created = self
+            .log
+            .newest()
+            .ledger
+            .entry(postgres.data.as_ref()?.timeline());
+        postgres.continues_in.or(created.map(|entry| entry.epoch))
+    }
+
     /// Initializes synchronous replication after PostgreSQL has left recovery.
-    pub fn begin_commits(&mut self, node: usize, timeline: TimelineId) {
-        let ledger = &self.log.newest().ledger;
-        let epoch = ledger.entry(timeline).map(|entry| entry.epoch);
-        if let (true, Some(epoch)) = (self.has_commits(), epoch) {
+    pub fn begin_commits(&mut self, node: usize) {
+        if let (true, Some(epoch)) = (self.has_commits(), self.epoch_of(node)) {
             let host = &self.nodes[node];
             let is_held = host.holder.epoch == epoch && host.holder.valid_until > self.local(node);
             let newest = host.daemon.confirmed_newest.filter(|_| is_held);

@@ -215,6 +215,9 @@ fn dispatch(
         Command::BeginGeneration { restore } => restore::switch_generation(state, at, restore),
         Command::ConfirmRestore { id, by } => restore::confirm(state, at, id, by),
         Command::UndoRestore { id, by } => restore::undo(state, at, id, by),
+        Command::RecordUnloggedReset { epoch, member } => {
+            epoch::record_unlogged_reset(state, at, *epoch, member)
+        }
         Command::RecordOutage { epoch, outage_ms } => {
             Ok(epoch::record_outage(state, *epoch, *outage_ms))
         }

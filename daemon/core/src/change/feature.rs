@@ -144,6 +144,8 @@ impl Command {
     pub fn feature_version(&self) -> u32 {
         match self {
             Command::ChangeSettings { change, .. } if names_pool_mode(change) => PLAIN_DEFAULTS,
+            Command::Grant(grant) if grant.continues => PLAIN_DEFAULTS,
+            Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
             Command::ChangeSettings { change, .. }
                 if !change.security.is_empty()
                     || !change.webhooks.is_empty()

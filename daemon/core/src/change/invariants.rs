@@ -16,8 +16,10 @@ pub fn check(state: &ClusterState) -> Vec<String> {
                 pair[1].epoch, pair[0].epoch
             ));
         }
-        if pair[1].timeline <= pair[0].timeline {
-            violations.push(format!("timeline {} was allocated twice", pair[1].timeline));
+    }
+    for (older, newer) in state.ledger.forks().zip(state.ledger.forks().skip(1)) {
+        if newer.timeline <= older.timeline {
+            violations.push(format!("timeline {} was allocated twice", newer.timeline));
         }
     }
     // A standby cluster resets its ledger when it starts to follow a remote primary.

@@ -176,6 +176,7 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         | Command::BeginGeneration { .. }
         | Command::ClearCorruption { .. }
         | Command::RecordOutage { .. }
+        | Command::RecordUnloggedReset { .. }
         | Command::Security(_) => Vec::new(),
     }
 }

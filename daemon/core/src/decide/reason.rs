@@ -356,8 +356,12 @@ reasons! {
     /// Shutting down the primary cleanly for a restart in place, which is required to lower these
     /// parameters.
     StopToLower(parameters: String) => parameters,
-    /// Recording the lowered parameters in WAL, in single-user mode, before promotion.
-    LowerParameters(_epoch: Epoch) => "",
+    /// Starting the primary again after a clean shutdown. It keeps its timeline and its unlogged
+    /// tables.
+    StartPrimary(_epoch: Epoch) => "",
+    /// Waiting up to a minute for the last primary to start, because any other member would empty the
+    /// unlogged tables. Use `clusterctl failover` to stop waiting.
+    AwaitingRestart(member: MemberName) => member,
     /// Switchover: blocking writes until the target has received all WAL.
     Drain(member: MemberName) => member,
     /// The switchover was cancelled; allowing client connections again.

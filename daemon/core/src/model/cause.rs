@@ -40,6 +40,8 @@ pub enum Cause {
     PostgresCrashed,
     /// PostgreSQL was shut down without a switchover.
     PostgresStopped,
+    /// The primary was shut down last, and has unlogged tables that another member would lack.
+    AllStopped,
     /// PostgreSQL stopped answering.
     PostgresWedged,
     /// A failure that is stored as a phrase, or a code of a later version.
@@ -89,6 +91,7 @@ impl Cause {
             Cause::PromotionStalled => "the promotion did not finish in time",
             Cause::PostgresCrashed => "PostgreSQL crashed",
             Cause::PostgresStopped => "PostgreSQL stopped",
+            Cause::AllStopped => "PostgreSQL stopped on all members",
             Cause::PostgresWedged => "PostgreSQL stopped responding",
             Cause::Other(text) => text,
         }

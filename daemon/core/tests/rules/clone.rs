@@ -154,7 +154,6 @@ pub fn with_view<T>(
         configured_upstream: None,
         high_water: None,
         abandoned_epoch: None,
-        lowering: None,
         releasing: None,
         insufficient_space: space,
         managed_fork: None,

@@ -86,6 +86,7 @@ pub fn grant(
         reason: Cause::FirstPrimary,
         loss: None,
         last_write_unix_ms: None,
+        continues: false,
     }
 }
 

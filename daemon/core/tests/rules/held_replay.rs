@@ -97,7 +97,6 @@ pub fn action_after_promise(
         clones_in_place: false,
         reports: &BTreeMap::new(),
         abandoned_epoch: None,
-        lowering: None,
         releasing: None,
     });
     verdict.action

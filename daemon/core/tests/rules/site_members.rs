@@ -191,6 +191,7 @@ fn following(member: &str, epoch: Epoch) -> PostgresStatus {
 
 fn stopped(was_in_recovery: bool) -> PostgresStatus {
     PostgresStatus::Stopped(Stopped {
+        restartable: None,
         clean: true,
         was_in_recovery,
         checkpoint_timeline: TimelineId(2),

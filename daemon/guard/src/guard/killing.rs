@@ -56,6 +56,10 @@ impl Guard {
             self.stop_timer();
         }
         self.step_kill();
+        if scope == Scope::Everything {
+            // The next postmaster needs the port.
+            self.waiting_room.close();
+        }
         if self.killing.is_none() && is_sweep {
             return;
         }

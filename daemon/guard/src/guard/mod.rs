@@ -85,6 +85,7 @@ pub struct Guard {
     pub(crate) last_id: u64,
     /// The cached process scan that answers `Status` while the postmaster is running.
     pub(crate) cached_scan: Option<CachedScan>,
+    pub(crate) waiting_room: crate::waiting_room::WaitingRoom,
     pub(crate) watchdog: Watchdog,
     pub(crate) server: Option<Server>,
     shutdown: Option<shutdown::Shutdown>,
@@ -136,6 +137,7 @@ impl Guard {
             last_exit: None,
             last_kill: None,
             cached_scan: None,
+            waiting_room: Default::default(),
             last_id: 0,
             watchdog,
             server: None,

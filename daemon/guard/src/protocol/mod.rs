@@ -56,6 +56,9 @@ pub enum Request {
     Subscribe,
     /// Start a postmaster in a new process set.
     StartPostmaster(StartPostmaster),
+    /// Start a postmaster without `standby.signal`, in a process set that has its deadline from the
+    /// beginning. Sent only to a guard that reports [`Status::can_start_primary`].
+    StartPrimary(StartPostmaster, FirstDeadline),
     /// Set or extend the deadline of a process set.
     Arm(Arm),
     /// Like `Arm`, but the set is suspended before the deadline instead of being killed at it. Sent only
@@ -119,7 +122,16 @@ pub enum Request {
         /// The target process set.
         set_id: u64,
     },
-    /// Undo `RefuseConnections`.
+    /// Make new TCP connections wait until `AcceptConnections` or `RefuseConnections`. A repetition
+    /// resets those that have waited for long. Sent only to a guard that reports
+    /// [`Hello::can_hold_connections`].
+    HoldConnections {
+        /// The target process set.
+        set_id: u64,
+        /// The sources whose connections reach the server.
+        admitted: Vec<Network>,
+    },
+    /// Undo `RefuseConnections` and `HoldConnections`.
     AcceptConnections {
         /// The target process set.
         set_id: u64,
@@ -158,6 +170,26 @@ pub struct Arm {
     pub valid_until_ns: u64,
     /// When the guard kills the set; at or before `valid_until_ns`.
     pub kill_at_ns: u64,
+}
+
+/// The deadline with which a primary starts. The fields are those of [`Arm`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[allow(missing_docs)]
+pub struct FirstDeadline {
+    pub epoch: u64,
+    pub valid_until_ns: u64,
+    pub kill_at_ns: u64,
+}
+
+/// An IPv4 or IPv6 network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Network {
+    /// The 4 or 16 bytes of its address.
+    pub octets: Vec<u8>,
+    /// The length of its prefix in bits.
+    pub prefix: u8,
 }
 
 /// When a process set without a lease is suspended. Only a later deadline of its epoch resumes it.
@@ -390,6 +422,9 @@ pub struct Hello {
     /// Whether the guard knows `RefuseConnections` and `AcceptConnections`, and its host supports them.
     #[serde(default)]
     pub can_refuse_connections: bool,
+    /// Whether the guard knows `HoldConnections`.
+    #[serde(default)]
+    pub can_hold_connections: bool,
     /// The current status.
     pub status: Status,
 }

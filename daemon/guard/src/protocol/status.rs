@@ -45,6 +45,9 @@ pub struct Status {
     /// Whether the guard is stopping PostgreSQL in order to exit. Older guards do not report this.
     #[serde(default)]
     pub is_shutting_down: bool,
+    /// Whether the guard knows `StartPrimary`.
+    #[serde(default)]
+    pub can_start_primary: bool,
 }
 
 /// The current process set.

@@ -58,7 +58,8 @@ impl Guard {
                 }
                 Ok(Answer::Subscribed)
             }
-            Request::StartPostmaster(start) => self.start_postmaster(&start),
+            Request::StartPostmaster(start) => self.start_postmaster(&start, None),
+            Request::StartPrimary(start, deadline) => self.start_postmaster(&start, Some(deadline)),
             Request::Arm(requested) => self.arm(requested, None),
             Request::ArmSuspending(requested, suspension) => self.arm(requested, Some(suspension)),
             Request::Stop { set_id, mode } => self.stop(set_id, mode),
@@ -79,6 +80,9 @@ impl Guard {
             Request::AcknowledgeTool { id } => self.acknowledge_tool(id),
             Request::Status => Ok(Answer::Status(Box::new(self.status()))),
             Request::RefuseConnections { set_id } => self.refuse_connections(set_id),
+            Request::HoldConnections { set_id, admitted } => {
+                self.hold_connections(set_id, &admitted)
+            }
             Request::AcceptConnections { set_id } => self.accept_connections(set_id),
         })
     }
@@ -107,6 +111,7 @@ impl Guard {
                 .kill_latency
                 .map(|latency| u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)),
             can_refuse_connections: crate::listeners::is_supported(),
+            can_hold_connections: true,
             status: self.status(),
         })))
     }
@@ -173,7 +178,7 @@ impl Guard {
     /// The new configuration may admit clients, so the server becomes reachable again.
     fn reload(&mut self, set_id: u64) -> Result<Answer, Refusal> {
         let answer = self.signal_postmaster(set_id, Signal::HUP)?;
-        self.accept_connections(set_id)?;
+        self.stop_refusing(set_id)?;
         Ok(answer)
     }
 
@@ -191,7 +196,7 @@ impl Guard {
         if fenced >= Some(epoch) {
             return refuse(RefusalCode::EpochBurnt, format!("epoch {epoch} is fenced"));
         }
-        self.accept_connections(set_id)?;
+        self.stop_refusing(set_id)?;
         self.signal_postmaster(set_id, Signal::USR1)
     }
 

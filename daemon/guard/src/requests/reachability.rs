@@ -1,8 +1,8 @@
-//! Handles the request to refuse or accept TCP connections to a standby.
+//! Handles the requests to refuse, hold or accept TCP connections.
 
 use crate::guard::Guard;
 use crate::listeners;
-use crate::protocol::{Answer, Refusal, RefusalCode};
+use crate::protocol::{Answer, Network, Refusal, RefusalCode};
 
 use super::refuse;
 
@@ -26,6 +26,9 @@ impl Guard {
         let is_denied =
             |error: &std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
         set.may_refuse_connections |= !changed.as_ref().is_err_and(is_denied);
+        if changed.is_ok() {
+            self.waiting_room.turn_away();
+        }
         match changed {
             Ok(0) => refuse(RefusalCode::NoPostmaster, "the postmaster is not listening"),
             Ok(_) => Ok(Answer::Acknowledged),
@@ -33,7 +36,30 @@ impl Guard {
         }
     }
 
+    pub(super) fn hold_connections(
+        &mut self,
+        set_id: u64,
+        admitted: &[Network],
+    ) -> Result<Answer, Refusal> {
+        self.stop_refusing(set_id)?;
+        let is_dying = self.killing.is_some();
+        let Some(postmaster) = self.current_set(set_id)?.postmaster.filter(|_| !is_dying) else {
+            return refuse(RefusalCode::NoPostmaster, "the postmaster has exited");
+        };
+        match self.waiting_room.open(postmaster.pid, admitted) {
+            Ok(0) => refuse(RefusalCode::NoPostmaster, "the postmaster is not listening"),
+            Ok(_) => Ok(Answer::Acknowledged),
+            Err(error) => socket_error(&error),
+        }
+    }
+
     pub(super) fn accept_connections(&mut self, set_id: u64) -> Result<Answer, Refusal> {
+        let answer = self.stop_refusing(set_id)?;
+        self.waiting_room.close();
+        Ok(answer)
+    }
+
+    pub(super) fn stop_refusing(&mut self, set_id: u64) -> Result<Answer, Refusal> {
         let set = self.current_set(set_id)?;
         if let Some(postmaster) = set.postmaster
             && set.may_refuse_connections

@@ -7,9 +7,11 @@ use crate::clock;
 use crate::guard::Guard;
 use crate::log_line;
 use crate::mutants::{self, Mutant};
-use crate::process_set::ProcessSet;
+use crate::process_set::{self, ProcessSet};
 use crate::processes::{self, DirectoryId};
-use crate::protocol::{Answer, ProcessId, Refusal, RefusalCode, StartPostmaster};
+use crate::protocol::{
+    Answer, Arm, FirstDeadline, ProcessId, Refusal, RefusalCode, StartPostmaster,
+};
 use crate::sys::{self, ChildPlan};
 
 use super::refuse;
@@ -18,9 +20,13 @@ impl Guard {
     pub(super) fn start_postmaster(
         &mut self,
         request: &StartPostmaster,
+        deadline: Option<FirstDeadline>,
     ) -> Result<Answer, Refusal> {
         self.check_can_start()?;
         let directory = self.checked_directory(request)?;
+        if deadline.is_none() {
+            self.require_standby_signal()?;
+        }
         if let Err(error) = self
             .locks
             .lock_directory(&self.arguments.data_dir, directory)
@@ -61,6 +67,33 @@ impl Guard {
                 format!("could not thaw the control group: {error}"),
             );
         }
+        let set_id = self.fresh_id();
+        let mut set = ProcessSet {
+            id: set_id,
+            postmaster: None,
+            started_ns: clock::boottime_ns(),
+            armed: None,
+            is_killed: false,
+            may_refuse_connections: false,
+            can_suspend,
+            suspension: None,
+            frozen: None,
+        };
+        // Nothing else would stop a primary whose daemon dies now.
+        if let Some(first) = deadline {
+            let requested = Arm {
+                set_id,
+                epoch: first.epoch,
+                valid_until_ns: first.valid_until_ns,
+                kill_at_ns: first.kill_at_ns,
+            };
+            process_set::arm(
+                &mut set,
+                self.fenced_epochs,
+                requested,
+                clock::boottime_ns(),
+            )?;
+        }
         let plan = ChildPlan::new(
             &request.program,
             &request.args,
@@ -69,7 +102,7 @@ impl Guard {
             self.account_to_become(),
             mutants::instead(Mutant::NoDeathSignal, Signal::CONT, Signal::QUIT),
         );
-        let group = group.map(Group::procs_file);
+        let group = self.groups.as_ref().map(|it| it.postgres.procs_file());
         let pid = plan
             .and_then(|plan| sys::start_child(&plan.protecting_postmaster(), group))
             .or_else(|error| {
@@ -79,20 +112,10 @@ impl Guard {
             pid,
             start_time: processes::start_time(pid).unwrap_or(0),
         };
-        let set_id = self.fresh_id();
-        self.set = Some(ProcessSet {
-            id: set_id,
-            postmaster: Some(postmaster),
-            started_ns: clock::boottime_ns(),
-            armed: None,
-            is_killed: false,
-            may_refuse_connections: false,
-            can_suspend,
-            suspension: None,
-            frozen: None,
-        });
+        set.postmaster = Some(postmaster);
+        self.set = Some(set);
         self.set_directory = Some(directory);
-        self.set_timer();
+        self.extend_deadline();
         log_line!(
             "process set {set_id}: postmaster {pid} started ({})",
             request.program.display()
@@ -118,7 +141,7 @@ impl Guard {
     }
 
     /// Checks that the requested directory, the one on disk and the guard's own data directory are
-    /// the same, and that the server will start as a standby.
+    /// the same.
     fn checked_directory(&self, request: &StartPostmaster) -> Result<DirectoryId, Refusal> {
         let own = &self.arguments.data_dir;
         let wrong = |message| refuse(RefusalCode::WrongDataDirectory, message);
@@ -149,14 +172,18 @@ impl Guard {
                 found.dev, found.ino, expected.dev, expected.ino
             ));
         }
-        let signal = own.join("standby.signal");
+        Ok(found)
+    }
+
+    fn require_standby_signal(&self) -> Result<(), Refusal> {
+        let signal = self.arguments.data_dir.join("standby.signal");
         if !std::fs::symlink_metadata(&signal).is_ok_and(|metadata| metadata.is_file()) {
             let message = format!(
-                "{} is missing: PostgreSQL must always start as a standby",
+                "{} is missing: without a lease, PostgreSQL must start as a standby",
                 signal.display()
             );
             return refuse(RefusalCode::NoStandbySignal, message);
         }
-        Ok(found)
+        Ok(())
     }
 }

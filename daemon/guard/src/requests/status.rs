@@ -39,6 +39,7 @@ impl Guard {
             tools: self.tools.status(),
             foreign,
             is_shutting_down: self.is_shutting_down(),
+            can_start_primary: true,
         }
     }
 }

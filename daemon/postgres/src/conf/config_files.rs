@@ -21,7 +21,7 @@ use clusterd_guard::mutants::{self, Mutant};
 use super::conf_file::{name_of, quote_setting};
 use super::conninfo::{self, PASSFILE};
 use crate::datadir::control_data::RecoveryParameters;
-use crate::datadir::start_barrier::UPGRADE_BARRIER;
+use crate::datadir::start_barrier::{HBA_BARRIER, is_hba_barrier};
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{ConfigInputs, FENCE, Gate};
 use crate::{ConfigFiles, DataDir, Error, durable_file, lock, logging};
@@ -184,7 +184,7 @@ impl ConfigFiles {
             fixed.push(("allow_alter_system".to_owned(), "off".to_owned()));
         }
         // Recovery rejects values below the primary's, so run with the higher value. The lower one
-        // takes effect through `lower_parameters`.
+        // takes effect when the primary starts without recovery.
         for name in self.lowered_parameters(minimums).keys() {
             fixed.push(((*name).to_owned(), minimums[name].to_string()));
         }
@@ -393,13 +393,13 @@ impl DataDir {
         Ok(!removed.is_empty())
     }
 
-    /// Durably adds [`UPGRADE_BARRIER`], which stays for as long as `standby.signal` is missing.
-    pub(crate) fn add_upgrade_barrier(&self) -> Result<(), Error> {
+    /// Durably adds [`HBA_BARRIER`], which stays for as long as `standby.signal` is missing.
+    pub(crate) fn add_hba_barrier(&self) -> Result<(), Error> {
         let mut content = read_auto_conf(&self.options.data_dir)?;
         if !content.ends_with(b"\n") {
             content.push(b'\n');
         }
-        content.extend(UPGRADE_BARRIER.as_bytes());
+        content.extend(HBA_BARRIER.as_bytes());
         self.write(AUTO_CONF, &content)
     }
 
@@ -409,7 +409,7 @@ impl DataDir {
     ) -> Result<Vec<String>, Error> {
         let content = read_auto_conf(&self.options.data_dir)?;
         let should_remove = |line: &str| {
-            should_remove(line) && (line != UPGRADE_BARRIER || self.has_standby_signal())
+            should_remove(line) && (!is_hba_barrier(line) || self.has_standby_signal())
         };
         let (removed, kept): (Vec<&[u8]>, Vec<&[u8]>) = content
             .split_inclusive(|byte| *byte == b'\n')

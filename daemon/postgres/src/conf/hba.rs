@@ -203,6 +203,15 @@ impl ConfigFiles {
         .await
     }
 
+    /// The networks from which the other members and the paired site replicate.
+    pub(crate) fn replication_sources(&self) -> Vec<IpNet> {
+        let (mut inputs, resolved) = (self.inputs(), self.resolved());
+        inputs.members.retain(|it| it.member != self.options.member);
+        let members = source_addresses(&inputs.members, &resolved).into_iter();
+        let paired = paired_networks(&inputs.paired_networks, &resolved);
+        members.map(IpNet::from).chain(paired).collect()
+    }
+
     /// The replication role and the rewind role.
     fn member_role_names(&self) -> [&str; 2] {
         let options = &self.options;

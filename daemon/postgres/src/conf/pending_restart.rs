@@ -69,6 +69,7 @@ impl Postgres {
         changes.extend(self.slots().pending_restart());
         let started: i64 = row.get("started");
         Ok(PendingRestartReport {
+            has_unlogged: false,
             of_unix_ms: u64::try_from(started).unwrap_or_default(),
             what: changes,
             after_index: None,

@@ -63,6 +63,11 @@ impl Postgres {
         let (written, process) = tokio::join!(writing, self.postmaster().process());
         written??;
         if let ServerProcess::Running { pid, .. } = process? {
+            if inputs.gate == Gate::Closed
+                && let Err(error) = self.hold_connections().await
+            {
+                tracing::debug!(%error, "could not hold new connections");
+            }
             let reloaded = self.reload_with_sql(inputs).await;
             let is_unverified = reloaded.is_err();
             match reloaded.map_err(|error| self.sessions().explain_timeout(pid, error)) {
@@ -70,6 +75,9 @@ impl Postgres {
                     self.reload_without_sql(pid).await?
                 }
                 reloaded => reloaded?,
+            }
+            if self.is_opening() && inputs.gate == Gate::Open {
+                self.accept_connections().await?;
             }
             self.inner
                 .is_reload_unverified

@@ -168,8 +168,8 @@ impl ConfigFiles {
     }
 
     /// The parameters or access rules that the server rejected and that are not in effect. `start`
-    /// is the configuration for a start: every server starts as a standby, whatever its current
-    /// role.
+    /// is the configuration for a start: every server starts with a standby's parameters, whatever
+    /// its current role.
     pub fn refusal(&self, start: &ConfigInputs) -> Option<ParameterRefusal> {
         let has_failed = lock(&self.trials).refused.is_some();
         let wanted = has_failed.then(|| self.wanted_parameters(start));
@@ -180,23 +180,6 @@ impl ConfigFiles {
     /// Makes the next start try the rejected parameters again, because the cause may be gone.
     pub fn retry_refused(&self) {
         lock(&self.trials).refused = None;
-    }
-
-    /// Records that PostgreSQL rejected these parameters in a single-user run.
-    pub(crate) fn note_refused(&self, inputs: &ConfigInputs, output: &str) -> Result<(), Error> {
-        // A run that was terminated externally has not rejected anything.
-        let message = fatal_message(output).filter(|message| !message.starts_with("terminating"));
-        let Some(why) = message else {
-            return Ok(());
-        };
-        let parameters = self.wanted_parameters(inputs);
-        let mut trials = lock(&self.trials);
-        trials.refused = Some(RejectedParameters {
-            parameters,
-            why,
-            is_proven: false,
-        });
-        self.store_trials(&trials)
     }
 
     /// The recovery parameters of the last server that responded.

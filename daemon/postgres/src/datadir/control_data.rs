@@ -136,6 +136,11 @@ impl ControlData {
         self.state == "shut down" || self.state == "shut down in recovery"
     }
 
+    /// Whether the server was a primary and was shut down cleanly.
+    pub fn is_clean_primary(&self) -> bool {
+        self.state == "shut down"
+    }
+
     /// The fields that go into the member's report. A copy that was never started (`is_copy`) shows
     /// the state of its source, and starts in recovery.
     pub fn stopped(&self, has_signal: bool, is_copy: bool) -> Stopped {
@@ -151,6 +156,7 @@ impl ControlData {
             min_recovery_end: self.min_recovery_end,
             min_recovery_timeline: self.min_recovery_timeline,
             has_signal,
+            restartable: None,
         }
     }
 }

@@ -9,21 +9,27 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, symlink};
 
 use cluster_host::files;
+use clusterd_guard::mutants::{self, Mutant};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use crate::{DataDir, Error};
+use super::state::STANDBY_SIGNAL;
+use crate::{DataDir, Error, Program, durable_file};
 
 const OPTIONS: &str = "postmaster.opts";
 /// Holds the real file meanwhile, which `pg_ctl status` and `pg_ctl restart` read.
 const SAVED_OPTIONS: &str = "postmaster.opts.clusterd";
 
-/// The barrier during `pg_upgrade`, which must itself start the server: a line of
-/// `postgresql.auto.conf` that names no file, and that its command line overrides.
-pub(crate) const UPGRADE_BARRIER: &str =
-    "hba_file = '/nonexistent/clusterd-is-upgrading-this-directory'\n";
+/// The barrier for a server that clusterd or `pg_upgrade` must start without `standby.signal`: a line
+/// of `postgresql.auto.conf` that names no file, and that their command line overrides.
+pub(crate) const HBA_BARRIER: &str = "hba_file = '/nonexistent/start-this-server-with-clusterd'\n";
+
+/// Whether a line of `postgresql.auto.conf` is that barrier. The file name is only a message.
+pub(crate) fn is_hba_barrier(line: &str) -> bool {
+    line.starts_with("hba_file = '/nonexistent/")
+}
 
 impl DataDir {
     /// Durably blocks every start until [`DataDir::write_standby_signal`]. A running server is not
@@ -42,6 +48,37 @@ impl DataDir {
         if let Err(error) = block() {
             tracing::warn!(%error, path = %path.display(), "could not protect the data directory from a manual start");
         }
+    }
+
+    /// Removes `standby.signal` for a start with `command`, and durably blocks every other start until
+    /// [`DataDir::restore_standby_signal`].
+    ///
+    /// `pg_ctl restart` would take the option that overrides the barrier from `postmaster.opts`, so the
+    /// postmaster writes that file to `/dev/null`. It gets its content together with the signal.
+    pub(crate) fn allow_only(&self, command: &Program) -> Result<(), Error> {
+        if !mutants::is_on(Mutant::StartsWithoutBarrier) {
+            let arguments = command.args.iter().map(|it| format!(" \"{it}\""));
+            let line = format!(
+                "{}{}\n",
+                command.program.display(),
+                String::from_iter(arguments)
+            );
+            self.write(SAVED_OPTIONS, line.as_bytes())?;
+            let path = self.join(OPTIONS);
+            durable_file::remove(&path)?;
+            symlink("/dev/null", &path).map_err(Error::file("create", &path))?;
+            self.add_hba_barrier()?;
+        }
+        durable_file::remove(&self.join(STANDBY_SIGNAL))
+    }
+
+    /// Creates `standby.signal`, and only then removes both barriers.
+    ///
+    /// # Errors
+    /// A file could not be written.
+    pub fn restore_standby_signal(&self) -> Result<(), Error> {
+        self.write_standby_signal()?;
+        self.remove_auto_conf_lines(is_hba_barrier).map(drop)
     }
 
     /// Removes the barrier. This need not be durable, because every start by clusterd repeats it.

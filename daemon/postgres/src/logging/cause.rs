@@ -42,12 +42,13 @@ const HOST_ERRORS: &[&str] = &[
     "could not fork",
 ];
 
-/// Parts of the startup process's errors about parameters that do not suit the stored slots and
-/// replication origins.
-const SLOT_ERRORS: &[&str] = &[
+/// Parts of the startup process's errors about parameters that do not suit the stored slots,
+/// replication origins and prepared transactions.
+const STORED_STATE_ERRORS: &[&str] = &[
     "wal_level",
     "too many replication slots",
     "free replication state",
+    "maximum number of prepared transactions",
 ];
 
 /// The error that ended a start, if the user's parameters may have caused it.
@@ -56,7 +57,7 @@ pub(super) fn of_parameters(entries: &[Entry]) -> Option<String> {
     let is_among = |parts: &[&str]| parts.iter().any(|part| cause.contains(part));
     let began_recovery = |entry: &Entry| entry.message.starts_with("database system was ");
     let is_suspect = if entries.iter().any(began_recovery) {
-        is_among(SLOT_ERRORS)
+        is_among(STORED_STATE_ERRORS)
     } else {
         !is_among(HOST_ERRORS)
     };

@@ -1,7 +1,4 @@
-//! Starts, stops and kills the server, attaches it to an upstream, and opens or closes it to
-//! clients.
-//!
-//! [`Postgres::start_standby`] is the only way to start it: every primary is a promoted standby.
+//! Stops and kills the server, attaches it to an upstream, and opens or closes it to clients.
 
 use std::time::Duration;
 
@@ -9,12 +6,10 @@ use cluster_core::model::settings::parameters;
 use cluster_core::model::{Lsn, PostgresStatus};
 use tokio::time::{Instant, sleep};
 
-use crate::datadir::state::DataDirKind;
 use crate::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
 use crate::session::unsigned;
-use crate::supervisor::{Program, ServerProcess};
-use crate::tool::environment;
-use crate::{Error, Postgres, Sessions, durable_file, limits, lock, sql};
+use crate::supervisor::ServerProcess;
+use crate::{Error, Postgres, Sessions, limits, lock, sql};
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -34,90 +29,12 @@ pub struct Drain {
 }
 
 impl Postgres {
-    /// Starts the server in recovery with `standby.signal`, and returns the postmaster's PID once
-    /// it exists.
-    ///
-    /// Fails if an earlier operation was interrupted. The server starts closed to clients
-    /// regardless of `inputs`; [`Postgres::open_gate`] admits them later.
-    pub async fn start_standby(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
-        let _lock = self.inner.change_lock.lock().await;
-        self.state_dir().require_no_marker()?;
-        self.postmaster().require_stopped().await?;
-        match self.data_dir_kind().await? {
-            DataDirKind::Adoptable { .. } => {}
-            DataDirKind::Empty => {
-                return Err(Error::unusable("it is empty"));
-            }
-            DataDirKind::Unusable { why, .. } => return Err(Error::Unusable { why }),
-        }
-        self.launch(inputs).await
-    }
-
-    /// Starts the postmaster. The caller has checked the preconditions.
-    pub(crate) async fn launch(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
-        self.volumes().require_all().await?;
-        self.data().repair_before_start();
-        let control = self.control().read().await?;
-        // Such a server would stream WAL and could be promoted.
-        self.data().require_login_files()?;
-        self.wal().remove_leftover_comments()?;
-        self.wal()
-            .adjust_placeholders(control.checkpoint_timeline)?;
-        self.wal().fill_skipped_timelines()?;
-        self.data().write_standby_signal()?;
-        self.data().install_staged_import()?;
-        durable_file::remove(&self.data().join("recovery.signal"))?;
-        durable_file::remove(&self.data().join("promote"))?;
-        let removed = self.data().remove_managed_from_auto_conf()?;
-        if !removed.is_empty() {
-            tracing::warn!(names = %removed.join(", "), "removed managed parameters from postgresql.auto.conf");
-        }
-        let mut inputs = inputs.clone();
-        inputs.gate = Gate::Closed;
-        self.config().review_last_start(&inputs);
-        self.config().write(&inputs)?;
-        if let Err(error) = self
-            .slots()
-            .install_copies(&self.config().current_parameters())
-        {
-            // Starting without the slots is better than not starting.
-            tracing::warn!(%error, "could not copy the primary's logical slots; starting PostgreSQL without them");
-        }
-        if let Err(error) = self.slots().prepare_for_standby(&inputs.permanent_slots) {
-            tracing::warn!(%error, "could not prepare the replication slots; starting PostgreSQL with them unchanged");
-        }
-        let minimums = self.config().minimum_recovery_parameters(&control);
-        self.config().write_manual_start_conf(&minimums)?;
-
-        self.config().note_start(&inputs)?;
-        let program = Program {
-            program: self.tools().program("postgres"),
-            args: self.config().server_arguments(&minimums),
-            env: environment(),
-            output: self.log().output_file(),
-        };
-        self.sessions().close_shared();
-        let stays_stopped = self.inner.stays_stopped.lock().await;
-        if *stays_stopped {
-            return Err(Error::StaysStopped);
-        }
-        *lock(&self.inner.stopping) = None;
-        let data_dir = self.options().data_dir.clone();
-        let pid = self
-            .supervisor()
-            .start_postmaster(program, data_dir)
-            .await?;
-        self.note_upstream_loaded(pid);
-        Ok(pid)
-    }
-
     /// Waits until the server accepts our session, or is a consistent standby that refuses SQL.
     pub async fn wait_until_responding(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
         loop {
             if let ServerProcess::None = self.postmaster().process().await? {
-                let why = self.log().describe_exit("it exited during startup");
-                return Err(Error::NotRunning { why });
+                return Err(self.exited_during_startup());
             }
             if self.sessions().shared().await.is_ok()
                 || (begin.elapsed() > USUAL_START
@@ -172,7 +89,7 @@ impl Postgres {
         Ok(self.supervisor().kill(reason).await?)
     }
 
-    async fn wait_stopped(&self, limit: Duration) -> Result<(), Error> {
+    pub(super) async fn wait_stopped(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
         while self.postmaster().process().await? != ServerProcess::None {
             limits::check(begin, limit, "stopping")?;

@@ -6,5 +6,6 @@ pub(crate) mod priority;
 pub(crate) mod probe;
 pub(crate) mod processes;
 pub(crate) mod promote;
-mod reachability;
-pub(crate) mod start_repairs;
+pub(crate) mod reachability;
+pub(crate) mod start;
+mod start_repairs;

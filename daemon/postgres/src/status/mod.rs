@@ -264,9 +264,11 @@ impl Postgres {
             let why = "the server was stopped after a rewind, before it reached a consistent state";
             return Ok(unusable(why.to_owned(), true));
         }
-        Ok(PostgresStatus::Stopped(
-            control.stopped(has_signal, is_copy),
-        ))
+        let mut stopped = control.stopped(has_signal, is_copy);
+        if stopped.clean && !stopped.was_in_recovery {
+            stopped.restartable = self.on_disk(move |it| it.restartable(&control)).await?;
+        }
+        Ok(PostgresStatus::Stopped(stopped))
     }
 
     /// Runs `read` on a blocking thread, with a timeout. Only one runs at a time, because it may

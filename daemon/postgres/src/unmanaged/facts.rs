@@ -105,8 +105,6 @@ pub struct ServerFacts {
     pub standby: Option<UnmanagedStandby>,
     /// The current activity, if the server is a primary.
     pub activity: ServerActivity,
-    /// Unlogged tables, as `database.schema.table`. A start in recovery empties them.
-    pub unlogged: Vec<String>,
 }
 
 impl ServerFacts {
@@ -158,12 +156,6 @@ const ROLES: &str = "SELECT rolname::text, rolsuper, rolcanlogin FROM pg_roles \
 const STANDBYS: &str = "SELECT application_name || coalesce(' at ' || host(client_addr), '') \
   FROM pg_stat_replication ORDER BY 1";
 
-const DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datallowconn \
-  ORDER BY datname";
-
-const UNLOGGED: &str = "SELECT current_database() || '.' || oid::regclass::text FROM pg_class \
-  WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1 LIMIT 100";
-
 impl UnmanagedServer {
     /// Collects the facts about this server.
     ///
@@ -198,13 +190,6 @@ impl UnmanagedServer {
             facts.standby = Some(standby::read(&session, self.data_dir()).await?);
         } else {
             facts.activity = activity::read(&session, Major(facts.major())).await?;
-            for row in session.query(QUERY_LIMIT, DATABASES, &[]).await? {
-                let database_session = self.connect_to(superuser, row.get(0)).await?;
-                let found = database_session.query(QUERY_LIMIT, UNLOGGED, &[]).await?;
-                facts
-                    .unlogged
-                    .extend(found.iter().map(|row| row.get::<_, String>(0)));
-            }
         }
         Ok(facts)
     }

@@ -29,8 +29,6 @@ pub(super) const DATABASES: &str =
 const LIBRARIES: &str = "SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin IS NOT NULL \
     AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')";
 const EXTENSIONS: &str = "SELECT extname::text, extversion FROM pg_extension";
-const UNLOGGED: &str = "SELECT current_database() || '.' || oid::regclass::text FROM pg_class \
-    WHERE relpersistence = 'u' AND relkind = 'r'";
 const LOGICAL_SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots \
     WHERE slot_type = 'logical' AND NOT temporary AND NOT (active AND $1)";
 const SUBSCRIPTIONS: &str = "SELECT subname::text FROM pg_subscription";
@@ -44,7 +42,6 @@ pub(super) struct Contents {
     pub libraries: BTreeSet<String>,
     /// Each extension with a version in which it is installed.
     pub extensions: BTreeSet<(String, String)>,
-    unlogged: Vec<String>,
 }
 
 pub(super) async fn column(session: &Session, query: &str) -> Result<Vec<String>, Error> {
@@ -53,7 +50,7 @@ pub(super) async fn column(session: &Session, query: &str) -> Result<Vec<String>
 }
 
 /// `what` followed by the first names, if there are any.
-pub(super) fn listing(what: &str, names: &[String]) -> Option<String> {
+pub fn listing(what: &str, names: &[String]) -> Option<String> {
     let (shown, more) = names.split_at(names.len().min(MAX_NAMES));
     let more = (!more.is_empty()).then(|| format!(" and {} more", more.len()));
     (!shown.is_empty()).then(|| format!("{what}: {}{}", shown.join(", "), more.unwrap_or_default()))
@@ -101,8 +98,7 @@ impl Postgres {
             &obsolete,
         ));
         if is_source {
-            let contents = repeated(SCHEMA_ATTEMPTS, || self.contents()).await?;
-            findings.losses = self.losses(&session, &contents).await?;
+            findings.losses = self.losses(&session).await?;
             let what = "until it is confirmed, undoing the upgrade disables these subscriptions";
             findings
                 .notes
@@ -225,7 +221,6 @@ impl Postgres {
             contents
                 .libraries
                 .extend(column(&session, LIBRARIES).await?);
-            contents.unlogged.extend(column(&session, UNLOGGED).await?);
             let rows = session.query(QUERY_LIMIT, EXTENSIONS, &[]).await?;
             contents
                 .extensions
@@ -234,13 +229,13 @@ impl Postgres {
         Ok(contents)
     }
 
-    async fn losses(&self, session: &Session, contents: &Contents) -> Result<Vec<String>, Error> {
+    async fn losses(&self, session: &Session) -> Result<Vec<String>, Error> {
         let migrates = self.major().upgrades_logical_replication();
         let slots = session
             .query(QUERY_LIMIT, LOGICAL_SLOTS, &[&migrates])
             .await?;
         let slots: Vec<String> = slots.iter().map(|row| row.get(0)).collect();
-        let mut losses = Vec::from_iter(listing("unlogged tables are emptied", &contents.unlogged));
+        let mut losses = Vec::new();
         if migrates {
             let what = "a logical slot is kept only if its consumer has read all changes; start the \
                         consumers of these slots, or drop them";

@@ -63,7 +63,7 @@ impl Postgres {
         ];
         let data = self.data().clone();
         let before = durable_file::blocking(move || package::OldFiles::of(&data)).await??;
-        self.data().add_upgrade_barrier()?;
+        self.data().add_hba_barrier()?;
         durable_file::remove(&self.data().join(STANDBY_SIGNAL))?;
         self.run_pg_upgrade(&new, &staged, &options).await?;
         self.data().reenable()?;

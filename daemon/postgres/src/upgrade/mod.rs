@@ -4,7 +4,7 @@
 
 mod afterwards;
 mod carry_over;
-mod check;
+pub(crate) mod check;
 mod convert;
 mod package;
 mod rehearsal;
@@ -23,7 +23,7 @@ use crate::conf::conf_file;
 use crate::conf::config_files::unmanaged_auto_conf;
 use crate::datadir::control_data::RECOVERY_PARAMETERS;
 use crate::datadir::slot::DataDirSlot;
-use crate::datadir::start_barrier::UPGRADE_BARRIER;
+use crate::datadir::start_barrier::is_hba_barrier;
 use crate::datadir::state::{AUTO_CONF, STANDBY_SIGNAL};
 use crate::datadir::tablespaces;
 use crate::datadir::tree::remove_tree;
@@ -233,7 +233,7 @@ impl DataDir {
             return Ok(());
         }
         self.write_standby_signal()?;
-        self.remove_auto_conf_lines(|line| line == UPGRADE_BARRIER)?;
+        self.remove_auto_conf_lines(is_hba_barrier)?;
         if self.join(CONTROL_FILE).exists() {
             return Ok(());
         }

@@ -30,6 +30,8 @@ pub struct PlannedService {
     pub lease: Arc<dyn LeaseView>,
     /// Predicts the outcome of a failover.
     pub forecast: Arc<dyn FailoverForecast>,
+    /// Lists the unlogged tables.
+    pub local: Arc<dyn crate::ops::local_control::LocalControl>,
 }
 
 /// Parses an optional member name, adding any error to `problems`.
@@ -172,6 +174,10 @@ impl v1::planned_server::Planned for PlannedService {
             by: params.by.clone(),
         };
         let work = schedule::create(&self.cluster, spec, params.dry_run).await?;
+        let mut notes = self.notes(&local_status, &work);
+        if work.kind().moves_primary() {
+            notes.extend(self.local.unlogged_note().await);
+        }
         Ok(Response::new(v1::ScheduleReply {
             schedule: Some(v1::Schedule {
                 id: id.to_string(),
@@ -182,7 +188,7 @@ impl v1::planned_server::Planned for PlannedService {
                 at_unix_ms: 0,
                 text: work.to_string(),
             }),
-            notes: self.notes(&local_status, &work),
+            notes,
         }))
     }
 

@@ -28,6 +28,7 @@ fn row(change: &PrimaryChange) -> Value {
         "duration_ms": change.outage.ms(),
         "outage": change.outage,
         "loss": change.loss,
+        "resets_unlogged": change.resets_unlogged,
         "note": (!change.notes.is_empty()).then(|| public(&change.notes.join("; "))),
     })
 }

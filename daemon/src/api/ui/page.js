@@ -311,7 +311,7 @@ function failoverRow(failover, nowMs) {
     attributes: { 'data-kind': kind },
     cells: [dateTime(at), capitalize(title.replace('-', ' ')) + (failover.drill === null ? '' : ' (drill)'),
       to === from ? `${from} (unchanged)` : `${from || 'none'} → ${to ?? 'none'}`, took,
-      loss.ms === 0 ? 'none' : DISCARDED[title] ?? estimate(loss), failover.note ? [`${text} (${failover.note})`, 'warn'] : text],
+      loss.ms === 0 ? (failover.resets_unlogged ? 'unlogged tables' : 'none') : DISCARDED[title] ?? estimate(loss), failover.note ? [`${text} (${failover.note})`, 'warn'] : text],
   };
 }
 

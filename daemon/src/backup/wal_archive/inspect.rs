@@ -166,7 +166,7 @@ impl Inspection<'_> {
         let (own, bytes) = self.own.context("it has no readable data directory")?;
         let size = SegmentSize::new(bytes).context("invalid WAL segment size")?;
         let mut forks = BTreeMap::from([(own.timeline, (own.lsn, None))]);
-        let entries = self.ledger.entries.iter();
+        let entries = self.ledger.forks();
         for entry in entries.filter(|entry| entry.timeline > own.timeline) {
             forks.insert(entry.timeline, (entry.fork(), None));
         }
@@ -194,7 +194,7 @@ impl Inspection<'_> {
             contents.timelines.push(timeline);
         }
         let mut works = contents.end().is_some();
-        let promoted = self.ledger.entries.iter().rev();
+        let promoted = self.ledger.forks().rev();
         let promoted = promoted.filter(|entry| entry.fork.is_some());
         let known: BTreeSet<TimelineId> = promoted
             .take(KNOWN_FILES_TRIED)

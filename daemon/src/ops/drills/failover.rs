@@ -288,7 +288,7 @@ impl FailoverDrill<'_> {
         progress: &mut Progress,
     ) -> Option<Duration> {
         let status = self.cluster.local_status();
-        let entries = status.state.ledger.entries.iter();
+        let entries = status.state.ledger.forks();
         let later = entries.filter(|entry| entry.epoch > self.drill.epoch);
         let fork = later.filter_map(|entry| entry.fork).min();
         let last = commits.last()?.at;

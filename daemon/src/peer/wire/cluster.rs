@@ -59,6 +59,7 @@ pub fn primary_change(change: &PrimaryChange) -> v1::PrimaryChange {
         outage_ms: change.outage.ms(),
         is_outage_measured: matches!(change.outage, Estimate::Measured(_)),
         max_loss_ms: change.loss.ms(),
+        resets_unlogged: change.resets_unlogged,
     }
 }
 

@@ -1,17 +1,20 @@
-//! Promotes this member, at most once per epoch, and opens the new primary to clients.
+//! Makes this member the primary, at most once per epoch, and opens it to clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::Command;
+use cluster_core::change::{Command, feature};
 use cluster_core::decide::Reason;
 use cluster_core::decide::member::outcome::PRE_PROMOTE_REFUSED;
 use cluster_core::decide::sync::standby_names::first_value;
 use cluster_core::model::cluster::view::DurableState;
+use cluster_core::model::operations::upgrade::UpgradeStage;
 use cluster_core::model::site::RoleSetup;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, TimelineId};
 use cluster_postgres::{ConfigInputs, WantedSlot};
+use clusterd_guard::clock::nanoseconds;
+use clusterd_guard::protocol::FirstDeadline;
 use tokio::time::{sleep, timeout};
 
 use crate::fencing::lease::now;
@@ -53,18 +56,8 @@ impl ActionExecutor {
         let is_outdated = context.state.has_outdated_subscriptions(epoch);
         let held = self.postgres.config().hold_subscriptions(is_outdated);
         held.map_err(failed_to("hold back the subscriptions"))?;
-        let used = self.durable.change(move |record| {
-            record.used = record.used.max(epoch);
-            record.promoted = epoch;
-            record.line = record.line.max(Some(epoch));
-        });
-        let newest = self.lease.newest_quorum(epoch);
-        let (rule, sync_names) = first_value(&context.state, epoch, newest);
-        let inputs = ConfigInputs {
-            rule,
-            sync_names,
-            ..self.sealed_config(&context.state)
-        };
+        let used = self.use_grant(epoch);
+        let inputs = self.primary_config(epoch, &context.state);
         let wanted = slots_of_new_primary(&self.me, &context.state);
         // Configuring a sealed standby and creating its slots promotes nothing, so neither waits
         // for the durable write.
@@ -145,6 +138,75 @@ impl ActionExecutor {
         }
     }
 
+    /// Starts the cleanly stopped primary again. As in a promotion, the epoch is first marked as used,
+    /// and the guard has the deadline before the server can write.
+    pub(crate) async fn start_primary(
+        &self,
+        epoch: Epoch,
+        (timeline, start): (TimelineId, Lsn),
+        context: &ActionContext,
+    ) -> Result<ActionOutcome, Error> {
+        self.use_grant(epoch).await?;
+        let inputs = self.primary_config(epoch, &context.state);
+        let lease = || {
+            let holder = self.lease.holder();
+            // The guard refuses a deadline that has passed.
+            let until = Some(holder.valid_until).filter(|_| holder.epoch == epoch);
+            let until = until.unwrap_or_default();
+            FirstDeadline {
+                epoch: epoch.0,
+                valid_until_ns: nanoseconds(until.0),
+                kill_at_ns: nanoseconds(until.before(context.times.stop_hard).0),
+            }
+        };
+        let started = self
+            .postgres
+            .start_primary(&inputs, (timeline, start), lease);
+        let started = context.cancellable(started).await?;
+        started.map_err(failed_to("start PostgreSQL"))?;
+        let (done, is_reported) = self
+            .prepare_and_report(epoch, start, false, &context.state)
+            .await;
+        if is_reported {
+            self.open_when_activated(epoch).await;
+        }
+        Ok(done)
+    }
+
+    async fn use_grant(&self, epoch: Epoch) -> Result<(), Error> {
+        let used = self.durable.change(move |record| {
+            record.used = record.used.max(epoch);
+            record.promoted = epoch;
+            record.line = record.line.max(Some(epoch));
+        });
+        Ok(used.await.map(drop)?)
+    }
+
+    /// The configuration of a primary that is not activated yet.
+    fn primary_config(&self, epoch: Epoch, state: &ClusterState) -> ConfigInputs {
+        let (rule, sync_names) = first_value(state, epoch, self.lease.newest_quorum(epoch));
+        ConfigInputs {
+            rule,
+            sync_names,
+            ..self.sealed_config(state)
+        }
+    }
+
+    /// Tells the history if this promotion has emptied unlogged tables, so that it does not report that
+    /// nothing was lost.
+    async fn report_unlogged(&self, epoch: Epoch, state: &ClusterState) -> Result<(), Error> {
+        let reports = Arc::clone(&self.merged.borrow());
+        if state.granted().is_some_and(|it| it.continues(state))
+            || feature::check(feature::PLAIN_DEFAULTS, state, &reports).is_err()
+            || !self.postgres.has_unlogged().await.unwrap_or(true)
+        {
+            return Ok(());
+        }
+        let member = self.me.clone();
+        let command = Command::RecordUnloggedReset { epoch, member };
+        self.propose_command(command).await.map(drop)
+    }
+
     /// Prepares the primary and proposes `Promoted` without waiting for the next iteration, because
     /// clients are waiting. If a step fails, the loop repeats it. Also returns whether `Promoted`
     /// was applied.
@@ -158,12 +220,12 @@ impl ActionExecutor {
         let is_outdated = state.has_outdated_subscriptions(epoch) || state.has_unsafe_slot_copies();
         let prepared = if has_slots && !is_outdated && state.role_setup(epoch) == RoleSetup::Nothing
         {
-            self.prepared(epoch, state)
+            self.prepared(epoch, state).await
         } else {
-            match self.prepare(epoch, state).await {
-                Ok(prepared) => prepared,
-                Err(_) => return (ActionOutcome::Plain, false),
-            }
+            self.prepare(epoch, state).await
+        };
+        let Ok(prepared) = prepared else {
+            return (ActionOutcome::Plain, false);
         };
         let proposal = self.propose_command(Command::Promoted {
             epoch,
@@ -297,10 +359,15 @@ impl ActionExecutor {
             .apply(&wanted)
             .await
             .map_err(failed_to("create the replication slots"))?;
-        Ok(self.prepared(epoch, state))
+        if is_new && state.upgrade_in(UpgradeStage::Starting).is_some() {
+            let rebuilt = self.postgres.reindex_unlogged_gist().await;
+            rebuilt.map_err(failed_to("rebuild the unlogged GiST indexes"))?;
+        }
+        self.prepared(epoch, state).await
     }
 
-    fn prepared(&self, epoch: Epoch, state: &ClusterState) -> ActionOutcome {
+    async fn prepared(&self, epoch: Epoch, state: &ClusterState) -> Result<ActionOutcome, Error> {
+        self.report_unlogged(epoch, state).await?;
         if let Some(epoch_state) = state.granted() {
             // Copies a WAL segment, so it runs in the background. A member that is fenced meanwhile
             // must leave its files alone.
@@ -318,7 +385,7 @@ impl ActionExecutor {
                 }
             });
         }
-        ActionOutcome::Prepared(epoch)
+        Ok(ActionOutcome::Prepared(epoch))
     }
 }
 

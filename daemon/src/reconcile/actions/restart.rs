@@ -1,17 +1,13 @@
-//! A planned restart or demotion of the primary: the clean shutdown, and the single-user run that
-//! records lowered parameters.
-//!
-//! `cluster_core::decide::lowering` decides when these run and how to resume if the daemon dies
-//! between them.
+//! The clean shutdown of the primary for a planned restart or demotion.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::{ClusterState, Epoch, Lsn, RequestKind, TimelineId};
+use cluster_core::model::{ClusterState, Epoch, RequestKind};
 use cluster_postgres::StopMode;
 use tokio::time::Instant;
 
-use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
+use super::{ActionExecutor, ActionOutcome, Error, failed_to};
 
 /// A second checkpoint follows one that took longer than this, to keep the shutdown checkpoint short.
 const LONG_CHECKPOINT: Duration = Duration::from_secs(1);
@@ -83,21 +79,5 @@ impl ActionExecutor {
         if let Err(error) = self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT).await {
             tracing::warn!(%error, "could not run a checkpoint before the shutdown");
         }
-    }
-
-    /// Records in the WAL the parameter values that the next start, as a standby, will use.
-    pub(crate) async fn lower_parameters(
-        &self,
-        timeline: TimelineId,
-        start: Lsn,
-        context: &ActionContext,
-    ) -> Result<ActionOutcome, Error> {
-        let inputs = self.sealed_config(&context.state);
-        let recorded = self.postgres.lower_parameters(&inputs, timeline, start);
-        let end = recorded
-            .await
-            .map_err(failed_to("record the lowered parameters"))?;
-        tracing::info!(from = %start, lsn = %end, "recorded the lowered parameters in the WAL");
-        Ok(ActionOutcome::Lowered(end))
     }
 }

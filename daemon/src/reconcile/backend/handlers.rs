@@ -175,6 +175,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
     match command {
         Command::Release { member, .. }
         | Command::Promoted { member, .. }
+        | Command::RecordUnloggedReset { member, .. }
         | Command::Dissolve { member, .. }
         | Command::DescribeSnapshot { member, .. }
         | Command::CompleteSnapshot { member, .. }

@@ -1,11 +1,12 @@
-//! Makes a standby that is closed to clients, or too full to log them in, refuse their TCP connections
-//! while another member is the primary. libpq tries the next host after a refused connection, but
-//! gives up after an error from the server.
+//! Keeps clients from reaching a server that would reject them. While another member is the primary,
+//! a standby that is closed or too full to log them in refuses their connections, so that libpq tries
+//! the next host. Any other closed server makes them wait.
 
 use std::time::Duration;
 
 use cluster_core::model::{ClusterState, MemberName, PostgresStatus};
 use cluster_host::error_chain;
+use cluster_postgres::Reachability;
 use tokio::time::sleep;
 
 use super::BackgroundTasks;
@@ -13,53 +14,54 @@ use super::BackgroundTasks;
 /// A starting postmaster listens within milliseconds, and soon afterwards begins to authenticate.
 /// The interval doubles, because without a postmaster each attempt makes the guard scan `/proc`.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
-/// Every reload makes the server accept connections again, so the request is repeated.
+/// Every reload ends a refusal, and held connections must not wait for long, so the request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a failure, which usually means that the host lacks support.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl BackgroundTasks {
-    pub(super) async fn refuse_connections_while_closed(mut self) {
-        // An earlier daemon process may have left the server so.
-        let mut may_refuse = true;
+    pub(super) async fn maintain_reachability(mut self) {
+        // An earlier daemon process may have left the server in any state.
+        let mut is_open = false;
         let mut has_logged = false;
         let mut startup_interval = STARTUP_INTERVAL;
         loop {
             let state = std::sync::Arc::clone(&self.state.borrow_and_update().state);
-            let is_rejoining = is_rejoining(&self.postgres_status.borrow_and_update());
-            let is_standby = matches!(*self.postgres_status.borrow(), PostgresStatus::Standby(_));
-            let is_full = is_standby && self.findings.health().is_too_full_for_logins();
-            let rejects_logins =
-                || is_full || is_rejoining && self.postgres.config().is_closed_to_clients();
-            let should_refuse = has_other_primary(&self.me, &state) && rejects_logins();
+            let status = self.postgres_status.borrow_and_update().clone();
+            let is_full = matches!(status, PostgresStatus::Standby(_))
+                && self.findings.health().is_too_full_for_logins();
+            let wanted = || {
+                let is_closed = self.postgres.config().is_closed_to_clients();
+                let rejects_logins = is_full || is_closed && is_rejoining(&status);
+                if rejects_logins && has_other_primary(&self.me, &state) {
+                    Reachability::Refused
+                } else if is_closed {
+                    Reachability::Held
+                } else {
+                    Reachability::Open
+                }
+            };
             let interval = std::mem::replace(&mut startup_interval, STARTUP_INTERVAL);
-            let delay = if should_refuse {
-                may_refuse = true;
-                Some(
-                    match self.postgres.refuse_connections(rejects_logins).await {
-                        Ok(true) => REPEAT_INTERVAL,
-                        Ok(false) => {
-                            startup_interval = (interval * 2).min(REPEAT_INTERVAL);
-                            interval
-                        }
-                        Err(error) => {
-                            if !std::mem::replace(&mut has_logged, true) {
-                                log_unsupported(&error);
-                            }
-                            RETRY_DELAY
-                        }
-                    },
-                )
-            } else if may_refuse {
-                may_refuse = self
-                    .postgres
-                    .postmaster()
-                    .accept_connections()
-                    .await
-                    .is_err();
-                may_refuse.then_some(REPEAT_INTERVAL)
-            } else {
+            let opens = wanted() == Reachability::Open;
+            let delay = if opens && is_open || !status.is_running() {
                 None
+            } else {
+                let result = self.postgres.set_reachability(wanted).await;
+                is_open = opens && result.is_ok();
+                match result {
+                    Ok(true) => (!is_open).then_some(REPEAT_INTERVAL),
+                    Ok(false) => {
+                        startup_interval = (interval * 2).min(REPEAT_INTERVAL);
+                        Some(interval)
+                    }
+                    Err(_) if opens => Some(REPEAT_INTERVAL),
+                    Err(error) => {
+                        if !std::mem::replace(&mut has_logged, true) {
+                            log_unsupported(&error);
+                        }
+                        Some(RETRY_DELAY)
+                    }
+                }
             };
             let changed = tokio::select! {
                 changed = self.state.changed() => changed,
@@ -76,8 +78,8 @@ impl BackgroundTasks {
 fn log_unsupported(error: &cluster_postgres::Error) {
     tracing::info!(
         error = error_chain(error),
-        "could not refuse TCP connections while closed to clients; libpq will not try the next \
-         host after this one"
+        "could not refuse or hold TCP connections while closed to clients; libpq will not try the \
+         next host after this one"
     );
 }
 

@@ -54,7 +54,7 @@ impl MemberLoop {
                     .failed(action, error.failed_at(), text.clone(), now());
                 memory.failure = Some(text);
                 let delay = match action {
-                    Action::ReadEndOfWal { .. } | Action::LowerParameters { .. } => Duration::ZERO,
+                    Action::ReadEndOfWal { .. } | Action::StartPrimary { .. } => Duration::ZERO,
                     Action::Submit(_) | Action::Promote { .. } | Action::FastForward { .. } => {
                         PROPOSE_RETRY_DELAY
                     }

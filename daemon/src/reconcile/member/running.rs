@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cluster_core::decide::Action;
 use cluster_core::decide::member::cancel::{Cancellation, cancellation};
+use cluster_core::decide::member::restart::STARTING_PRIMARY;
 use cluster_core::model::ClusterState;
 use cluster_core::model::cluster::member::LongOperation;
 use cluster_core::model::cluster::view::MemberView;
@@ -90,10 +91,8 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::Open { .. } => "open",
         Action::Drain { .. } => "drain",
         Action::Undrain => "undrain",
-        Action::StopForRestart { .. }
-        | Action::StopToLower { .. }
-        | Action::StopForDemotion { .. } => "stop",
-        Action::LowerParameters { .. } => "recording lowered parameters",
+        Action::StopForRestart { .. } | Action::StopForDemotion { .. } => "stop",
+        Action::StartPrimary { .. } => STARTING_PRIMARY,
         Action::MarkUsed { .. } => "used",
         Action::Fence { .. } => "fence",
         Action::Quarantine { .. } => "quarantine",

@@ -72,14 +72,12 @@ fn clients_of_the_endpoint_see_no_error_and_the_upgrade_can_be_undone() -> Resul
         "{missing}"
     );
     let plan = site.ctl("upgrade --to 18 --dry-run")?;
-    ensure!(
-        plan.contains("unlogged tables are emptied: app.public.cache"),
-        "{plan}"
-    );
+    ensure!(!plan.contains("unlogged"), "{plan}");
     expect_no_leftovers(&site)?;
 
     // An undo discards what the new version has committed, and nothing else.
     site.ctl("upgrade --to 18")?;
+    ensure!(site.sql("TABLE cache")? == "1", "an unlogged row was lost");
     site.sql("DELETE FROM lines WHERE id % 2 = 0; CHECKPOINT")?;
     let removal = refusal(&site, "members remove db3")?;
     ensure!(removal.contains("upgrade confirm"), "{removal}");

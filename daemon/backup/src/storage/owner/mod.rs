@@ -197,11 +197,16 @@ async fn require_newest(
     state: &ClusterState,
     database: u64,
 ) -> Result<(), Error> {
-    let own: Vec<_> = state.ledger.entries.iter().map(|it| it.timeline).collect();
-    let newest = own.last().ok_or(Error::NotInitialized)?;
+    let own: Vec<_> = state.ledger.forks().map(|it| it.timeline).collect();
+    let newest = &state
+        .ledger
+        .entries
+        .last()
+        .ok_or(Error::NotInitialized)?
+        .timeline;
     let archived = timelines(repository, database).await?;
     let successor = Succession::of(repository, database).await?.current();
-    let collides = |it: &&TimelineId| *it > newest || own.contains(it);
+    let collides = |it: &&TimelineId| *it >= newest || own.contains(it);
     let cause = if let Some(timeline) = archived.iter().rfind(collides) {
         format!(
             "it already has timeline {timeline}, which restores could confuse with this cluster's"

@@ -470,6 +470,13 @@ pub enum Command {
         /// The milliseconds since the previous primary was last known to accept writes.
         outage_ms: u64,
     },
+    /// Records that the promotion of an epoch has reset unlogged tables or sequences.
+    RecordUnloggedReset {
+        /// The epoch.
+        epoch: Epoch,
+        /// Its holder.
+        member: MemberName,
+    },
     /// Pairs this site with another one, or changes its role.
     Site(Box<SiteCommand>),
     /// Begins or ends a drill.

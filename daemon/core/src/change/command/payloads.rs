@@ -64,7 +64,7 @@ pub struct Grant {
     pub member: MemberName,
     /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// The timeline that it must promote onto.
+    /// The timeline that it must promote onto, or `parent` if it continues that.
     pub timeline: TimelineId,
     /// Its current timeline.
     pub parent: TimelineId,
@@ -85,4 +85,7 @@ pub struct Grant {
     /// milliseconds on the former primary's clock. Display only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_write_unix_ms: Option<u64>,
+    /// Whether the member starts as a primary after its clean shutdown, instead of being promoted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continues: bool,
 }

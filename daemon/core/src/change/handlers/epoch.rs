@@ -2,6 +2,7 @@
 
 use crate::model::EventKind;
 use crate::model::cluster::history::stored_text;
+use crate::model::cluster::member::SealReport;
 use crate::model::wal::ledger::LedgerEntry;
 use crate::model::{Cause, ClusterState, Epoch, EpochState, Lsn, MemberKind, MemberName, Phase};
 
@@ -52,7 +53,12 @@ pub(in crate::change) fn grant(
     {
         return Err(Rejected::LiveChanged);
     }
-    if grant.timeline <= state.ledger.highest() {
+    let is_timeline_valid = if grant.continues {
+        may_continue(state, grant)
+    } else {
+        grant.timeline > state.ledger.highest()
+    };
+    if !is_timeline_valid {
         return Err(Rejected::TimelineUsed(grant.timeline));
     }
     super::upgrade::check_may_serve(state)?;
@@ -102,6 +108,35 @@ pub(in crate::change) fn grant(
     Ok(Applied::Changed)
 }
 
+/// Whether the grant continues a timeline that ends with its member's WAL, in every mode.
+fn may_continue(state: &ClusterState, grant: &Grant) -> bool {
+    let start = (grant.timeline, grant.start);
+    let is_own = |seal: &&SealReport| {
+        (&seal.member, seal.incarnation) == (&grant.member, grant.incarnation)
+            && (seal.target, (seal.timeline, seal.end)) == (grant.epoch, start)
+    };
+    let own = grant.sealed.iter().find(is_own);
+    grant.timeline == grant.parent
+        && own.is_some_and(|own| state.continuation(own).is_some() && own.is_last(&grant.sealed))
+}
+
+/// Adds the event once, and only before the activation, which completes the account of the change.
+pub(in crate::change) fn record_unlogged_reset(
+    state: &mut ClusterState,
+    at: EntryContext,
+    epoch: Epoch,
+    member: &MemberName,
+) -> Result<Applied, Rejected> {
+    let is_late = held_by(state, epoch, member)?.is_activated;
+    let mut entries = state.history.iter().filter(|entry| entry.epoch == epoch);
+    if is_late || entries.any(|entry| entry.kind() == Some(EventKind::UnloggedReset)) {
+        return Ok(Applied::Unchanged);
+    }
+    let text = "unlogged tables were emptied".to_owned();
+    record_history(state, at, EventKind::UnloggedReset, Some(member), text);
+    Ok(Applied::Changed)
+}
+
 pub(in crate::change) fn revoke(
     state: &mut ClusterState,
     at: EntryContext,
@@ -137,12 +172,7 @@ pub(in crate::change) fn release(
     if epoch < state.epoch() {
         return Ok(Applied::Unchanged);
     }
-    let epoch_state = epoch_state_mut(state, epoch)?;
-    if epoch_state.holder != *member {
-        return Err(Rejected::Refused(format!(
-            "{member} does not hold epoch {epoch}"
-        )));
-    }
+    let epoch_state = held_by(state, epoch, member)?;
     if epoch_state.phase == Phase::Released {
         return Ok(Applied::Unchanged);
     }
@@ -183,12 +213,7 @@ pub(in crate::change) fn promoted(
     member: &MemberName,
     fork: Lsn,
 ) -> Result<Applied, Rejected> {
-    let epoch_state = epoch_state_mut(state, epoch)?;
-    if epoch_state.holder != *member {
-        return Err(Rejected::Refused(format!(
-            "{member} does not hold epoch {epoch}"
-        )));
-    }
+    let epoch_state = held_by(state, epoch, member)?;
     if let Some(recorded) = epoch_state.fork {
         return if recorded == fork {
             Ok(Applied::Unchanged)
@@ -215,4 +240,18 @@ pub(in crate::change) fn promoted(
     }
     record_history(state, at, EventKind::Promoted, Some(member), String::new());
     Ok(Applied::Changed)
+}
+
+fn held_by<'a>(
+    state: &'a mut ClusterState,
+    epoch: Epoch,
+    member: &MemberName,
+) -> Result<&'a mut EpochState, Rejected> {
+    let epoch_state = epoch_state_mut(state, epoch)?;
+    if epoch_state.holder != *member {
+        return Err(Rejected::Refused(format!(
+            "{member} does not hold epoch {epoch}"
+        )));
+    }
+    Ok(epoch_state)
 }

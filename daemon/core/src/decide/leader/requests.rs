@@ -10,7 +10,7 @@ use crate::model::{Cause, EpochState, MemberName, MemberReport, PostgresStatus, 
 
 use super::restart_result::{START_LIMIT, restart_result};
 use super::{Verdict, propose};
-use crate::decide::member::lower_parameters;
+use crate::decide::member::restart;
 use crate::decide::rank::Rank;
 use crate::decide::reason::Reason;
 
@@ -396,7 +396,7 @@ fn restart_primary(view: &ClusterView, request: &Request, member: &MemberName) -
         ),
         // The primary shuts down and releases its epoch by itself. Revoking it would kill
         // PostgreSQL.
-        Step::Moving { .. } if lower_parameters::stops(view, request) => Verdict::Pass,
+        Step::Moving { .. } if restart::stops(view, request) => Verdict::Pass,
         Step::Moving { to } => moving(view, request, to),
         Step::Rolling { .. } | Step::Ended(_) => Verdict::Pass,
     }

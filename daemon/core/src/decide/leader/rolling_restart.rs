@@ -22,7 +22,7 @@ use super::{Verdict, propose};
 use crate::decide::reason::Reason;
 
 /// Restarts every member with a pending restart: the standbys first, then the primary, by
-/// switchover if possible.
+/// switchover if possible. A primary with unlogged tables is restarted in place, which keeps them.
 ///
 /// Parameters that recovery cannot lower reverse the order: the primary is restarted in place to
 /// record them, and the standbys follow. A member that is down is left out: it starts with the
@@ -281,7 +281,7 @@ fn next(view: &ClusterView, asked: &[&Request], down: &Absent) -> Result<NextSte
         return Ok(NextStep::Finished);
     }
     only_once(asked, holder, &own)?;
-    if view.state.databases().count() == 1 {
+    if view.state.databases().count() == 1 || stays && has_unlogged(view, holder) {
         return Ok(NextStep::Restart(holder.clone()));
     }
     match switchover_target(view, None) {
@@ -293,6 +293,13 @@ fn next(view: &ClusterView, asked: &[&Request], down: &Absent) -> Result<NextSte
         Err(_) if has_no_candidate(view, holder, down) => Ok(NextStep::Restart(holder.clone())),
         Err(why) => Err(NotReady::Temporary(why)),
     }
+}
+
+fn has_unlogged(view: &ClusterView, primary: &MemberName) -> bool {
+    let checked = view
+        .fresh(primary)
+        .and_then(|it| it.health.pending_restart.as_ref());
+    checked.is_some_and(|checked| checked.has_unlogged)
 }
 
 /// The pending parameter changes of each standby.

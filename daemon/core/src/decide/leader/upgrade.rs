@@ -437,7 +437,7 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
         let described = view.state.members.get(*name).and_then(|it| it.incarnation);
         let is_sealed = report.seal.as_ref().is_some_and(|seal| {
             seal.incarnation == **incarnation
-                && seal.is_running
+                && (seal.is_running || view.state.would_continue(seal, &report.postgres))
                 && described == Some(seal.incarnation)
         });
         !is_sealed

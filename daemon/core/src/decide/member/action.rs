@@ -110,6 +110,15 @@ pub enum Action {
         /// The LSN at which WAL must end before the promotion.
         start: Lsn,
     },
+    /// Persist `used`, start without recovery under an armed guard, and recreate `standby.signal`.
+    StartPrimary {
+        /// The granted epoch.
+        epoch: Epoch,
+        /// The timeline that it continues.
+        timeline: TimelineId,
+        /// The LSN at which WAL must end before the start.
+        start: Lsn,
+    },
     /// Set up roles and replication slots after the promotion, before reporting `Promoted`.
     Prepare {
         /// The granted epoch.
@@ -138,24 +147,10 @@ pub enum Action {
         /// The primary's epoch.
         epoch: Epoch,
     },
-    /// Checkpoint, then stop cleanly, so that lower values can be recorded before the next promotion.
-    StopToLower {
-        /// The primary's epoch.
-        epoch: Epoch,
-    },
     /// Checkpoint, then stop cleanly, so that the other site receives all WAL.
     StopForDemotion {
         /// The primary's epoch.
         epoch: Epoch,
-    },
-    /// Run `postgres --single` to record lowered parameters in WAL.
-    LowerParameters {
-        /// The granted epoch.
-        epoch: Epoch,
-        /// The current timeline.
-        timeline: TimelineId,
-        /// The end of WAL before the run.
-        start: Lsn,
     },
     /// Persist `used`, so that this epoch's grant can never be used again.
     MarkUsed {
@@ -276,7 +271,7 @@ impl Action {
                 | Action::Rewind { .. }
                 | Action::Clone { .. }
                 | Action::RestartStandby { .. }
-                | Action::LowerParameters { .. }
+                | Action::StartPrimary { .. }
                 | Action::SavePreviousData { .. }
                 | Action::InstallRestoredData { .. }
                 | Action::ReinstatePreviousData

@@ -68,7 +68,9 @@ pub fn cancellation(
             matches!(view.postgres, PostgresStatus::Standby(standby) if standby.at_end_of_wal)
                 .then_some(Cancellation::NotNeeded)
         }
-        Action::Promote { epoch, .. } => epoch_ended(now, *epoch),
+        Action::Promote { epoch, .. } | Action::StartPrimary { epoch, .. } => {
+            epoch_ended(now, *epoch)
+        }
         Action::Drain { request, .. } => {
             epoch_ended(now, began.epoch()).or_else(|| request_ended(now, request))
         }
@@ -97,9 +99,7 @@ pub fn cancellation(
         | Action::Open { .. }
         | Action::Undrain
         | Action::StopForRestart { .. }
-        | Action::StopToLower { .. }
         | Action::StopForDemotion { .. }
-        | Action::LowerParameters { .. }
         | Action::MarkUsed { .. }
         | Action::Fence { .. }
         | Action::Quarantine { .. }

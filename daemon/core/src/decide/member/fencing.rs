@@ -3,6 +3,7 @@
 use crate::model::cluster::view::MemberView;
 use crate::model::{Epoch, EpochState, PostgresStatus};
 
+use super::restart::STARTING_PRIMARY;
 use super::storage::cannot_write;
 
 /// The epoch granted to this member's current incarnation, according to the local cluster state.
@@ -47,9 +48,9 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
                 view.health.is_leaving || view.busy.is_some_and(|busy| busy.with == "stop");
             is_planned && !view.set.is_empty
         }
-        PostgresStatus::Empty | PostgresStatus::Unusable { .. } | PostgresStatus::Stopped(_) => {
-            false
-        }
+        // A start as the primary uses the grant before the postmaster exists.
+        PostgresStatus::Stopped(_) => view.busy.is_some_and(|it| it.with == STARTING_PRIMARY),
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => false,
     };
     is_alive.then_some(epoch_state.epoch)
 }

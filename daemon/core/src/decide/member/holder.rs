@@ -12,7 +12,7 @@ use crate::model::{Cause, Epoch, EpochState, PostgresStatus, RequestId, RequestK
 
 use super::storage::{cannot_write, hangs};
 use super::{Action, MemberVerdict, UpgradeStep, act, idle, kill_leftovers};
-use super::{lower_parameters, seal};
+use super::{restart, seal};
 use crate::decide::reason::Reason;
 
 /// The next action of the member that holds the latest epoch.
@@ -36,15 +36,26 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
     if is_demoted && !is_used {
         return release_grant(view, epoch, Cause::DemoteCluster);
     }
+    let must_continue = !is_used && epoch_state.continues(view.state);
     match view.postgres {
         // `must_stop` has checked the grant, the timeline and the lease.
         PostgresStatus::Primary(primary) => serve(view, epoch_state, primary),
-        PostgresStatus::Standby(standby) if !is_used => promote(view, epoch_state, standby),
         PostgresStatus::Stopped(_) if !is_used && !view.set.is_empty => kill_leftovers(),
-        PostgresStatus::Stopped(stopped) if !is_used => {
-            lower_parameters::record(view, epoch_state, stopped)
-                .unwrap_or_else(|| act(Action::StartSealed, Reason::StartSealed))
+        PostgresStatus::Stopped(stopped)
+            if must_continue && restart::is_unchanged(stopped, epoch_state) =>
+        {
+            restart::start(view, epoch_state)
         }
+        PostgresStatus::Stopped(_)
+        | PostgresStatus::Starting { .. }
+        | PostgresStatus::Standby(_)
+            if must_continue =>
+        {
+            let why = "the server was started before its grant";
+            release_grant(view, epoch, Cause::from_text(why))
+        }
+        PostgresStatus::Standby(standby) if !is_used => promote(view, epoch_state, standby),
+        PostgresStatus::Stopped(_) if !is_used => act(Action::StartSealed, Reason::StartSealed),
         PostgresStatus::Starting { .. } if !is_used => idle(Reason::Starting),
         PostgresStatus::Stopping if !is_used => idle(Reason::Stopping),
         PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
@@ -78,7 +89,7 @@ pub(super) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
             let why = match gave_up {
                 _ if is_demoted && (is_clean || gave_up.is_some()) => Cause::DemoteCluster,
                 Some((_, why)) => why.clone(),
-                None if is_clean => Cause::PostgresStopped,
+                None if is_clean => restart::cause_of_stop(view, epoch_state),
                 None if !view.holder.may_serve(epoch, view.now, &view.times) => Cause::LeaseExpired,
                 None => Cause::PostgresCrashed,
             };
@@ -163,7 +174,7 @@ fn promote(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
     if !standby.at_end_of_wal {
         return idle(Reason::ReadingWal);
     }
-    let start = lower_parameters::start(view, epoch_state);
+    let start = epoch_state.start;
     if standby.verified_end() != start {
         let why = format!("WAL ends at {}, expected {start}", standby.verified_end());
         return release_grant(view, epoch_state.epoch, Cause::from_text(&why));
@@ -199,7 +210,8 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
         if !view.is_prepared {
             return act(Action::Prepare { epoch }, Reason::Preparing(epoch));
         }
-        let Some(fork) = primary.fork else {
+        let continued = epoch_state.continues(view.state);
+        let Some(fork) = continued.then_some(epoch_state.start).or(primary.fork) else {
             return idle(Reason::StatusUnknown(
                 "the start of the timeline is unknown".to_owned(),
             ));
@@ -231,7 +243,7 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
         let step = UpgradeStep::Stop { epoch };
         return act(Action::Upgrade(step), Reason::UpgradeStep(step.name()));
     }
-    if let Some(verdict) = lower_parameters::stop(view, epoch_state, primary) {
+    if let Some(verdict) = restart::stop(view, epoch_state, primary) {
         return verdict;
     }
     if let Some(request) = reload_request(view) {

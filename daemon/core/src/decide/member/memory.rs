@@ -8,8 +8,8 @@ use crate::decide::reason::Reason;
 use crate::model::cluster::lease::{BootTime, Holder};
 use crate::model::cluster::member::{Health, LongOperation, SealReport};
 use crate::model::cluster::view::{
-    ConfiguredUpstream, ConflictKind, Divergence, DurableState, InsufficientSpace, LoweringRun,
-    MemberView, ParameterLowering, ProcessSet, ReceivedReport, SourceConflict,
+    ConfiguredUpstream, ConflictKind, Divergence, DurableState, InsufficientSpace, MemberView,
+    ProcessSet, ReceivedReport, SourceConflict,
 };
 use crate::model::replication::standby_cluster::RemotePrimary;
 use crate::model::{
@@ -83,7 +83,6 @@ pub struct MemberMemory {
     relinquished: Option<(Epoch, Cause)>,
     /// When `pre_promote` last refused a promotion.
     pub refused_at: Option<BootTime>,
-    lowering: Option<ParameterLowering>,
     space_shortage: Option<(InsufficientSpace, BootTime)>,
     /// Avoided until a clone from another member succeeds.
     failed_clone_source: Option<MemberName>,
@@ -198,7 +197,6 @@ impl MemberMemory {
             done_request: self.done_request.as_ref(),
             releasing: self.releasing,
             abandoned_epoch: self.relinquished.as_ref(),
-            lowering: self.lowering.as_ref(),
             cannot_read_wal: self.wal_read_failed_at.is_some(),
             needs_rewind: self.needs_rewind,
             rewind_impossible: self.rewind_impossible,
@@ -235,11 +233,8 @@ impl MemberMemory {
     /// The seal, unless WAL may grow before the leader uses it. A standby cluster follows its source even
     /// in a promised epoch.
     pub fn reported_seal(&self, seen: &Observed, running: Option<&Action>) -> Option<SealReport> {
-        let may_grow = matches!(
-            running,
-            Some(Action::Attach { .. } | Action::LowerParameters { .. })
-        ) || seen.state.settings.standby_cluster.is_some()
-            && !seen.state.site.is_frozen();
+        let may_grow = matches!(running, Some(Action::Attach { .. }))
+            || seen.state.settings.standby_cluster.is_some() && !seen.state.site.is_frozen();
         self.seal
             .clone()
             .filter(|seal| !may_grow && seal.target > seen.durable.promoted)
@@ -311,15 +306,6 @@ impl MemberMemory {
             ActionOutcome::StoppedForUpgrade(epoch) => {
                 self.relinquished = Some((epoch, Cause::Upgrade))
             }
-            ActionOutcome::StoppedToLower(epoch) => {
-                self.relinquished = Some((epoch, Cause::Restart));
-                self.lowering = Some(ParameterLowering {
-                    epoch,
-                    since: now,
-                    run: LoweringRun::Due,
-                });
-            }
-            ActionOutcome::Lowered(end) => self.lowered(LoweringRun::Recorded(end)),
             ActionOutcome::RequestDone(request) => self.done_request = Some(request),
         }
     }
@@ -342,14 +328,10 @@ impl MemberMemory {
                 self.rewind_impossible |= self.retries.rewind_is_exhausted()
             }
             // The server did not crash, even if its shutdown was not clean.
-            Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
-                self.relinquished = Some((*epoch, Cause::Restart))
-            }
+            Action::StopForRestart { epoch } => self.relinquished = Some((*epoch, Cause::Restart)),
             Action::StopForDemotion { epoch } => {
                 self.relinquished = Some((*epoch, Cause::DemoteCluster))
             }
-            // Clients are waiting, so the server starts with its previous values.
-            Action::LowerParameters { .. } => self.lowered(LoweringRun::Failed),
             _ => {}
         }
     }
@@ -367,13 +349,6 @@ impl MemberMemory {
         );
         if scope != self.conflict_scope {
             (self.conflict_scope, self.source_conflict) = (scope, None);
-        }
-    }
-
-    /// Records the result of the run that writes the lowered parameters.
-    fn lowered(&mut self, run: LoweringRun) {
-        if let Some(lowering) = &mut self.lowering {
-            lowering.run = run;
         }
     }
 

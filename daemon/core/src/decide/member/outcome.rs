@@ -45,10 +45,6 @@ pub enum ActionOutcome {
     StoppedForDemotion(Epoch),
     /// The primary of this epoch was shut down for a major upgrade.
     StoppedForUpgrade(Epoch),
-    /// The primary was shut down to record lowered parameters.
-    StoppedToLower(Epoch),
-    /// The lowered parameters are recorded; this is the new end of WAL.
-    Lowered(Lsn),
     /// An operator request was completed.
     RequestDone(RequestId),
 }

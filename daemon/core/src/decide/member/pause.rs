@@ -87,7 +87,7 @@ fn may_leave_stopped(action: &Action) -> bool {
             | Action::StopForDemotion { .. }
             | Action::Clone { .. }
             | Action::RestartStandby { .. }
-            | Action::StopToLower { .. }
+            | Action::StopForRestart { .. }
             | Action::KillForeign
             | Action::SavePreviousData { .. }
             | Action::InstallRestoredData { .. }

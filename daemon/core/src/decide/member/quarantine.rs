@@ -183,6 +183,7 @@ mod tests {
             min_recovery_end: Lsn::ZERO,
             min_recovery_timeline: None,
             has_signal: false,
+            restartable: None,
         })
     }
 
@@ -243,7 +244,6 @@ mod tests {
             clones_in_place: false,
             reports: &BTreeMap::new(),
             abandoned_epoch: None,
-            lowering: None,
             releasing: None,
         })
     }

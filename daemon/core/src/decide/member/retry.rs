@@ -47,7 +47,7 @@ impl Operation {
             Action::Clone { .. } => Operation::Clone,
             Action::Rewind { .. } => Operation::Rewind,
             Action::KeepDiverged => Operation::Keep,
-            Action::StartSealed => Operation::Start,
+            Action::StartSealed | Action::StartPrimary { .. } => Operation::Start,
             Action::FastForward { .. } => Operation::FastForward,
             Action::Promote { .. } => Operation::Promote,
             Action::Submit(_) => Operation::Notify,

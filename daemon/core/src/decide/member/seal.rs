@@ -55,7 +55,7 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
                 Action::ReadEndOfWal { target },
                 Reason::ReadEndOfWal(target),
             ),
-            Some(seal) if super::lower_parameters::waits_for_grant(view) => {
+            Some(seal) if super::restart::waits_for_grant(view, seal) => {
                 idle(Reason::Sealed(target, seal.end))
             }
             Some(_) => act(Action::StartSealed, Reason::StartSealed),

@@ -282,7 +282,7 @@ fn latest_history(
     let known = promoted.map_or(state.ledger.base, |entry| entry.timeline);
     let mut timeline = adopted.last().map_or(known, |(id, _)| *id);
     let (mut history, mut until) = (Vec::new(), Lsn(u64::MAX));
-    let newest_first = state.ledger.entries.iter().rev();
+    let newest_first = state.ledger.forks().rev();
     let by_timeline: BTreeMap<_, _> = newest_first.map(|entry| (entry.timeline, entry)).collect();
     loop {
         let recorded = by_timeline.get(&timeline).map(|entry| WalEnd {

@@ -19,6 +19,9 @@ pub struct PendingRestartReport {
     /// The log index that the member had applied before it looked. Earlier releases omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_index: Option<u64>,
+    /// Whether the primary has unlogged tables or sequences. Checked only during a rolling restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unlogged: bool,
 }
 
 /// The name of the pending change that represents a newer installed minor version.

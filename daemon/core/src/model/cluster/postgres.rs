@@ -73,6 +73,16 @@ pub struct Stopped {
     pub min_recovery_timeline: Option<TimelineId>,
     /// Whether `standby.signal` exists.
     pub has_signal: bool,
+    /// Set if it was shut down cleanly as a primary, and its guard can start a primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restartable: Option<Restartable>,
+}
+
+/// A stopped primary that can start again without recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restartable {
+    /// Whether it has unlogged tables or sequences, which recovery would reset.
+    pub has_unlogged: bool,
 }
 
 /// The status of a server in recovery.
@@ -227,6 +237,12 @@ impl Sender {
 }
 
 impl PostgresStatus {
+    /// Whether this is a stopped primary whose unlogged tables are intact.
+    pub fn holds_unlogged_rows(&self) -> bool {
+        matches!(self, PostgresStatus::Stopped(stopped)
+            if stopped.restartable.is_some_and(|it| it.has_unlogged))
+    }
+
     /// Whether a postmaster exists.
     pub fn is_running(&self) -> bool {
         match self {

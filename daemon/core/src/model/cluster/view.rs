@@ -273,33 +273,6 @@ pub struct InsufficientSpace {
     pub even_in_place: bool,
 }
 
-/// A primary that was shut down cleanly in order to record lower values of the parameters that
-/// recovery refuses to lower.
-///
-/// This is not persisted. A restarted daemon starts PostgreSQL normally: either nothing is lowered
-/// or, if the single-user run had finished, the grant is released and the next epoch starts after
-/// that run's WAL records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ParameterLowering {
-    /// The epoch in which the server was primary.
-    pub epoch: Epoch,
-    /// When the server stopped.
-    pub since: BootTime,
-    /// The progress of the single-user run.
-    pub run: LoweringRun,
-}
-
-/// The progress of the `postgres --single` run that records lower parameter values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoweringRun {
-    /// Not attempted yet.
-    Due,
-    /// The run failed and is not retried. The server starts with the previous values.
-    Failed,
-    /// The run succeeded, and the WAL now ends at this LSN.
-    Recorded(crate::model::wal::lsn::Lsn),
-}
-
 /// Why a member of a standby cluster cannot follow its upstream. This is not persisted: a restarted
 /// daemon compares the histories again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -421,8 +394,6 @@ pub struct MemberView<'a> {
     pub releasing: Option<Epoch>,
     /// The epoch that this member abandoned by killing PostgreSQL, and the reason.
     pub abandoned_epoch: Option<&'a (Epoch, Cause)>,
-    /// Set if PostgreSQL was stopped in order to record lower parameter values.
-    pub lowering: Option<&'a ParameterLowering>,
     /// Whether the stopped server's end of WAL could not be read from disk, so recovery must
     /// determine it.
     pub cannot_read_wal: bool,

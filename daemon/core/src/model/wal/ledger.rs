@@ -31,14 +31,14 @@ pub struct LedgerEntry {
     pub member: MemberName,
     /// The incarnation of that primary's data directory.
     pub incarnation: Incarnation,
-    /// The timeline allocated to the epoch.
+    /// The timeline allocated to the epoch, or `parent` if the epoch continues that.
     pub timeline: TimelineId,
     /// The primary's timeline at the time of the grant.
     pub parent: TimelineId,
     /// The primary's end of WAL at the time of the grant.
     pub start: Lsn,
-    /// The fork LSN reported by `Promoted`. It equals `start` except after a `postgres --single`
-    /// run.
+    /// The LSN reported by `Promoted`. It equals `start`, except in entries of release 0.4.0 and
+    /// earlier that lowered a parameter.
     pub fork: Option<Lsn>,
 }
 
@@ -49,10 +49,19 @@ impl LedgerEntry {
         self.fork.unwrap_or(self.start)
     }
 
-    fn created(&self, timeline: TimelineId) -> bool {
+    /// Whether the epoch continues its primary's timeline after a clean shutdown, and creates none.
+    pub fn continues(&self) -> bool {
+        self.timeline == self.parent
+    }
+
+    fn is_on(&self, timeline: TimelineId) -> bool {
         #[cfg(test)]
         COMPARISONS.set(COMPARISONS.get() + 1);
         self.timeline == timeline
+    }
+
+    fn created(&self, timeline: TimelineId) -> bool {
+        self.is_on(timeline) && !self.continues()
     }
 }
 
@@ -75,10 +84,10 @@ impl Default for Ledger {
     }
 }
 
-/// A WAL position, ordered first by the epoch of its timeline and then by LSN.
+/// A WAL position, ordered first by the epoch that wrote it and then by LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// The epoch that created the timeline.
+    /// The epoch that created the timeline, or a later one that continued it before `end`.
     pub epoch: Epoch,
     /// The end of WAL on that timeline.
     pub end: Lsn,
@@ -104,6 +113,16 @@ impl Ledger {
         self.entries.iter().find(|entry| entry.created(timeline))
     }
 
+    /// The entries that created a timeline, oldest first.
+    pub fn forks(&self) -> impl DoubleEndedIterator<Item = &LedgerEntry> + Clone {
+        self.entries.iter().filter(|entry| !entry.continues())
+    }
+
+    /// The latest epoch on `timeline`. Only its primary can have written that timeline under a grant.
+    pub fn writer(&self, timeline: TimelineId) -> Option<&LedgerEntry> {
+        self.entries.iter().rfind(|entry| entry.is_on(timeline))
+    }
+
     /// The entries that created `timeline` and its ancestors, newest first.
     pub fn lineage(&self, timeline: TimelineId) -> impl Iterator<Item = &LedgerEntry> {
         let is_ordered = self.is_ordered();
@@ -123,10 +142,9 @@ impl Ledger {
     /// Whether each timeline occurs once and after its parent, so that one backward pass finds all
     /// ancestors. A ledger that violates this is searched from the start for each ancestor.
     fn is_ordered(&self) -> bool {
-        let mut pairs = self.entries.windows(2);
-        let mut entries = self.entries.iter();
-        pairs.all(|pair| pair[0].timeline < pair[1].timeline)
-            && entries.all(|entry| entry.parent < entry.timeline)
+        let mut pairs = self.forks().zip(self.forks().skip(1));
+        pairs.all(|(older, newer)| older.timeline < newer.timeline)
+            && self.forks().all(|entry| entry.parent < entry.timeline)
     }
 
     /// The entry of `epoch`.
@@ -147,16 +165,18 @@ impl Ledger {
     /// Converts a timeline and LSN to a [`Position`]. Returns `None` if the timeline is not in the
     /// ledger.
     pub fn position(&self, timeline: TimelineId, end: Lsn) -> Option<Position> {
-        if timeline == self.base {
-            return Some(Position {
-                epoch: Epoch::NONE,
-                end,
-            });
-        }
-        self.entry(timeline).map(|entry| Position {
-            epoch: entry.epoch,
-            end,
-        })
+        let is_base = timeline == self.base;
+        let wrote = |entry: &&LedgerEntry| {
+            entry.is_on(timeline)
+                && if entry.continues() {
+                    entry.start < end
+                } else {
+                    !is_base
+                }
+        };
+        let writer = self.entries.iter().rfind(wrote).map(|entry| entry.epoch);
+        let epoch = writer.or(is_base.then_some(Epoch::NONE))?;
+        Some(Position { epoch, end })
     }
 
     /// How WAL that ends at (`timeline`, `end`) relates to the history of timeline `target`.
@@ -223,7 +243,7 @@ pub(crate) fn primary_that_lost(
     (timeline, end): (TimelineId, Lsn),
     current: TimelineId,
 ) -> Option<&MemberName> {
-    let writer = ledger.entry(timeline)?;
+    let writer = ledger.writer(timeline)?;
     let mut ancestors = ledger.lineage(current);
     let next = ancestors.find(|entry| entry.parent == timeline)?;
     let is_same = next.member == writer.member && next.incarnation == writer.incarnation;

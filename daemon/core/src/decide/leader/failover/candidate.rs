@@ -19,7 +19,7 @@ use crate::model::wal::tail::WalTail;
 use crate::model::{Cause, Epoch, MemberName, Phase, PostgresStatus, TimelineId};
 
 pub use super::lag::known_lag;
-use super::rollback;
+use super::{continuation, rollback};
 
 /// Why a member is excluded after a cluster restore.
 const WRONG_GENERATION: &str =
@@ -354,8 +354,12 @@ pub(crate) fn prefers_running(view: &ClusterView) -> bool {
         && !is_recovery_better(view)
 }
 
-/// Whether the primary has merely crashed, and no other member could serve all its databases.
+/// Whether the primary has merely stopped, and no other member has its unlogged tables or could serve
+/// all its databases.
 fn is_recovery_better(view: &ClusterView) -> bool {
+    if continuation::keeper_of_unlogged(view).is_some() {
+        return true;
+    }
     let serves_all = |name: &MemberName| {
         view.fresh(name)
             .is_some_and(|report| report.not_promotable.is_empty())

@@ -10,6 +10,7 @@ use crate::model::{
 };
 
 use super::candidate::{Assessment, Candidate};
+use super::continuation::continues;
 use crate::decide::leader::{Verdict, propose};
 use crate::decide::reason::Reason;
 
@@ -75,11 +76,17 @@ fn make_grant(
         (None, Some(_)) => Cause::PromoteCluster,
         (None, None) => Cause::FirstPrimary,
     };
+    let continues = continues(view, &chosen.seal) && chosen.seal.is_last(&assessment.sealed);
+    let timeline = if continues {
+        chosen.seal.timeline
+    } else {
+        next_timeline(view)
+    };
     Grant {
         epoch,
         member: chosen.seal.member.clone(),
         incarnation: chosen.seal.incarnation,
-        timeline: next_timeline(view),
+        timeline,
         parent: chosen.seal.timeline,
         start: chosen.seal.end,
         first_quorum: first_quorum(view, epoch, &chosen.seal, assessment),
@@ -88,6 +95,7 @@ fn make_grant(
         reason,
         loss,
         last_write_unix_ms: last_write(view, &chosen.seal),
+        continues,
     }
 }
 

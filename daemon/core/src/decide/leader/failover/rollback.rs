@@ -14,7 +14,7 @@ pub(crate) fn flush_mark(view: &ClusterView, incarnation: Incarnation) -> Option
 
 /// A position beyond `seal` that the same incarnation had flushed. Such a seal is void.
 pub(crate) fn flushed_beyond(view: &ClusterView, seal: &SealReport) -> Option<Lsn> {
-    let entry = view.state.ledger.entry(seal.timeline);
+    let entry = view.state.ledger.writer(seal.timeline);
     let wrote_timeline = entry
         .is_some_and(|entry| entry.member == seal.member && entry.incarnation == seal.incarnation);
     // A primary sends only WAL that it has flushed.

@@ -69,6 +69,8 @@ pub enum EventKind {
     MembersMissing,
     FastForward,
     Granted,
+    /// The promotion reset unlogged tables or sequences.
+    UnloggedReset,
     Promoted,
     Activated,
 
@@ -257,7 +259,7 @@ impl HistoryEntry {
             RequestEnded | QuorumWithdrawn | ScheduleDropped | BackupFailed | VerifyFailed
             | PruneFailed | SnapshotFailed | RestoreFailed => Some(Outcome::Failed),
             MembersMissing | CommitsOverridden | WaitsCancelled | StrangersEnded
-            | CorruptionFound | CorruptionCleared | SnapshotMissing => None,
+            | CorruptionFound | CorruptionCleared | SnapshotMissing | UnloggedReset => None,
         }
     }
 

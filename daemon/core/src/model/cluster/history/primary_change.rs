@@ -98,6 +98,7 @@ impl ChangeKind {
             | Cause::PromotionStalled
             | Cause::PostgresCrashed
             | Cause::PostgresStopped
+            | Cause::AllStopped
             | Cause::PostgresWedged
             | Cause::Other(_) => ChangeKind::Failover,
         }
@@ -165,6 +166,8 @@ pub struct PrimaryChange {
     pub outage: Estimate,
     /// The period whose acknowledged commits may be lost.
     pub loss: Estimate,
+    /// Whether the new primary reset unlogged tables or sequences.
+    pub resets_unlogged: bool,
     /// Further facts, for display only.
     pub notes: Vec<String>,
 }

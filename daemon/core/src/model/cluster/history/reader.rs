@@ -96,6 +96,12 @@ impl Reader {
         match kind {
             EventKind::Revoked | EventKind::Released if !self.has_ended => self.ended(entry),
             EventKind::Granted => self.granted(entry),
+            EventKind::UnloggedReset => {
+                if let Some(change) = self.open.as_mut().filter(|it| !it.resets_unlogged) {
+                    change.resets_unlogged = true;
+                    change.notes.push(text.to_owned());
+                }
+            }
             EventKind::Activated => self.activated(entry),
             EventKind::CommitsOverridden => self.has_overrides = stored_text::has_overrides(text),
             EventKind::WaitsCancelled | EventKind::StrangersEnded => self.had_bypass = true,
@@ -185,6 +191,7 @@ impl Reader {
             activation: None,
             outage: Estimate::Unknown,
             loss: Estimate::Unknown,
+            resets_unlogged: false,
             notes: Vec::new(),
         }
     }

@@ -1,19 +1,17 @@
-//! Restarts that lower parameters: a clean stop, then a run without clients that writes its WAL
-//! records after the granted LSN.
+//! Restarts of the primary: a clean stop, and a start without recovery that continues the timeline.
 
 use cluster_core::decide::Action;
 use cluster_core::decide::member::outcome::ActionOutcome;
 use cluster_core::model::cluster::parameters::{PendingRestart, PendingRestartReport};
-use cluster_core::model::{Lsn, RequestKind};
+use cluster_core::model::{Epoch, Lsn, RequestKind};
 
+use crate::faults::mutant::Mutant;
 use crate::world::World;
 use crate::world::network::{MS, Micros};
 use crate::world::postgres::Postgres;
 
-/// WAL bytes. A clean stop writes a checkpoint; the run writes the new values and another
-/// checkpoint.
+/// The WAL bytes of a shutdown checkpoint.
 const CHECKPOINT: u64 = 120;
-const VALUES: u64 = 72;
 
 /// Returns the pending restart that a primary reports for a lowered parameter.
 pub fn pending(postgres: &Postgres) -> Option<PendingRestartReport> {
@@ -86,47 +84,68 @@ impl World {
         }
     }
 
-    /// Runs one step. A crash after the first step leaves new WAL and an unclean shutdown. A crash
-    /// after the second loses only the daemon's knowledge that the run succeeded.
-    pub fn lower_parameters(
+    /// Runs one step. A crash can leave the grant used without a server, or a server without
+    /// `standby.signal`.
+    pub fn start_primary(
         &mut self,
         node: usize,
         action: &Action,
-        start: Lsn,
+        (epoch, start): (Epoch, Lsn),
         step: u8,
     ) -> Option<Micros> {
-        let duration = self.random.between(50 * MS, 400 * MS);
+        let is_stopped = self.nodes[node].postgres.set_is_empty();
         let host = &mut self.nodes[node];
-        let data = host.postgres.data.as_mut()?;
+        let (is_writable, data) = (
+            host.postgres.writable().is_some(),
+            host.postgres.data.as_mut()?,
+        );
         match step {
-            0 if data.end == start && !host.postgres.tool_runs => {
-                host.postgres.tool_runs = true;
+            0 => return Some(self.use_grant(node, epoch)),
+            1 if is_stopped && data.end == start => {
                 data.has_signal = false;
-                data.ended_clean = false;
-                data.end.0 += VALUES;
-                host.daemon.memory.void_seal();
-                Some(duration)
+                return Some(self.random.between(MS, 10 * MS));
             }
-            1 if host.postgres.tool_runs => {
-                data.end.0 += CHECKPOINT;
-                data.redo = data.end;
-                data.ended_clean = true;
-                data.waits_to_lower = false;
-                data.recorded = Some((start, data.end));
-                host.postgres.tool_runs = false;
-                Some(5 * MS)
+            2 if is_stopped => {
+                let has_lease = host.holder.epoch == epoch;
+                host.guard.armed = None;
+                let is_armed = self.mutant == Mutant::StartsPrimaryUnarmed
+                    || has_lease && self.has_lease_left(node) && self.arm_guard(node, epoch);
+                if is_armed {
+                    self.check_continuation(node, epoch);
+                    self.read_parameters(node);
+                    let ready = self.now + self.random.between(30 * MS, 300 * MS);
+                    let postgres = &mut self.nodes[node].postgres;
+                    postgres.start(ready);
+                    postgres.continues_in = Some(epoch);
+                    return Some(20 * MS);
+                }
             }
-            2 if data.recorded == Some((start, data.end)) => {
+            3.. if is_writable => {
                 data.has_signal = true;
-                let end = data.end;
-                self.record(node, ActionOutcome::Lowered(end));
-                self.coverage.count("world", "lower values recorded");
-                None
+                host.daemon.memory.retries.completed(action);
+                self.coverage.count("world", "timeline continued");
+                return None;
             }
-            _ => {
-                self.record_failure(node, action);
-                None
+            3.. if !is_stopped
+                && self
+                    .state_of(node)
+                    .granted()
+                    .is_some_and(|it| it.epoch == epoch) =>
+            {
+                return Some(20 * MS);
             }
+            _ => {}
         }
+        self.record_failure(node, action);
+        None
+    }
+
+    /// Whether the guard would accept the member's lease as a first deadline.
+    fn has_lease_left(&self, node: usize) -> bool {
+        let kill_at = self.nodes[node]
+            .holder
+            .valid_until
+            .before(self.times_of(node).stop_hard);
+        kill_at > self.local_of_guard(node)
     }
 }
