@@ -268,10 +268,14 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported(
     )?;
     wait_status(cluster, "HEALTHY", "receives no changes")?;
     cluster.sql(old, "ALTER SUBSCRIPTION feed ENABLE")?;
-    let remedy = "ALTER SUBSCRIPTION feed SET (synchronous_commit = on)";
-    wait_status(cluster, "DEGRADED", remedy)?;
-    wait_status(cluster, "DEGRADED", "as root on")?;
-    cluster.sql(old, remedy)?;
+    wait_until(
+        "the subscription is synchronous",
+        WAIT_TIMEOUT,
+        || match cluster.sql(old, "SELECT subsynccommit FROM pg_subscription") {
+            Ok(found) if found == ["on"] => Ok(()),
+            seen => Err(format!("{seen:?}")),
+        },
+    )?;
     cluster.sql(
         old,
         "SELECT pg_create_logical_replication_slot('own', 'pgoutput')",

@@ -109,7 +109,6 @@ impl Change<'_> {
                 "ALTER SYSTEM SET work_mem = '1MB'; SELECT pg_reload_conf();",
                 "ALTER SYSTEM RESET work_mem; SELECT pg_reload_conf();",
             ),
-            Kind::UnsafeSubscription => self.subscribe_unsafely(),
             Kind::UndeclaredSlot => self.local_sql(
                 "SELECT pg_create_logical_replication_slot('own', 'test_decoding');",
                 "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
@@ -274,22 +273,6 @@ impl Change<'_> {
         })
     }
 
-    fn subscribe_unsafely(&mut self) -> Result<()> {
-        let set = |value| format!("ALTER SUBSCRIPTION feed SET (synchronous_commit = {value});");
-        if !self.site.is_subscribed {
-            self.subscribe()?;
-        }
-        let member = self.member;
-        self.removals.push(Box::new(move |site| {
-            site.admin_sql(
-                Status::read(&site.hosts[member])?.primary(&MEMBERS)?,
-                &set("on"),
-            )
-            .map(drop)
-        }));
-        self.sql(&set("off"))
-    }
-
     fn subscribe(&mut self) -> Result<()> {
         let publisher = &self.site.outside;
         if !self.site.is_subscribed {
@@ -308,8 +291,7 @@ impl Change<'_> {
         self.site.is_subscribed = true;
         self.sql(&format!(
             "DROP SUBSCRIPTION IF EXISTS feed; TRUNCATE feed;
-             CREATE SUBSCRIPTION feed CONNECTION 'host={} dbname=postgres' PUBLICATION feed
-             WITH (synchronous_commit = on);",
+             CREATE SUBSCRIPTION feed CONNECTION 'host={} dbname=postgres' PUBLICATION feed;",
             publisher.address()
         ))
     }

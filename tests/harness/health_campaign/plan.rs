@@ -72,8 +72,6 @@ pub enum Kind {
     AlterSystem,
     /// Create a logical slot with SQL, as a consumer would.
     UndeclaredSlot,
-    /// Give the subscription PostgreSQL's default, `synchronous_commit = off`.
-    UnsafeSubscription,
 }
 
 /// What the verdict must do after a change.
@@ -100,9 +98,7 @@ impl Kind {
             MissingLocale | MissingLibrary | UnwritableRepository | UnmountedRepository
             | DifferentKey | DifferentPassword | BlockedDaemon | BlockedPostgres
             | StoppedDaemon => Class::Fault,
-            DisabledUnit | DifferentHook | AlterSystem | UndeclaredSlot | UnsafeSubscription => {
-                Class::Drift
-            }
+            DisabledUnit | DifferentHook | AlterSystem | UndeclaredSlot => Class::Drift,
         }
     }
 
@@ -117,7 +113,7 @@ impl Kind {
             | BlockedDaemon | BlockedPostgres | StoppedDaemon => {
                 &[Role::FirstStandby, Role::SecondStandby]
             }
-            UndeclaredSlot | UnsafeSubscription => &[Role::Primary],
+            UndeclaredSlot => &[Role::Primary],
             _ => &[Role::Primary, Role::FirstStandby, Role::SecondStandby],
         }
     }

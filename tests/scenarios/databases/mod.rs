@@ -5,6 +5,7 @@ mod logins;
 mod recovery;
 mod refusals;
 mod schema_changes;
+mod subscriptions;
 
 use std::sync::Arc;
 use std::time::Duration;

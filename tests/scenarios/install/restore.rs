@@ -178,3 +178,28 @@ fn a_copy_leaves_production_alone_and_a_replacement_continues_its_backups() -> R
     share_secrets(&first, &second, &advice)?;
     machines.finish()
 }
+
+#[test]
+fn a_replacement_returns_to_strict_mode_once_it_has_a_standby() -> Result<()> {
+    let machines = Machines::debian_13(&admin::install_package())?;
+    let lost = [machines.add("lost1")?, machines.add("lost2")?];
+    lost[0].sh(&format!("install -d -o postgres {REPOSITORY}"))?;
+    ctl(&lost[0], "init")?;
+    join(&lost[1], "lost2", &lost[0])?;
+    ctl(&lost[0], "settings set mode=strict")?;
+    ctl(&lost[0], &format!("backup enable {REPOSITORY}"))?;
+    archive_wal(&lost[0])?;
+    lost.iter().try_for_each(Machine::power_off)?;
+
+    let (first, second) = (machines.add("first")?, machines.add("second")?);
+    let has_mode = |mode| format!("clusterctl settings show -o tsv | grep -qx mode.{mode}");
+    ctl(&first, &format!("init --restore {REPOSITORY} --take-over"))?;
+    first.sh(&has_mode("sync"))?;
+    sql(&first, "CREATE TABLE written_alone ()")?;
+    join(&second, "second", &first)?;
+    let is_strict = has_mode("strict");
+    first.sh(&format!(
+        "timeout 60 sh -c 'until {is_strict}; do sleep 0.5; done'"
+    ))?;
+    machines.finish()
+}

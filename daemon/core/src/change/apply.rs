@@ -34,6 +34,7 @@ pub fn apply(
     }
     dissolve::check_not_dissolved(state, &stamp.command)?;
     let applied = dispatch(state, at, &stamp.command)?;
+    settings::return_to_strict(state, at);
     settings::scale_sync_standbys(state, at);
     drill::attribute(state, at);
     Ok(applied)

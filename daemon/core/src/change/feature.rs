@@ -88,6 +88,10 @@ fn names_pool_mode(change: &SettingsChange) -> bool {
     endpoints.any(|it| it.pool_mode != PoolMode::Unconfirmed)
 }
 
+fn has_plain_switch(settings: &Settings) -> bool {
+    settings.return_to_strict || settings.accept_subscription_loss
+}
+
 fn has_sync_policy(settings: &Settings) -> bool {
     settings.auto_sync_standbys || settings.require_other_zone
 }
@@ -143,9 +147,25 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
-            Command::ChangeSettings { change, .. } if names_pool_mode(change) => PLAIN_DEFAULTS,
             Command::Grant(grant) if grant.continues => PLAIN_DEFAULTS,
             Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
+            Command::ChangeSettings { change, .. }
+                if names_pool_mode(change)
+                    || change
+                        .return_to_strict
+                        .or(change.accept_subscription_loss)
+                        .is_some()
+                    || change.whole.as_deref().is_some_and(has_plain_switch) =>
+            {
+                PLAIN_DEFAULTS
+            }
+            Command::Form { settings, .. }
+            | Command::Restored { settings, .. }
+            | Command::RestoredBackup { settings, .. }
+                if has_plain_switch(settings) =>
+            {
+                PLAIN_DEFAULTS
+            }
             Command::ChangeSettings { change, .. }
                 if !change.security.is_empty()
                     || !change.webhooks.is_empty()

@@ -9,7 +9,7 @@ use cluster_core::model::settings::parse::Assignment;
 use cluster_core::model::settings::{MemberSettings, Mode};
 use cluster_core::model::{ClusterState, Settings, SettingsChange};
 
-use crate::cluster::{commit, must_apply, name, rule, serving};
+use crate::cluster::{activate, commit, must_apply, name, propose, rule, serving};
 use crate::decisions::Fixture;
 
 fn set(pairs: &[(&str, &str, Option<&str>)]) -> SettingsChange {
@@ -250,4 +250,26 @@ fn delayed_standby_is_never_synchronous_or_promoted() {
         problems[0].contains("invalid duration `soon`"),
         "{problems:?}"
     );
+}
+
+#[test]
+fn a_deferred_strict_mode_returns_with_enough_synchronous_standbys() {
+    let mut state = serving();
+    let settings = &mut state.settings;
+    (settings.mode, settings.k, settings.k_min) = (Mode::Strict, 2, 2);
+    settings.defer_strict(1);
+    let mode = |state: &ClusterState| (state.settings.mode, state.settings.return_to_strict);
+    assert_eq!(
+        propose(&mut state, rule(2, 1, 2, &["b", "c"])),
+        Ok(Applied::Changed)
+    );
+    assert_eq!(mode(&state), (Mode::Sync, true));
+
+    let mut declined = state.clone();
+    must_apply(&mut declined, change(&[("mode", "sync", None)]));
+    for (state, expected) in [(&mut state, Mode::Strict), (&mut declined, Mode::Sync)] {
+        assert_eq!(activate(state, 2, 120, &["b", "c"]), Ok(Applied::Changed));
+        assert_eq!(mode(state), (expected, false));
+    }
+    assert_eq!(state.settings_log.last().unwrap().by, "return_to_strict");
 }

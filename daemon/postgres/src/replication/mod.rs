@@ -6,4 +6,5 @@ pub(crate) mod drill;
 pub(crate) mod links;
 pub(crate) mod logins;
 pub(crate) mod roles;
+pub(crate) mod subscriptions;
 pub(crate) mod sync_quorum;

@@ -253,6 +253,8 @@ fn settings_round_trip() {
         k_min: 2,
         auto_sync_standbys: true,
         require_other_zone: true,
+        return_to_strict: true,
+        accept_subscription_loss: true,
         zones: BTreeMap::from([(name("a"), "east".to_owned())]),
         members: BTreeMap::from([(name("b"), own)]),
         maximum_lag_on_failover_bytes: 5,

@@ -5,7 +5,6 @@ use cluster_core::change::Command;
 use cluster_core::model::backup::origin::RestoreSource;
 use cluster_core::model::backup::snapshot::RestoredNote;
 use cluster_core::model::cluster::view::Marker;
-use cluster_core::model::settings::Mode;
 use cluster_core::model::{ClusterState, Settings};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -58,6 +57,7 @@ impl ActionExecutor {
             note.settings.endpoint = None;
             note.settings.webhooks.clear();
             note.settings.security = note.settings.security.portable();
+            note.settings.defer_strict(state.databases().count());
             let (origin, settings) = (Box::new(note.origin), Box::new(note.settings));
             return Ok(Some(Command::Restored {
                 member,
@@ -111,10 +111,7 @@ fn initial_settings(restored: &Settings, state: &ClusterState) -> serde_json::Re
     }
     // Raft already runs with this timing.
     settings.preset = state.settings.preset;
-    if settings.mode == Mode::Strict && settings.k_min as usize >= state.databases().count() {
-        tracing::warn!("there are too few members for the restored mode strict; using sync");
-        settings.mode = Mode::Sync;
-    }
+    settings.defer_strict(state.databases().count());
     Ok(settings)
 }
 

@@ -47,6 +47,7 @@ impl BackgroundTasks {
         let (sender, counted) = watch::channel(Some(0));
         self.spawn("follow log", move |it| it.follow_log(sender.clone()));
         self.spawn("watch commits", move |it| it.watch_commits(counted.clone()));
+        self.spawn("protect subscriptions", Self::protect_subscriptions);
     }
 
     async fn watch_commits(self, counted: watch::Receiver<Option<u64>>) {
@@ -68,7 +69,7 @@ impl BackgroundTasks {
             found.cancelled = count.unwrap_or(found.cancelled);
             let is_readable = self.postgres.sessions().warnings_are_readable().await;
             found.is_count_unknown = count.is_none() || !is_readable.unwrap_or(false);
-            match self.postgres.sessions().commit_overrides().await {
+            match self.commit_overrides().await {
                 Ok(found_now) => {
                     let overrides = recent.merge(found_now, now());
                     if overrides != found.overrides && !overrides.is_empty() {
@@ -87,6 +88,14 @@ impl BackgroundTasks {
             }
             self.findings.set_commits(found);
         }
+    }
+
+    async fn commit_overrides(&self) -> Result<CommitOverrides, cluster_postgres::Error> {
+        let mut found = self.postgres.sessions().commit_overrides().await?;
+        found
+            .persistent
+            .extend(self.accepted_subscriptions().await?);
+        Ok(found)
     }
 
     /// Publishes the number of cancelled waits, or `None` while the log cannot be read. A task of its

@@ -1,34 +1,91 @@
-//! Reports subscriptions that are disabled, or whose rows a failover could lose. A publisher never
-//! resends what a subscriber has confirmed, and subscriptions default to `synchronous_commit = off`.
+//! Keeps a failover from losing the rows of a subscription, and reports disabled subscriptions.
 //!
-//! They are not altered: the option is part of the user's schema, and limits their throughput.
+//! A publisher never resends what a subscriber has confirmed. With the default of
+//! `synchronous_commit = off`, the apply worker confirms what is on the primary's disk alone. It
+//! knows nothing about standbys, so only a commit that waits for them holds the confirmation back.
+
+use std::time::Duration;
 
 use cluster_core::decide::member::slot_checks::combine;
 use cluster_core::decide::member::slots::SlotsView;
+use cluster_core::model::PostgresStatus;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::settings::{Mode, Role};
-use cluster_host::shell::quote;
-use cluster_postgres::UnsafeSubscription;
+use cluster_postgres::Error;
 
 use super::BackgroundTasks;
+use crate::sys::timers::interval;
+
+/// A new subscription is unprotected for this long. It is PostgreSQL's `wal_writer_delay`, after
+/// which the first asynchronous commit would be confirmed.
+const PROTECT_INTERVAL: Duration = Duration::from_millis(200);
 
 const DISABLED_REMEDY: &str = "if a restore or an undone upgrade disabled it, empty its tables and \
     create it again, because it lacks changes; on a copy, first run `ALTER SUBSCRIPTION name SET \
     (slot_name = NONE)`, which also ends this warning";
+const UNSAFE_REMEDY: &str = "end any open transaction that has altered it, or run \
+    `ALTER SUBSCRIPTION name SET (synchronous_commit = on)` in its database";
 
 impl BackgroundTasks {
-    pub(super) async fn check_subscriptions(&self, view: &SlotsView<'_>) {
-        self.check_durability(view).await;
-        let result = match view.role {
-            Role::Primary => self.find_disabled().await,
-            _ => None,
-        };
-        self.findings.set_check(Code::DisabledSubscriptions, result);
+    /// Applies only where a failover is possible and promises to lose nothing, because synchronous
+    /// commits limit a subscription's throughput.
+    pub(super) async fn protect_subscriptions(self) {
+        let (mut tick, mut was_unsafe) = (interval(PROTECT_INTERVAL), false);
+        loop {
+            tick.tick().await;
+            let state = self.state.borrow().state.clone();
+            let applies = state.settings.mode != Mode::Async
+                && !state.settings.accept_subscription_loss
+                && state.databases().count() > 1;
+            let is_primary = matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_));
+            if !applies || !is_primary {
+                self.findings.set_check(Code::SubscriptionDurability, None);
+                continue;
+            }
+            let result = match self.raise_synchronous_commit().await {
+                Ok(left) => combine(left.iter().map(|it| describe_unsafe(it))),
+                Err(error) => failed("make the subscriptions synchronous", &error),
+            };
+            // One failure is normal while the server stops, or while a subscription is altered.
+            let is_unsafe = result.problem().is_some();
+            if was_unsafe || !is_unsafe {
+                self.findings
+                    .set_check(Code::SubscriptionDurability, Some(result));
+            }
+            was_unsafe = is_unsafe;
+        }
+    }
+
+    /// Returns the subscriptions that are still unsafe.
+    async fn raise_synchronous_commit(&self) -> Result<Vec<String>, Error> {
+        let sessions = self.postgres.sessions();
+        let mut found = sessions.unsafe_subscriptions().await?;
+        if found.is_empty() {
+            return Ok(found);
+        }
+        for raised in sessions.make_subscriptions_safe().await? {
+            tracing::info!(
+                before = raised,
+                "set synchronous_commit = on for a subscription, so that a failover loses none of \
+                 its rows; the setting accept_subscription_loss turns this off"
+            );
+            found.retain(|it| *it != raised);
+        }
+        Ok(found)
+    }
+
+    /// The unsafe subscriptions that the operator has accepted, as overrides of `synchronous_commit`.
+    /// The history of a failover then does not claim that nothing was lost.
+    pub(super) async fn accepted_subscriptions(&self) -> Result<Vec<String>, Error> {
+        if !self.state.borrow().state.settings.accept_subscription_loss {
+            return Ok(Vec::new());
+        }
+        self.postgres.sessions().unsafe_subscriptions().await
     }
 
     /// A restore disables subscriptions, and so can an error. Their tables then silently go stale.
-    async fn find_disabled(&self) -> Option<CheckResult> {
+    pub(super) async fn check_subscriptions(&self, view: &SlotsView<'_>) {
         let describe = |name: &String| {
             let effect = "receives no changes, while its publisher retains WAL";
             (
@@ -36,53 +93,27 @@ impl BackgroundTasks {
                 DISABLED_REMEDY.to_owned(),
             )
         };
-        match self.postgres.slots().disabled_subscriptions().await {
-            Ok(found) => (!found.is_empty()).then(|| combine(found.iter().map(describe))),
-            Err(error) => Some(unreadable(&error)),
+        let mut result = None;
+        if view.role == Role::Primary {
+            result = match self.postgres.slots().disabled_subscriptions().await {
+                Ok(found) => (!found.is_empty()).then(|| combine(found.iter().map(describe))),
+                Err(error) => Some(failed("read pg_subscription", &error)),
+            };
         }
-    }
-
-    /// Applies only where a failover is possible and promises to lose nothing.
-    async fn check_durability(&self, view: &SlotsView<'_>) {
-        let applies = view.role == Role::Primary
-            && view.state.settings.mode != Mode::Async
-            && view.successors().next().is_some();
-        if !applies {
-            self.findings.set_check(Code::SubscriptionDurability, None);
-            return;
-        }
-        let result = match self.postgres.slots().unsafe_subscriptions().await {
-            Ok(found) => combine(found.iter().map(|it| describe(it, view.me.as_str()))),
-            Err(error) => unreadable(&error),
-        };
-        self.findings
-            .set_check(Code::SubscriptionDurability, Some(result));
+        self.findings.set_check(Code::DisabledSubscriptions, result);
     }
 }
 
-fn unreadable(error: &cluster_postgres::Error) -> CheckResult {
+fn failed(action: &str, error: &Error) -> CheckResult {
     CheckResult::failed(
-        format!("could not read pg_subscription: {}", error.short_message()),
+        format!("could not {action}: {}", error.short_message()),
         "check the server log",
     )
 }
 
-fn describe(subscription: &UnsafeSubscription, primary: &str) -> (String, String) {
-    let UnsafeSubscription {
-        name,
-        database,
-        level,
-    } = subscription;
-    let alter = format!("ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)");
+fn describe_unsafe(subscription: &str) -> (String, String) {
     (
-        format!(
-            "subscription {name} in database {database} has synchronous_commit = {level}, so a \
-             failover can lose rows that its publisher will not resend"
-        ),
-        format!(
-            "run `clusterctl query --dbname={} -c {}` as root on {primary}",
-            quote(database),
-            quote(&alter)
-        ),
+        format!("{subscription}, so a failover can lose rows that its publisher will not resend"),
+        UNSAFE_REMEDY.to_owned(),
     )
 }

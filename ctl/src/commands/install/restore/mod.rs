@@ -316,8 +316,11 @@ fn describe(source: &RestoreSource) {
             "{name} is restored; install these on every host: {list}"
         ));
     }
-    if saved.settings.mode == Mode::Strict {
-        notes.push("the mode was strict; run `clusterctl settings set mode=strict` once the other hosts have joined".to_owned());
+    if saved.settings.mode == Mode::Strict || saved.settings.return_to_strict {
+        notes.push(
+            "the mode is sync until enough standbys have joined, and then returns to strict"
+                .to_owned(),
+        );
     }
     for note in notes.iter().chain(&source.notes) {
         eprintln!("  - {note}");

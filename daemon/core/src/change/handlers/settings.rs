@@ -5,6 +5,7 @@
 
 use crate::model::cluster::lease::Preset;
 use crate::model::cluster::state::{REVISIONS_KEPT, SettingsRevision};
+use crate::model::replication::sync_quorum::SyncQuorum;
 use crate::model::settings::Mode;
 use crate::model::text::MAX_TEXT_BYTES;
 use crate::model::{ClusterState, EventKind, Settings, SettingsChange};
@@ -48,12 +49,34 @@ pub(in crate::change) fn change(
     Ok(applied)
 }
 
+/// Carries out `return_to_strict`. It waits for an activated quorum, not for the members to be added,
+/// because commits would block while the first standby is cloned.
+pub(in crate::change) fn return_to_strict(state: &mut ClusterState, at: EntryContext) {
+    let settings = &state.settings;
+    let is_met = |quorum: &SyncQuorum| quorum.k >= settings.k_min;
+    // A log entry makes one revision at most.
+    if !settings.return_to_strict
+        || !state.activated_quorum().is_some_and(is_met)
+        || state.settings_revision() == at.index
+    {
+        return;
+    }
+    let next = Settings {
+        mode: Mode::Strict,
+        return_to_strict: false,
+        ..settings.clone()
+    };
+    if next.problems_among(&state.kinds()).is_empty() {
+        store_revision(state, at, next, "return_to_strict");
+    }
+}
+
 /// Keeps `sync_standbys` in step with the members, if it is automatic.
 pub(in crate::change) fn scale_sync_standbys(state: &mut ClusterState, at: EntryContext) {
     if !state.settings.auto_sync_standbys {
         return;
     }
-    let minimum = if state.settings.mode == Mode::Strict {
+    let minimum = if state.settings.mode == Mode::Strict || state.settings.return_to_strict {
         state.settings.k_min
     } else {
         1

@@ -46,6 +46,12 @@ pub struct SettingsChange {
     /// See [`Settings::require_other_zone`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub require_other_zone: Option<bool>,
+    /// See [`Settings::return_to_strict`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub return_to_strict: Option<bool>,
+    /// See [`Settings::accept_subscription_loss`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accept_subscription_loss: Option<bool>,
     /// See [`Settings::preset`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preset: Option<Preset>,
@@ -161,6 +167,11 @@ impl SettingsChange {
             .unwrap_or(next.auto_sync_standbys && self.k.is_none());
         next.auto_sync_standbys = is_automatic && !is_overridden;
         next.require_other_zone = self.require_other_zone.unwrap_or(next.require_other_zone);
+        // A mode that the operator chooses is final.
+        let returns = next.return_to_strict && self.mode.is_none();
+        next.return_to_strict = self.return_to_strict.unwrap_or(returns);
+        let accepts = self.accept_subscription_loss;
+        next.accept_subscription_loss = accepts.unwrap_or(next.accept_subscription_loss);
         next.k_min = self.k_min.unwrap_or(next.k_min);
         next.preset = self.preset.unwrap_or(next.preset);
         let bytes = self.maximum_lag_on_failover_bytes;

@@ -123,6 +123,16 @@ fn durability(old: &Settings, next: &Settings) -> Vec<String> {
     if old.requires_other_zone() && !next.requires_other_zone() {
         warnings.push("require_other_zone: commits may be acknowledged within one zone".to_owned());
     }
+    if old.return_to_strict && !next.return_to_strict && next.mode == Mode::Sync {
+        warnings.push("return_to_strict: the mode stays sync once standbys have joined".to_owned());
+    }
+    if next.accept_subscription_loss && !old.accept_subscription_loss {
+        warnings.push(
+            "accept_subscription_loss: a failover may lose rows of subscriptions, which their \
+             publishers do not resend"
+                .to_owned(),
+        );
+    }
     if let (None, Some(remote)) = (&old.standby_cluster, &next.standby_cluster) {
         warnings.push(format!(
             "standby_cluster: the primary is demoted and writes stop; all members follow \

@@ -84,6 +84,13 @@ pub static SETTINGS: &[Descriptor] = &[
     setting!("require_other_zone", require_other_zone, BOOLEAN,
         "In `strict` mode, whether commits block while no standby outside the primary's zone acknowledges them.")
         .in_config_file(),
+    setting!("return_to_strict", return_to_strict, BOOLEAN,
+        "Whether `mode` becomes `strict` as soon as `min_sync_standbys` standbys are synchronous. Restoring a \
+         `strict` cluster onto too few members turns it on. That change, or setting `mode`, turns it off."),
+    setting!("accept_subscription_loss", accept_subscription_loss, BOOLEAN,
+        "Whether subscriptions keep a `synchronous_commit` below `on`. They then apply small transactions \
+         faster, but a failover can lose their rows.")
+        .in_config_file(),
     setting!("preset", preset, PRESET, "The lease duration and Raft timers.").required(),
     setting!("maximum_lag_on_failover", maximum_lag_on_failover_bytes, SIZE,
         "In `async` mode, a standby that lags by more than this is not promoted automatically.")
@@ -299,6 +306,7 @@ mod tests {
 
     /// A valid value other than the default for every setting, in the released row order.
     const SAMPLES: &str = "mode=strict;k=3;k_min=2;auto_sync_standbys=true;require_other_zone=true;\
+        return_to_strict=true;accept_subscription_loss=true;\
         preset=wan;maximum_lag_on_failover=2MB;\
         seal_patience=1min;probe_limit=1s;keep_standby_sessions=true;backup_schedule=every 6h;\
         incrementals=100;full_backup_schedule=weekly sun 02:00;\
