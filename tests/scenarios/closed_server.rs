@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};
+use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 /// Shorter than the time for which a new primary is closed.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,7 +29,9 @@ fn rejection(address: &str) -> Option<String> {
     Some(String::from_utf8_lossy(code).into_owned())
 }
 
-fn no_client_is_called_unauthorized_while_the_primary_changes(cluster: &mut Cluster) -> Result<()> {
+#[test]
+fn no_client_is_called_unauthorized_while_the_primary_changes() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("closed-server").start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let is_done = Arc::new(AtomicBool::new(false));
     let probes = [0, 1, 2].map(|member| {
@@ -68,6 +70,5 @@ fn no_client_is_called_unauthorized_while_the_primary_changes(cluster: &mut Clus
             "member {member}: {codes:?}"
         );
     }
-    Ok(())
+    cluster.finish()
 }
-step!(no_client_is_called_unauthorized_while_the_primary_changes);

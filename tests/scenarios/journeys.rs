@@ -81,7 +81,6 @@ journeys! {
         reload::reload_rereads_config_without_interrupting_clients,
         lowering::a_lower_value_reaches_every_member_while_clients_write,
         unlogged::restarts_keep_unlogged_tables_and_a_switchover_names_them,
-        closed_server::no_client_is_called_unauthorized_while_the_primary_changes,
         access::access_rules_follow_the_role_and_never_lock_out_members,
         parameters::a_change_names_each_member_on_which_it_has_no_effect,
         parameters::a_library_is_checked_and_then_preloaded_on_every_member,

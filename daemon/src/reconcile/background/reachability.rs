@@ -11,9 +11,8 @@ use tokio::time::sleep;
 
 use super::BackgroundTasks;
 
-/// A starting postmaster listens within milliseconds, and soon afterwards begins to authenticate.
-/// The interval doubles, because without a postmaster each attempt makes the guard scan `/proc`.
-const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
+/// A postmaster begins to authenticate about 10 ms after it listens, however long it took until then.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(2);
 /// Every reload ends a refusal, and held connections must not wait for long, so the request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a failure, which usually means that the host lacks support.
@@ -24,7 +23,6 @@ impl BackgroundTasks {
         // An earlier daemon process may have left the server in any state.
         let mut is_open = false;
         let mut has_logged = false;
-        let mut startup_interval = STARTUP_INTERVAL;
         loop {
             let state = std::sync::Arc::clone(&self.state.borrow_and_update().state);
             let status = self.postgres_status.borrow_and_update().clone();
@@ -41,19 +39,21 @@ impl BackgroundTasks {
                     Reachability::Open
                 }
             };
-            let interval = std::mem::replace(&mut startup_interval, STARTUP_INTERVAL);
             let opens = wanted() == Reachability::Open;
+            let mut is_listening = true;
             let delay = if opens && is_open || !status.is_running() {
                 None
             } else {
                 let result = self.postgres.set_reachability(wanted).await;
                 is_open = opens && result.is_ok();
+                is_listening = !matches!(result, Ok(false));
                 match result {
                     Ok(true) => (!is_open).then_some(REPEAT_INTERVAL),
-                    Ok(false) => {
-                        startup_interval = (interval * 2).min(REPEAT_INTERVAL);
-                        Some(interval)
+                    Ok(false) if matches!(status, PostgresStatus::Starting { .. }) => {
+                        Some(STARTUP_INTERVAL)
                     }
+                    // Without a postmaster, each attempt makes the guard scan `/proc`.
+                    Ok(false) => Some(REPEAT_INTERVAL),
                     Err(_) if opens => Some(REPEAT_INTERVAL),
                     Err(error) => {
                         if !std::mem::replace(&mut has_logged, true) {
@@ -65,7 +65,7 @@ impl BackgroundTasks {
             };
             let changed = tokio::select! {
                 changed = self.state.changed() => changed,
-                changed = self.postgres_status.changed(), if delay.is_none() => changed,
+                changed = self.postgres_status.changed(), if delay.is_none() || !is_listening => changed,
                 () = sleep(delay.unwrap_or_default()), if delay.is_some() => Ok(()),
             };
             if changed.is_err() {
