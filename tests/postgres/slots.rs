@@ -1,10 +1,6 @@
 //! Tests creating, advancing and dropping replication slots, on a primary and on a standby.
 
-use std::collections::BTreeMap;
-
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use cluster_postgres::WantedSlot;
+use cluster_postgres::{Staging, StagingInputs, WantedSlot};
 
 use crate::place::{Server, on_every_major};
 
@@ -99,10 +95,7 @@ fn active_slot_is_dropped_if_its_consumer_would_miss_changes() {
             assert_eq!(user.try_wait()?, None, "{}", server.log());
         }
         let noted = ["feed".to_owned(), "never_made".to_owned()];
-        server
-            .postgres
-            .slots()
-            .stage_copies(&BTreeMap::new(), &[], &noted)?;
+        server.postgres.slots().mark_copies(&[], &noted)?;
         server.postgres.slots().drop_unfinished().await?;
         let left = "SELECT count(*) FROM pg_replication_slots";
         assert_eq!(server.number(left).await?, 0);
@@ -141,47 +134,63 @@ fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
     });
 }
 
-/// PostgreSQL does not start if one slot has an invalid state file.
+/// The clone lacks the slot's WAL and snapshot. PostgreSQL does not start with an invalid state file.
 #[test]
-fn only_complete_slot_copies_are_installed() {
+fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
     on_every_major(|bin| async move {
         let logical = |options: &mut cluster_postgres::PostgresOptions| {
             options
                 .parameters
                 .insert("wal_level".into(), "logical".into());
         };
-        let server = Server::with(&bin, "a", logical).await?;
-        server.bootstrap().await?;
-        server
-            .run("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")
-            .await?;
-        let slots = server.data_dir().join("pg_replslot");
-        let state = std::fs::read(slots.join("cdc/state"))?;
-        server.run("SELECT pg_drop_replication_slot('cdc')").await?;
-        server.stop().await?;
-
-        let mut flipped = state.clone();
-        flipped[state.len() / 2] ^= 1;
-        let copies = [
-            ("cdc", &state[..]),
-            ("empty", &[]),
-            ("truncated", &state[..state.len() / 2]),
-            ("flipped", &flipped),
-            // The temporary files that a crash leaves while a copy or its marker is written.
-            ("cdc.new", &state),
-            ("lost.new", &[]),
-            ("cdc.unfinished.new", &[]),
-        ];
-        let copies = copies.map(|(name, bytes)| (name.to_owned(), BASE64_STANDARD.encode(bytes)));
-        server
-            .postgres
-            .slots()
-            .stage_copies(&copies.into(), &[], &[])?;
-        server.start().await?;
+        let a = Server::with(&bin, "a", logical).await?;
+        let b = Server::with(&bin, "b", logical).await?;
+        a.bootstrap().await?;
+        for statement in [
+            "CREATE TABLE t (i int)",
+            "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')",
+            "SELECT pg_create_logical_replication_slot('damaged', 'test_decoding')",
+            "CHECKPOINT",
+            "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())",
+            "INSERT INTO t VALUES (42)",
+            "SELECT pg_switch_wal()",
+        ] {
+            a.run(statement).await?;
+        }
+        b.follow_by_clone(&a, 1).await?;
+        let (source, received) = (b.upstream(&a, 1), a.flushed().await?);
+        b.wait_replayed(received).await?;
+        let mut inputs = StagingInputs {
+            source: &source,
+            received,
+            retained: Some(received),
+            room: 0,
+        };
+        for original in b.postgres.remote().slots(&source).await? {
+            if !original.is_logical() {
+                continue;
+            }
+            let mut staging = b.postgres.stage_slot(&original, false, &inputs).await?;
+            assert!(inputs.room > 0 || matches!(staging, Staging::NoRoom(_)));
+            inputs.room = u64::MAX;
+            while staging != Staging::Complete {
+                staging = b.postgres.stage_slot(&original, false, &inputs).await?;
+                assert!(matches!(staging, Staging::Complete | Staging::Fetching(_)));
+            }
+        }
+        let damaged = b.data_dir().join("pg_wal/clusterd-slots/damaged.json");
+        let text = std::fs::read_to_string(&damaged)?;
+        std::fs::write(&damaged, text.replace("AAAAAAAA", "AAAABAAA"))?;
+        b.stop().await?;
+        b.start().await?;
+        b.wait_end_of_wal().await?;
+        b.promote(2, 3).await?;
 
         let names = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots";
-        assert_eq!(server.text(names).await?, "cdc");
-        assert_eq!(std::fs::read_dir(slots)?.count(), 1);
+        assert_eq!(b.text(names).await?, "cdc");
+        let changes = "SELECT count(*) FROM pg_logical_slot_get_changes('cdc', NULL, NULL) \
+                       WHERE data ~ ':42$'";
+        assert_eq!(b.number(changes).await?, 1);
         Ok(())
     });
 }

@@ -92,6 +92,7 @@ journeys! {
         readiness::verdict::a_delayed_standby_is_healthy_and_blocks_nothing,
         cascade::cascading_standby_uses_tagged_upstream_or_falls_back,
         archive_only::archive_only_standby_follows_a_failover_until_untagged,
+        logical_slots::undeclared_slots_follow_a_switchover_until_they_are_dropped,
         slots::unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported,
     }
 

@@ -51,6 +51,7 @@ mod incremental;
 mod install;
 mod job_priority;
 mod liveness;
+mod logical_slots;
 mod lost_wal;
 mod lowering;
 mod major_upgrade;

@@ -114,7 +114,10 @@ fn backups_and_a_logical_slot_continue_across_an_upgrade() -> Result<()> {
     assert_eq!(restored(&cluster, &["--latest"])?, "17:1,4");
     assert_eq!(restored(&cluster, &["--to", &discarded])?, "18:1,2");
 
-    let slot = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')";
+    // Under this name, the plugin is not in the default of `output_plugin_libraries`.
+    let slot = "SELECT set_config(name, '\"$libdir/test_decoding\"', false) FROM pg_settings \
+                WHERE name = 'output_plugin_libraries'; \
+                SELECT pg_create_logical_replication_slot('cdc', '$libdir/test_decoding')";
     cluster.sql(primary, slot)?;
     let consumer = Consumer::start(&cluster)?;
     let before = insert(&cluster, 5)?;

@@ -45,23 +45,12 @@ fn ready(cluster: &Cluster) -> Result<usize> {
     Ok(members.filter(is_ready).count())
 }
 
-/// Before PostgreSQL 17, standbys load slots only at startup. Restarts those that wait for it, and
-/// returns whether any did.
-fn begin_with_slots(cluster: &Cluster) -> Result<bool> {
-    let waits = cluster.ctl(&["list", "--extended"])?.contains("slots.cdc");
-    if waits {
-        cluster.ctl(&["restart", "--pending", "--yes"])?;
-    }
-    Ok(waits)
-}
-
-/// Slot copies are usable once the consumer has advanced past the standby's position.
+/// Consumes changes until every member has both slots.
 fn wait_ready(cluster: &Cluster, primary: usize, consumer: &mut Consumer) -> Result<()> {
     wait_until("every member has both slots", 2 * WAIT_TIMEOUT, || {
         let mut poll = || -> Result<usize> {
             insert(cluster, primary, 1)?;
             consumer.take(cluster, primary, None)?;
-            begin_with_slots(cluster)?;
             ready(cluster)
         };
         match poll().map_err(|error| format!("{error:#}"))? {
@@ -278,7 +267,7 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported(
     )?;
     cluster.sql(
         old,
-        "SELECT pg_create_logical_replication_slot('own', 'pgoutput')",
+        "SELECT pg_create_physical_replication_slot('own', true)",
     )?;
     wait_status(cluster, "HEALTHY", "slot own does not follow")?;
 

@@ -105,6 +105,7 @@ SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text A
   coalesce(s.wal_status = 'lost', false) OR more.of->>'invalidation_reason' IS NOT NULL \
     OR coalesce((more.of->>'conflicting')::bool, false) AS lost, \
   coalesce((more.of->>'failover')::bool, false) AS failover, \
+  coalesce((more.of->>'two_phase')::bool, false) AS two_phase, \
   coalesce((more.of->>'synced')::bool, false) AS synced, \
   (s.confirmed_flush_lsn - '0/0')::int8 AS confirmed, s.catalog_xmin::text AS catalog_xmin, \
   s.database IS NOT NULL AND (pg_stat_file('pg_logical/snapshots/' || replace(s.restart_lsn::text, '/', '-') || '.snap', \

@@ -25,3 +25,4 @@ pub mod member;
 pub mod observe;
 pub(crate) mod other_members;
 pub(crate) mod passwords;
+mod slot_records;

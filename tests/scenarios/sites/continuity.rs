@@ -89,9 +89,8 @@ fn set_at_both(sites: &Sites, settings: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn a_switch_there_and_back_keeps_the_login_and_the_backups_and_reports_the_slot() -> Result<()> {
+fn a_switch_there_and_back_keeps_the_login_the_backups_and_the_slot() -> Result<()> {
     let (hooks, table) = install_hook("on_handoff", HOOK)?;
-    // From version 17 on, the slot can survive.
     let site = |name| one_member(name).major(15).repository().config(&table);
     let sites = paired(site("keep-a"), site("keep-b"))?;
     let (first, second) = (&sites.first, &sites.second);
@@ -108,8 +107,8 @@ fn a_switch_there_and_back_keeps_the_login_and_the_backups_and_reports_the_slot(
 
     for (from, to, row) in [(first, second, 1), (second, first, 2)] {
         Sites::wait_switchable(from, to)?;
-        let plan = from.ctl(&["site", "switchover", "--dry-run"])?;
-        ensure!(plan.contains("may be lost: cdc"), "{plan}");
+        from.sql(0, &format!("INSERT INTO t VALUES (-{row})"))?;
+        wait_status(to, "cdc: on")?;
         from.ctl(&["site", "switchover", "--yes"])?;
         // Without its slot, the former active site would now lose the WAL that it needs.
         for _ in 0..3 {
@@ -121,12 +120,10 @@ fn a_switch_there_and_back_keeps_the_login_and_the_backups_and_reports_the_slot(
         require_protection(to, row)?;
         wait_value(from, "SELECT max(n) FROM t", &row.to_string())?;
 
-        wait_status(to, "slot cdc: no longer exists")?;
-        wait_value(to, SLOT, "0")?;
-        wait_value(from, SLOT, "0")?;
-        to.ctl(&["settings", "set", "slots.cdc=", "--yes"])?;
-        to.ctl(&["settings", "set", slot, "--yes"])?;
-        wait_value(to, SLOT, "1")?;
+        let unread = format!(
+            "SELECT count(*) FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data ~ ':-{row}$'"
+        );
+        ensure!(to.sql(0, &unread)? == ["1"], "the change was lost");
     }
 
     let settings = second.get(0, "/config")?.json().to_string();

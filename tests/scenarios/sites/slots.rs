@@ -102,3 +102,28 @@ fn promotion_drops_the_slot(mut sites: Sites) -> Result<()> {
     ensure!(sites.second.sql(0, COPIES)?.is_empty(), "the slot was kept");
     sites.remove()
 }
+
+#[test]
+fn an_undeclared_slot_follows_a_site_switchover_there_and_back() -> Result<()> {
+    let [first, second] = ["own-a", "own-b"].map(|name| site(name).members(1, 0));
+    let sites = Sites::paired(first, second)?;
+    let (first, second) = (&sites.first, &sites.second);
+    first.sql(0, "CREATE TABLE t (n int)")?;
+    first.sql(
+        0,
+        "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')",
+    )?;
+    for (from, to, row) in [(first, second, 10), (second, first, 20)] {
+        from.sql(0, &format!("INSERT INTO t VALUES ({row})"))?;
+        wait_until("the passive site has a copy", WAIT_TIMEOUT, || {
+            let status = to.status().unwrap_or_default();
+            status.contains("cdc: on").then_some(()).ok_or(status)
+        })?;
+        Sites::wait_switchable(from, to)?;
+        from.ctl(&["site", "switchover", "--yes"])?;
+        let changes = to.sql(to.wait_primary(WAIT_TIMEOUT)?, CHANGES)?;
+        let is_read = changes.iter().any(|it| it.ends_with(&format!(":{row}")));
+        ensure!(is_read, "row {row} was skipped: {changes:?}");
+    }
+    sites.remove()
+}

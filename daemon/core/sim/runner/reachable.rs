@@ -261,6 +261,10 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
         "no simulated standby pauses for a parameter; covered by rule tests and a scenario",
     ),
     (
+        ("reason", "load-slots", ""),
+        "no simulated server has logical slots; covered by scenarios",
+    ),
+    (
         ("reason", "rolled-back", ""),
         "no random schedule rolls back a disk; covered by `deadlines.rs` and scenarios",
     ),

@@ -4,7 +4,7 @@
 
 use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
-use crate::model::replication::slots::{PermanentSlot, SlotReport};
+use crate::model::replication::slots::PermanentSlot;
 use crate::model::{MemberKind, MemberName, MemberReport};
 
 /// A member's limitations as text, the most serious kind first.
@@ -162,10 +162,10 @@ fn other_collation(own: &MemberReport, primary: &MemberReport) -> Option<String>
 }
 
 /// Whether another member is the standby leader and has the slot. PostgreSQL does not synchronize
-/// slots to a cascading standby, so any copy on `member` is out of date.
+/// slots to a cascading standby, so any copy on `member` is out of date, unless it comes from a paired site.
 fn is_only_on_standby_leader(view: &ClusterView, member: &MemberName, name: &str) -> bool {
     let leader = view.state.standby_leader.as_ref();
-    let leader = leader.filter(|leader| *leader != member);
+    let leader = leader.filter(|leader| *leader != member && view.state.site.pairing.is_none());
     let report = leader.and_then(|leader| view.fresh(leader));
     let mut slots = report.into_iter().flat_map(|report| &report.health.slots);
     slots.any(|slot| slot.name == name && slot.has_failover && slot.confirmed.is_some())
@@ -187,17 +187,17 @@ fn lost_slots(view: &ClusterView, own: &MemberReport) -> Vec<String> {
         });
         lost.extend(trouble.map(|trouble| format!("slot {name}: {trouble}")));
     }
-    let is_usable = |slot: &SlotReport| slot.confirmed.is_some() && slot.trouble.is_none();
     if let Some(primary) = last_primary(view).filter(|primary| primary.member != own.member) {
-        let left_behind = primary.health.slots.iter().filter(|slot| {
-            slot.confirmed.is_some()
-                && !declared.contains_key(&slot.name)
-                && !copy(&slot.name).is_some_and(is_usable)
+        let undeclared = primary.health.slots.iter().filter(|slot| {
+            slot.is_logical() && !slot.is_lost && !declared.contains_key(&slot.name)
         });
-        lost.extend(left_behind.map(|slot| format!(
-            "slot {}: is not in the cluster settings and stays behind on {}; its consumer would lose its position",
-            slot.name, primary.member
-        )));
+        lost.extend(undeclared.filter_map(|slot| {
+            let trouble = match copy(&slot.name) {
+                Some(copy) => copy.trouble.as_deref()?,
+                None => "has not been copied yet",
+            };
+            Some(format!("slot {}: {trouble}", slot.name))
+        }));
     }
     lost
 }

@@ -118,8 +118,7 @@ reasons! {
     BackupAbandoned(member: MemberName) => member,
     /// A scheduled drill is due and starts.
     DrillDue(drill: String) => drill,
-    /// A scheduled drill is due and will start if its preconditions are met before its window
-    /// closes.
+    /// A scheduled drill is due and will start if its preconditions are met before its window closes.
     DrillWaits(cause: String) => cause,
     /// A scheduled drill could not start in its window and is recorded as skipped.
     DrillSkipped(cause: String) => cause,
@@ -300,8 +299,7 @@ reasons! {
     RunInitdb,
     /// Bootstrapping the cluster from the existing data directory.
     AdoptData,
-    /// Stopping PostgreSQL: it is running as a primary, but the cluster has not given it that
-    /// role.
+    /// Stopping PostgreSQL: it is running as a primary, but the cluster has not given it that role.
     PrimaryWithoutGrant,
     /// Stopping PostgreSQL immediately: it is no longer the primary.
     Revoked(_epoch: Epoch) => "",
@@ -410,6 +408,8 @@ reasons! {
     /// lower than on the primary.
     #[strum(serialize = "too-little")]
     ParameterTooLow,
+    /// Restarting this standby before its promotion, to load its copies of the logical slots.
+    LoadSlots,
     /// Streaming from the primary instead, because the `replicatefrom` upstream is sending no WAL.
     LeavesSource(member: MemberName) => member,
     /// Restoring WAL from the archive, because it is not available by streaming.

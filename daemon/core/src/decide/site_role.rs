@@ -162,9 +162,8 @@ fn slot_warning(view: &ClusterView) -> Option<String> {
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "logical slots may be lost: {}; a site switchover keeps those that PostgreSQL 17 or \
-             later has synchronized to the standby leader (`synced AND NOT temporary` in its \
-             pg_replication_slots); the consumer of a lost slot must resynchronize",
+            "logical slots may be lost: {}; a site switchover keeps those that `clusterctl status` at \
+             the passive site shows as usable; the consumer of a lost slot must resynchronize",
             Vec::from_iter(names).join(", ")
         )
     })

@@ -39,6 +39,7 @@ mod site_role;
 mod site_upgrade;
 mod sites;
 mod slot_checks;
+mod slot_copies;
 mod slots;
 mod snapshots;
 mod standby_cluster;

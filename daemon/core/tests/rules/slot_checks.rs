@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::decide::member::slot_checks::{reserve_capacity, unmanaged, unusable};
+use cluster_core::decide::member::slot_checks::{
+    output_plugins, require_plugins, reserve_capacity, unmanaged, unusable,
+};
 use cluster_core::decide::member::slots::{SlotStep, SlotsView, permanent_slots};
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::replication::slots::{
@@ -46,7 +48,9 @@ impl Server {
             members: &self.members,
             known: &self.known,
             cannot_decode: None,
-            oldest_wal: None,
+            is_primary_list_current: true,
+            has_logical_wal: true,
+            replayed: Lsn(1000),
             has_native_sync: true,
         }
     }
@@ -77,9 +81,8 @@ fn a_missing_copy_fails_only_on_a_standby_that_may_be_promoted() {
         let mut server = Server::new(state, vec![cdc(true)]);
         server.primary = reported(20);
         assert!(!server.fails_as_standby());
-        server.found[0].is_unfinished = true;
-        assert!(server.fails_as_standby());
-        server.found.clear();
+        // A physical slot is in the way.
+        server.found = vec![found("cdc", 200)];
         assert!(server.fails_as_standby());
         server
             .state
@@ -93,7 +96,7 @@ fn a_missing_copy_fails_only_on_a_standby_that_may_be_promoted() {
 }
 
 #[test]
-fn undeclared_slots_are_reported_and_never_dropped() {
+fn slots_that_do_not_follow_the_primary_are_reported_and_never_dropped() {
     let plain = ObservedSlot {
         has_failover: false,
         ..cdc(false)
@@ -101,7 +104,7 @@ fn undeclared_slots_are_reported_and_never_dropped() {
     for (slot, role, expected) in [
         (found("feed", 1), Role::Primary, "slots.feed=physical"),
         (found("feed", 1), Role::Standby, "slot('feed')"),
-        (plain.clone(), Role::Primary, "(FAILOVER)"),
+        (plain.clone(), Role::Primary, ""),
         (plain, Role::Standby, "slot('cdc')"),
         (cdc(false), Role::Standby, "slot('cdc')"),
         (cdc(false), Role::Primary, ""),
@@ -160,5 +163,34 @@ fn an_unconverted_slot_is_usable_until_the_consumer_advances() {
     assert!(!server.fails_as_standby());
     server.primary = reported(21);
     let plan = permanent_slots(&server.view(Role::Standby));
-    assert_eq!(plan.steps, [SlotStep::Drop("cdc".to_owned())]);
+    assert!(matches!(
+        &plan.steps[..],
+        [
+            SlotStep::Drop(_),
+            SlotStep::Stage {
+                is_synchronized: true,
+                ..
+            }
+        ]
+    ));
+}
+
+#[test]
+fn a_slot_whose_plugin_is_not_allowed_is_unusable() {
+    let server = Server::new(
+        with("slots.other", "logical app wal2json"),
+        vec![cdc(false)],
+    );
+    let view = server.view(Role::Primary);
+    assert_eq!(
+        Vec::from_iter(output_plugins(&view)),
+        ["pgoutput", "wal2json"]
+    );
+    let mut plan = permanent_slots(&view);
+    require_plugins(&["wal2json".to_owned()], &mut plan);
+    let result = unusable(&view, &plan).expect("a result");
+    assert!(
+        remedy(&result).contains("output_plugin_libraries"),
+        "{result:?}"
+    );
 }

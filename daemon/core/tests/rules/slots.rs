@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use cluster_core::change::command::COMMAND_VERSION;
 use cluster_core::change::{Applied, Command, StampedCommand, apply};
+use cluster_core::decide::member::slot_space::{WalVolumeSpace, slot_to_drop, wal_limit};
 use cluster_core::decide::member::slots::{
-    SlotPlan, SlotStep, SlotsView, WalVolumeSpace, members_with_slots, permanent_slots,
-    slot_to_drop,
+    SlotPlan, SlotStep, SlotsView, members_with_slots, permanent_slots,
 };
 use cluster_core::model::replication::slots::{ObservedSlot, SlotRecords, SlotReport};
 use cluster_core::model::settings::Role;
@@ -77,7 +77,9 @@ pub fn plan_slots(
         members: &BTreeMap::new(),
         known,
         cannot_decode: None,
-        oldest_wal: None,
+        is_primary_list_current: true,
+        has_logical_wal: true,
+        replayed: Lsn(1000),
     });
     known.clone_from(&plan.known);
     plan
@@ -147,8 +149,8 @@ fn logical_slot_is_never_silently_recreated() {
     let state = with("slots.cdc", "logical app pgoutput");
     let mut known = SlotRecords::new();
     let plan = plan_slots(&state, Role::Standby, &[], &[], &mut known);
-    assert_eq!(plan.steps, [], "PostgreSQL synchronizes the slot");
-    assert!(problem(&plan).contains("not synchronized to this standby yet"));
+    assert_eq!(plan.steps, [], "only a primary creates it");
+    assert!(problem(&plan).contains("has not been copied"));
     // The primary has the slot, and this standby is promoted without a copy of it.
     let on_primary = [SlotReport {
         name: "cdc".to_owned(),
@@ -192,7 +194,9 @@ fn logical_slot_is_created_only_if_no_earlier_primary_can_have_created_it() {
             members: &BTreeMap::from([(name("a"), reports_of_a)]),
             known: &SlotRecords::new(),
             cannot_decode: None,
-            oldest_wal: None,
+            is_primary_list_current: true,
+            has_logical_wal: true,
+            replayed: Lsn(1000),
         });
         let is_reported = problem(&plan).contains("while a was the primary");
         assert_eq!(is_reported, plan.steps.is_empty(), "{plan:?}");
@@ -209,38 +213,6 @@ fn logical_slot_is_created_only_if_no_earlier_primary_can_have_created_it() {
 
     let never = report(&after, Role::Standby, &[], &mut SlotRecords::new());
     assert!(matches!(&steps_of_b(never)[..], [SlotStep::Create(..)]));
-}
-
-#[test]
-fn old_primarys_logical_slot_is_dropped_for_the_synced_copy() {
-    let state = with("slots.cdc", "logical app pgoutput");
-    let mut known = SlotRecords::new();
-    let on_primary = [SlotReport {
-        name: "cdc".to_owned(),
-        restart: Some(Lsn(30)),
-        ..SlotReport::default()
-    }];
-    let plan = plan_slots(&state, Role::Standby, &[cdc(false)], &[], &mut known);
-    assert_eq!(plan.steps, [], "this may be the only copy of the slot");
-    let plan = plan_slots(
-        &state,
-        Role::Standby,
-        &[cdc(false)],
-        &on_primary,
-        &mut known,
-    );
-    assert_eq!(plan.steps, [SlotStep::Drop("cdc".into())]);
-    let plan = plan_slots(&state, Role::Standby, &[cdc(true)], &on_primary, &mut known);
-    assert_eq!((plan.steps.len(), problem(&plan)), (0, ""));
-    // The same applies to a slot that a subscription created.
-    let plan = plan_slots(
-        &serving(),
-        Role::Standby,
-        &[cdc(false)],
-        &on_primary,
-        &mut SlotRecords::new(),
-    );
-    assert_eq!(plan.steps, [SlotStep::Drop("cdc".into())]);
 }
 
 #[test]
@@ -304,167 +276,28 @@ fn nearly_full_wal_volume_drops_least_critical_slot_first() {
     assert_eq!(slot_to_drop(&state, &used, full), None);
 }
 
-/// A PostgreSQL 15 standby that copies the slot `cdc`, with the primary's slot reports.
-struct Copying {
-    state: ClusterState,
-    known: SlotRecords,
-    primary: [SlotReport; 2],
-}
-
-impl Copying {
-    fn new() -> Copying {
-        let primary = SlotReport {
-            name: "cdc".to_owned(),
-            restart: Some(Lsn(10)),
-            confirmed: Some(Lsn(20)),
-            catalog_xmin: Some(700),
-            state: Some("c2xvdA==".to_owned()),
-            ..SlotReport::default()
-        };
-        let of_member = SlotReport {
-            name: name("b").slot_name(),
-            catalog_xmin: Some(690),
-            ..SlotReport::default()
-        };
-        Copying {
-            state: with("slots.cdc", "logical app pgoutput"),
-            known: SlotRecords::new(),
-            primary: [primary, of_member],
-        }
-    }
-
-    fn plan_slots(&mut self, found: &[ObservedSlot]) -> SlotPlan {
-        let plan = permanent_slots(&SlotsView {
-            me: &name("b"),
-            has_native_sync: false,
-            state: &self.state,
-            role: Role::Standby,
-            found,
-            primary: &self.primary,
-            members: &BTreeMap::new(),
-            known: &self.known,
-            cannot_decode: None,
-            oldest_wal: Some(Lsn(10)),
-        });
-        self.known.clone_from(&plan.known);
-        plan
-    }
-}
-
-fn copy(confirmed: u64, catalog_xmin: u32, has_snapshot: bool) -> [ObservedSlot; 1] {
-    [ObservedSlot {
-        has_failover: false,
-        confirmed: Some(Lsn(confirmed)),
-        catalog_xmin: Some(catalog_xmin),
-        has_snapshot,
-        ..cdc(false)
-    }]
-}
-
 #[test]
-fn standby_copies_and_advances_logical_slot_before_17() {
-    let mut copying = Copying::new();
-    let plan = copying.plan_slots(&[]);
-    assert_eq!(plan.install_at_start["cdc"], "c2xvdA==");
-    assert!(problem(&plan).contains("restart --pending"));
-    let plan = copying.plan_slots(&copy(15, 700, true));
-    let (slot, database) = ("cdc".to_owned(), "app".to_owned());
-    assert_eq!(plan.steps, [SlotStep::Decode(slot, database, Lsn(20))]);
-    assert_eq!((problem(&plan), plan.unfinished.len()), ("", 0));
-    assert!(plan.install_at_start.is_empty());
-}
-
-#[test]
-fn new_clone_asks_for_no_restart_while_it_lacks_the_slots_wal() {
-    let mut copying = Copying::new();
-    copying.primary[0].restart = Some(Lsn(9));
-    let plan = copying.plan_slots(&[]);
-    assert!(plan.install_at_start.is_empty() && !plan.reports[0].needs_restart);
-    assert!(problem(&plan).contains("until its consumer has reached"));
-}
-
-#[test]
-fn slot_copy_is_ready_once_it_retains_what_consumer_needs() {
-    let counts = |copying: &mut Copying, found: &[ObservedSlot]| {
-        let plan = copying.plan_slots(found);
-        assert_eq!(plan.unfinished.is_empty(), problem(&plan).is_empty());
-        plan.unfinished.is_empty()
+fn slots_may_fill_the_volume_up_to_its_reserve() {
+    const MB: u64 = 1 << 20;
+    let space = |free: u64| WalVolumeSpace {
+        free: free * MB,
+        total: 4000 * MB,
     };
-    let mut copying = Copying::new();
-    assert!(!counts(&mut copying, &copy(20, 700, false)), "no snapshot");
-    assert!(
-        !counts(&mut copying, &copy(20, 699, true)),
-        "catalog_xmin is too old"
-    );
-    assert!(counts(&mut copying, &copy(20, 700, true)));
-    // The rows that the primary's slot needs later have been retained for this copy all along.
-    copying.primary[0].catalog_xmin = Some(800);
-    assert!(counts(&mut copying, &copy(20, 700, true)));
-    copying.primary[1].catalog_xmin = None;
-    assert!(
-        !counts(&mut copying, &copy(20, 700, true)),
-        "the primary's member slot has no catalog_xmin"
-    );
-    // Transaction ID wraparound.
-    let mut copying = Copying::new();
-    copying.primary[0].catalog_xmin = Some(u32::MAX - 5);
-    assert!(counts(&mut copying, &copy(20, 3, true)));
-}
-
-#[test]
-fn slot_copy_stays_incomplete_without_a_report_from_the_primary() {
-    let mut copying = Copying::new();
-    copying.plan_slots(&copy(20, 700, false));
-    copying.primary = Default::default();
-    assert_eq!(
-        copying.plan_slots(&copy(20, 700, false)).unfinished,
-        ["cdc"]
-    );
-    assert_eq!(problem(&copying.plan_slots(&copy(20, 700, true))), "");
-    copying.state.ledger.entries[0].member = name("b");
-    assert!(
-        copying
-            .plan_slots(&copy(20, 700, false))
-            .unfinished
-            .is_empty(),
-        "the last primary keeps its slot"
-    );
-}
-
-#[test]
-fn slot_copy_that_stays_ahead_of_primary_is_dropped() {
-    let mut copying = Copying::new();
-    for _ in 0..6 {
-        let plan = copying.plan_slots(&copy(30, 700, true));
-        assert_eq!(plan.steps, [], "it was confirmed to an earlier primary");
+    let retaining = |kept: u64| {
+        [ObservedSlot {
+            kept_bytes: kept * MB,
+            ..cdc(false)
+        }]
+    };
+    assert!(!space(3000).is_tight(Role::Primary, &retaining(900)));
+    assert!(space(1000).is_tight(Role::Primary, &retaining(2900)));
+    for (role, free, wal, limit) in [
+        (Role::Primary, 1000, 2900, 3700),
+        (Role::Primary, 100, 3800, 3700),
+        (Role::Standby, 1000, 2900, 3500),
+        // Data fills the volume, and a slot that retains little is not to blame.
+        (Role::Primary, 10, 50, 100),
+    ] {
+        assert_eq!(wal_limit(role, space(free), wal * MB), limit * MB);
     }
-    let ahead = copy(130, 700, true);
-    for _ in 0..4 {
-        assert_eq!(
-            copying.plan_slots(&ahead).steps,
-            [],
-            "the primary's reports may lag"
-        );
-    }
-    let plan = copying.plan_slots(&ahead);
-    assert_eq!(plan.steps, [SlotStep::Drop("cdc".to_owned())]);
-    assert_eq!(plan.unfinished, ["cdc"]);
-    let mut copying = Copying::new();
-    copying.plan_slots(&ahead);
-    copying.primary[0].confirmed = Some(Lsn(140));
-    let plan = copying.plan_slots(&ahead);
-    assert!(matches!(&plan.steps[..], [SlotStep::Decode(.., to)] if *to == Lsn(140)));
-}
-
-#[test]
-fn copy_of_a_new_slot_needs_its_wal_but_no_snapshot() {
-    let mut copying = Copying::new();
-    let mut found = copy(20, 700, false);
-    // The primary's slot is new, and then moves on.
-    for needs_no_snapshot in [true, false] {
-        copying.primary[0].needs_no_snapshot = needs_no_snapshot;
-        assert!(copying.plan_slots(&found).unfinished.is_empty());
-    }
-    found[0].lacks_wal = true;
-    assert_eq!(copying.plan_slots(&found).unfinished, ["cdc"]);
 }

@@ -11,7 +11,8 @@ use cluster_core::decide::{Reason, Verdict};
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::request::{RequestOutcome, Step};
-use cluster_core::model::{Cause, Epoch, NodeId, PostgresStatus, RequestId, RequestKind};
+use cluster_core::model::replication::slots::{SlotListing, SlotReport};
+use cluster_core::model::{Cause, Epoch, Lsn, NodeId, PostgresStatus, RequestId, RequestKind};
 
 use crate::cluster::{must_apply, name, revoke};
 use crate::decisions::Fixture;
@@ -78,9 +79,63 @@ fn new_leader_continues_drain_only_after_target_reports() {
     assert_eq!(fails_with(after(&fixture, timeout + 1)), "c is unreachable");
     // The target reports and the primary has drained, so the switchover continues.
     fixture.reports.insert(name("c"), report);
-    fixture.report("a").drained = Some((id(), cluster_core::model::Lsn(200)));
+    fixture.report("a").drained = Some((id(), Lsn(200)));
     assert!(matches!(after(&fixture, 100), Verdict::Propose(command, _)
         if matches!(*command, Command::Revoke { .. })));
+}
+
+/// Gives the primary a logical slot, and returns its report.
+fn add_logical_slot(fixture: &mut Fixture) -> SlotReport {
+    let slot = SlotReport {
+        name: "cdc".to_owned(),
+        confirmed: Some(Lsn(150)),
+        ..SlotReport::default()
+    };
+    let health = &mut fixture.report("a").health;
+    health.slots.push(slot.clone());
+    health.slot_status.listing = Some(SlotListing {
+        epoch: Epoch(1),
+        after_index: u64::MAX,
+        has_logical_wal: true,
+    });
+    slot
+}
+
+#[test]
+fn the_drain_waits_until_the_target_has_loaded_every_logical_slot() {
+    let to = Some(name("c"));
+    let mut fixture = with_request(RequestKind::Switchover { to });
+    let slot = add_logical_slot(&mut fixture);
+    let Verdict::Propose(command, _) = after(&fixture, 60_000) else {
+        panic!("no step");
+    };
+    assert!(matches!(
+        *command,
+        Command::Step {
+            step: Step::Prepare { .. },
+            ..
+        }
+    ));
+    must_apply(&mut fixture.state, *command);
+    assert_eq!(after(&fixture, 60_000), Verdict::Pass);
+    fixture.report("c").health.slots.push(slot);
+    fixture.report("c").health.slot_status.has_staged = true;
+    assert_eq!(after(&fixture, 60_000), Verdict::Pass);
+    fixture.report("c").health.slot_status.has_staged = false;
+    assert!(
+        matches!(after(&fixture, 60_000), Verdict::Propose(command, _)
+        if matches!(*command, Command::Step { step: Step::Drain { .. }, .. }))
+    );
+}
+
+#[test]
+fn a_slot_that_was_created_during_the_drain_ends_the_switchover() {
+    let mut fixture = draining();
+    let slot = add_logical_slot(&mut fixture);
+    fixture.report("a").health.slot_status.final_slots = Some(vec![slot]);
+    fixture.report("a").drained = Some((id(), Lsn(200)));
+    let why = fails_with(after(&fixture, 60_000));
+    assert!(why.contains("would lose logical slot cdc"), "{why}");
 }
 
 #[test]

@@ -35,7 +35,6 @@ pub(crate) const APPLY_DELAY: &str = "recovery_min_apply_delay";
 /// Defaults that suit a replicated cluster better than PostgreSQL's. Users may override them.
 const DEFAULTS: &[(&str, &str)] = &[
     ("max_replication_slots", "16"),
-    ("max_slot_wal_keep_size", "4GB"),
     ("max_wal_senders", "16"),
     ("password_encryption", "scram-sha-256"),
     // The session of a lost client ends after 35 s instead of two hours, and releases its locks.
@@ -279,6 +278,7 @@ impl ConfigFiles {
     /// The user's parameters, plus those that depend on the server's current role.
     fn parameters_for_role(&self, inputs: &ConfigInputs) -> BTreeMap<String, String> {
         let mut all = self.user_parameters(inputs);
+        all.extend(self.slot_parameters());
         let is_open_primary =
             inputs.gate == Gate::Open && inputs.upstream.is_none() && inputs.sync_names != FENCE;
         if !is_open_primary {

@@ -101,7 +101,10 @@ impl ControlFile {
     }
 
     /// `wal_segment_size`. It is the same in every copy of the database, so outdated control data will do.
-    pub(crate) async fn segment_bytes(&self) -> Result<u64, Error> {
+    ///
+    /// # Errors
+    /// The control file cannot be read.
+    pub async fn segment_bytes(&self) -> Result<u64, Error> {
         let known = lock(&self.cached)
             .as_ref()
             .map(|(_, control)| control.wal_segment_bytes);

@@ -29,8 +29,7 @@ impl Postgres {
         let _lock = self.inner.change_lock.lock().await;
         self.prepare_start(inputs).await?;
         let control = self.control().read().await?;
-        let parameters = self.config().current_parameters();
-        if let Err(error) = self.slots().install_copies(&parameters) {
+        if let Err(error) = self.install_staged_slots(&control) {
             // Starting without the slots is better than not starting.
             tracing::warn!(%error, "could not copy the primary's logical slots; starting PostgreSQL without them");
         }
@@ -121,6 +120,7 @@ impl Postgres {
         let mut inputs = inputs.clone();
         inputs.gate = Gate::Closed;
         self.config().review_last_start(&inputs);
+        self.review_slot_parameters().await?;
         self.config().write(&inputs)?;
         self.config()
             .write_manual_start_conf(&self.minimums(&control))?;

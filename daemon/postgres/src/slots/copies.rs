@@ -1,26 +1,22 @@
-//! Changes slot files before a start: installs the primary's logical slots before PostgreSQL 17, and
-//! adapts a former primary's slots to a standby.
+//! Adapts a former primary's slots to a standby, and drops unusable copies before a promotion.
 //!
-//! The core decides which copies are needed and which are usable. This module stages them in the
-//! state directory, where they survive a daemon restart.
+//! The core decides which slots that concerns. This module marks them in the state directory, where the
+//! decision survives a daemon restart.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_core::model::cluster::parameters::PendingRestart;
-use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, name_problem, pending_name};
+use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, SlotRecords};
 use cluster_host::files;
 use tokio::time::{Instant, sleep};
 
 use super::state_file::StateFile;
-use super::{MAX_SLOTS, configured_limit, logical_slot_problem_with};
 use crate::{Error, Slots, durable_file, limits, sql};
 
-/// The subdirectory of the state directory with one file per staged slot.
-const STAGING_DIR: &str = "logical-slots";
+/// The subdirectory of the state directory with the marker files.
+const MARKERS: &str = "logical-slots";
 /// The suffix of an empty marker file: the slot exists here, but its consumer would miss changes.
 const UNFINISHED: &str = ".unfinished";
 /// The suffix of an empty marker file: the slot becomes a synchronized copy at the next start.
@@ -39,130 +35,53 @@ impl Slots {
         Some(BASE64_STANDARD.encode(bytes))
     }
 
-    fn slot_directory(&self, name: &str) -> PathBuf {
+    pub(super) fn slot_directory(&self, name: &str) -> PathBuf {
         self.data.join("pg_replslot").join(name)
     }
 
-    /// Replaces the staged slots: `to_install` and `to_convert` at the next start, and `unfinished` to
-    /// drop before a promotion. Returns whether the pending restarts have changed.
+    /// Replaces the markers: `to_convert` at the next start, and `unfinished` to drop before a promotion.
     ///
     /// # Errors
     /// A file could not be written.
-    pub fn stage_copies(
-        &self,
-        to_install: &BTreeMap<String, String>,
-        to_convert: &[String],
-        unfinished: &[String],
-    ) -> Result<bool, Error> {
-        let has_changed = !self.staged_slots().iter().eq(to_install.keys());
-        let directory = self.state_dir.join(STAGING_DIR);
-        let unfinished = unfinished
-            .iter()
-            .map(|name| (format!("{name}{UNFINISHED}"), ""));
-        let to_install = to_install
-            .iter()
-            .map(|(name, state)| (name.clone(), state.as_str()));
-        let to_convert = to_convert
-            .iter()
-            .map(|name| (format!("{name}{CONVERT}"), ""));
-        let wanted: BTreeMap<String, &str> =
-            to_install.chain(to_convert).chain(unfinished).collect();
-        let existing = self.staged_slot_files();
-        for name in existing.iter().filter(|name| !wanted.contains_key(*name)) {
+    pub fn mark_copies(&self, to_convert: &[String], unfinished: &[String]) -> Result<(), Error> {
+        let directory = self.state_dir.join(MARKERS);
+        let unfinished = unfinished.iter().map(|name| format!("{name}{UNFINISHED}"));
+        let to_convert = to_convert.iter().map(|name| format!("{name}{CONVERT}"));
+        let wanted: Vec<String> = to_convert.chain(unfinished).collect();
+        let existing = self.markers();
+        for name in existing.iter().filter(|name| !wanted.contains(name)) {
             durable_file::remove(&directory.join(name))?;
         }
-        if wanted.is_empty() {
-            return Ok(has_changed);
-        }
-        durable_file::make_directory(&directory, self.owner)?;
-        for (name, text) in wanted {
-            let path = directory.join(name);
-            if durable_file::read(&path)?.as_deref() != Some(text) {
-                durable_file::write(&path, text.as_bytes(), self.owner)?;
-            }
-        }
-        Ok(has_changed)
-    }
-
-    fn staged_slot_files(&self) -> Vec<String> {
-        files::names(&self.state_dir.join(STAGING_DIR)).unwrap_or_default()
-    }
-
-    /// The sorted names of the slots to install. Markers, and temporary files left by a crash, do not
-    /// have a valid slot name.
-    fn staged_slots(&self) -> Vec<String> {
-        let mut names = self.staged_slot_files();
-        names.retain(|name| name_problem(name).is_none());
-        names.sort();
-        names
-    }
-
-    /// The staged slots, as changes that wait for a restart.
-    pub(crate) fn pending_restart(&self) -> Vec<PendingRestart> {
-        let waiting = self.staged_slots().into_iter().map(|name| PendingRestart {
-            name: pending_name(&name),
-            from: "missing".to_owned(),
-            to: "copied from the primary".to_owned(),
-            is_held: false,
-        });
-        waiting.collect()
-    }
-
-    /// Installs the staged slots in `pg_replslot` before a start. Existing slots are kept.
-    pub(crate) fn install_copies(
-        &self,
-        parameters: &BTreeMap<String, String>,
-    ) -> Result<(), Error> {
-        for name in self.staged_slots() {
-            let directory = self.slot_directory(&name);
-            if directory.exists() {
-                continue;
-            }
-            // With a lower `wal_level` or without room, the slot would prevent the server from starting.
-            if logical_slot_problem_with(parameters).is_some()
-                || self.slots_on_disk()?.len() >= configured_limit(parameters, MAX_SLOTS)
-            {
-                return Ok(());
-            }
-            let staged_file = self.state_dir.join(STAGING_DIR).join(&name);
-            let text = durable_file::read_lossy(&staged_file)?.unwrap_or_default();
-            let Some(state) = BASE64_STANDARD.decode(text).ok().and_then(StateFile::parse) else {
-                tracing::warn!(slot = name, "discarding a damaged copy of a logical slot");
-                durable_file::remove(&staged_file)?;
-                continue;
-            };
-            let marker = self
-                .state_dir
-                .join(STAGING_DIR)
-                .join(format!("{name}{UNFINISHED}"));
-            durable_file::write(&marker, b"", self.owner)?;
-            // A slot directory without a state file prevents startup, but PostgreSQL removes one
-            // whose name ends in `.tmp`.
-            let temporary = self.slot_directory(&format!("{name}.tmp"));
-            durable_file::make_directory(&temporary, self.owner)?;
-            durable_file::write(&temporary.join("state"), &state.into_bytes(), self.owner)?;
-            let renamed = std::fs::rename(&temporary, &directory)
-                .and_then(|()| files::sync(&self.data.join("pg_replslot")));
-            renamed.map_err(Error::file("install", &directory))?;
-            durable_file::remove(&staged_file)?;
-            tracing::info!(
-                slot = name,
-                "installed a copy of the primary's logical slot"
-            );
+        for name in wanted.iter().filter(|name| !existing.contains(name)) {
+            durable_file::make_directory(&directory, self.owner)?;
+            durable_file::write(&directory.join(name), b"", self.owner)?;
         }
         Ok(())
     }
 
-    fn slots_on_disk(&self) -> Result<Vec<String>, Error> {
+    pub(super) fn unmark_unfinished(&self, name: &str) -> Result<(), Error> {
+        let directory = self.state_dir.join(MARKERS);
+        durable_file::remove(&directory.join(format!("{name}{UNFINISHED}")))
+    }
+
+    fn markers(&self) -> Vec<String> {
+        files::names(&self.state_dir.join(MARKERS)).unwrap_or_default()
+    }
+
+    /// The names of all slots, including temporary ones and those that are being created.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn slots_on_disk(&self) -> Result<Vec<String>, Error> {
         let directory = self.data.join("pg_replslot");
         files::names(&directory).map_err(Error::file("list", &directory))
     }
 
-    /// Converts the staged failover slots, and clears the feedback in the physical slots that we
+    /// Converts the marked failover slots, and clears the feedback in the physical slots that we
     /// manage. Their consumers move to the new primary, where it would hold back vacuum forever.
     /// SQL could only recreate such a slot, which releases its WAL.
     pub(crate) fn prepare_for_standby(&self, permanent: &[String]) -> Result<(), Error> {
-        let staged = self.staged_slot_files();
+        let marked = self.markers();
         for name in self.slots_on_disk()? {
             let path = self.slot_directory(&name).join("state");
             let before =
@@ -173,8 +92,8 @@ impl Slots {
             if name.starts_with(MEMBER_SLOT_PREFIX) || permanent.contains(&name) {
                 state.clear_feedback();
             }
-            if staged.contains(&format!("{name}{CONVERT}")) {
-                state.mark_synchronized();
+            if marked.contains(&format!("{name}{CONVERT}")) {
+                state.set_synchronized(true);
             }
             let after = state.into_bytes();
             if before.as_ref() != Some(&after) {
@@ -190,7 +109,7 @@ impl Slots {
     /// # Errors
     /// The server could not drop a slot.
     pub async fn drop_unfinished(&self) -> Result<(), Error> {
-        let noted = self.staged_slot_files();
+        let noted = self.markers();
         for name in noted
             .iter()
             .filter_map(|name| name.strip_suffix(UNFINISHED))
@@ -205,13 +124,14 @@ impl Slots {
         Ok(())
     }
 
-    /// Drops the slots that PostgreSQL synchronized, which it allows only after the promotion.
+    /// Drops the copies of another site's logical slots. PostgreSQL allows that for those that it has
+    /// synchronized only after the promotion.
     ///
     /// # Errors
     /// The server could not list or drop a slot.
-    pub async fn drop_synchronized(&self) -> Result<(), Error> {
+    pub async fn drop_copies(&self, known: &SlotRecords) -> Result<(), Error> {
         for slot in self.list().await? {
-            if slot.is_copy {
+            if slot.is_copy || slot.logical.is_some() && known.contains_key(&slot.name) {
                 tracing::warn!(
                     slot = slot.name.as_str(),
                     "dropping a logical slot of the replaced site: its consumer could miss changes"

@@ -5,16 +5,23 @@
 //! the primary sees, so that no standby lacks WAL after a failover.
 
 mod copies;
+mod handover;
+pub(crate) mod parameters;
+mod remote;
+mod staged;
 mod state_file;
 
+pub use staged::{Staging, StagingInputs};
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::decide::member::slots::SlotStep;
 use cluster_core::model::Lsn;
 use cluster_core::model::replication::slots::{
-    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, ReplicationCapacity,
+    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, ReplicationCapacity, SlotReport,
 };
 use tokio_postgres::error::SqlState;
 
@@ -75,6 +82,10 @@ pub struct Slots {
     sessions: Sessions,
     /// Serializes the reconciliation of slots.
     lock: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a logical slot is advanced, which only one session can do.
+    decoding: Arc<tokio::sync::Mutex<()>>,
+    has_staged: Arc<AtomicBool>,
+    final_slots: Arc<Mutex<Option<Vec<SlotReport>>>>,
 }
 
 impl Slots {
@@ -92,6 +103,9 @@ impl Slots {
             data: data.clone(),
             sessions: sessions.clone(),
             lock: Arc::default(),
+            decoding: Arc::default(),
+            has_staged: Arc::default(),
+            final_slots: Arc::default(),
         }
     }
 
@@ -162,6 +176,7 @@ impl Slots {
             ObservedSlot {
                 name: row.get("name"),
                 logical: logical.0.map(|name| name.0).zip(logical.1),
+                is_two_phase: row.get("two_phase"),
                 is_active: row.get("active"),
                 restart: number(row.get("restart")).map(Lsn),
                 kept_bytes: number(row.get("kept")).unwrap_or(0),
@@ -239,11 +254,23 @@ impl Slots {
         Ok(rows.iter().map(|row| row.get::<_, Text>(0).0).collect())
     }
 
-    /// Executes one step.
+    /// Executes one step. Staging is left to [`crate::Postgres::stage_slot`].
     ///
     /// # Errors
     /// The server refused or did not respond.
     pub async fn apply_step(&self, step: &SlotStep) -> Result<(), Error> {
+        self.apply_step_within(step, LOGICAL_LIMIT).await
+    }
+
+    /// Like [`Slots::apply_step`], with a time limit for advancing a logical slot.
+    ///
+    /// # Errors
+    /// The server refused or did not respond.
+    pub async fn apply_step_within(
+        &self,
+        step: &SlotStep,
+        decoding: Duration,
+    ) -> Result<(), Error> {
         let limit = limits::STATEMENT;
         let result = async {
             match step {
@@ -269,12 +296,14 @@ impl Slots {
                         .await
                 }
                 SlotStep::Decode(name, database, to) => {
-                    let session = self.sessions.connect_to(database, LOGICAL_LIMIT).await?;
+                    let _lock = self.decoding.lock().await;
+                    let session = self.sessions.connect_to(database, decoding).await?;
                     let to = to.to_string();
                     let advance = sql::ADVANCE_SLOT;
-                    session.query(LOGICAL_LIMIT, advance, &[name, &to]).await
+                    session.query(decoding, advance, &[name, &to]).await
                 }
                 SlotStep::Drop(name) => self.sessions.query(limit, sql::DROP_SLOT, &[name]).await,
+                SlotStep::Stage { .. } => Ok(Vec::new()),
             }
         };
         result.await.map(drop)
@@ -288,6 +317,11 @@ impl ConfigFiles {
         logical_slot_problem_with(&self.wanted_parameters(wanted))
     }
 
+    /// Whether a server that starts now can have logical slots.
+    pub fn has_logical_wal(&self) -> bool {
+        has_logical_wal(&self.current_parameters())
+    }
+
     /// Whether PostgreSQL's slot synchronization is enabled for a standby that starts now.
     pub(crate) fn copies_logical_slots(&self) -> bool {
         let parameters = self.current_parameters();
@@ -296,9 +330,14 @@ impl ConfigFiles {
     }
 }
 
+fn has_logical_wal(parameters: &BTreeMap<String, String>) -> bool {
+    let level = parameters.get("wal_level");
+    level.is_some_and(|level| level.eq_ignore_ascii_case("logical"))
+}
+
 pub(crate) fn logical_slot_problem_with(parameters: &BTreeMap<String, String>) -> Option<String> {
     let value_of = |name: &str| parameters.get(name).map(String::as_str);
-    if value_of("wal_level") != Some("logical") {
+    if !has_logical_wal(parameters) {
         let text = "requires wal_level = logical (set parameters.wal_level=logical, then run \
          `clusterctl restart --pending`)";
         return Some(text.to_owned());

@@ -9,7 +9,6 @@ mod convert;
 mod package;
 mod rehearsal;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -27,6 +26,7 @@ use crate::datadir::start_barrier::is_hba_barrier;
 use crate::datadir::state::{AUTO_CONF, STANDBY_SIGNAL};
 use crate::datadir::tablespaces;
 use crate::datadir::tree::remove_tree;
+use crate::slots::parameters::PLUGINS;
 use crate::{DataDir, Error, Major, Postgres, Tools, durable_file, limits};
 
 const SLOT: DataDirSlot = DataDirSlot::Upgraded;
@@ -83,7 +83,8 @@ impl Postgres {
         self.postmaster().require_stopped().await?;
         let tools = self.tools_of(major).await?;
         // The state files of slots differ between versions.
-        self.slots().stage_copies(&BTreeMap::new(), &[], &[])?;
+        self.slots().mark_copies(&[], &[])?;
+        self.slots().clear_staged()?;
         self.tools().binaries.replace(&tools.binaries);
         Ok(())
     }
@@ -148,7 +149,10 @@ impl Postgres {
             args.push("--no-data-checksums".to_owned());
         }
         new.run("initdb", args, Some(limits::INITDB)).await?;
-        let config = self.upgrade_config()?;
+        let mut config = self.upgrade_config()?;
+        if let Some(plugins) = self.plugins_for_upgrade(new).await? {
+            config += &conf_file::render(&[(PLUGINS.to_owned(), plugins)].into());
+        }
         durable_file::replace(&path.join(AUTO_CONF), config.as_bytes(), self.owner())
     }
 

@@ -71,6 +71,10 @@ impl ActionExecutor {
                 flushed.map_err(failed_to("flush the WAL of terminated sessions"))?;
                 if let Some(at) = self.wait_until_flushed(to).await? {
                     log_step("flushed");
+                    if self.postgres.config().has_logical_wal() {
+                        let listed = self.postgres.slots().record_final_slots().await;
+                        listed.map_err(failed_to("list the logical slots"))?;
+                    }
                     return Ok(at);
                 }
             }

@@ -113,6 +113,7 @@ impl ActionExecutor {
                 {
                     tracing::error!(%error, "could not drop an incomplete logical slot; its consumer will miss changes");
                 }
+                self.take_over_slots(epoch, start, &context.state).await;
                 let has_slots = slots.is_ok();
                 // Run both concurrently: they take equally long, and clients wait for both.
                 let (ended, (done, is_reported)) = tokio::join!(
@@ -343,7 +344,11 @@ impl ActionExecutor {
             }
         }
         if is_new && state.has_unsafe_slot_copies() {
-            let dropped = self.postgres.slots().drop_synchronized().await;
+            let dropped = self
+                .postgres
+                .slots()
+                .drop_copies(&self.known_slots(state))
+                .await;
             dropped.map_err(failed_to("drop the logical slots of the replaced site"))?;
         }
         let roles = self.postgres.roles();

@@ -17,11 +17,12 @@ use cluster_core::model::cluster::volumes::MissingVolume;
 use cluster_core::model::operations::integrity::IntegrityReport;
 use cluster_core::model::operations::open::ManualJob;
 use cluster_core::model::progress::Progress;
-use cluster_core::model::replication::slots::SlotReport;
+use cluster_core::model::replication::slots::{SlotListing, SlotReport, SlotStatus};
 use cluster_core::model::settings::effect::SettingsEffect;
 use cluster_core::model::settings::repository::BackupSetupReport;
 use cluster_core::model::site::{RemoteProbe, SurvivingWal};
 use cluster_core::model::{ArchiveAudit, Epoch, Lsn};
+use cluster_postgres::Slots;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -29,6 +30,7 @@ use tokio::time::Instant;
 use super::commit_watch::CommitFindings;
 use super::evidence::Evidence;
 use super::probes::Probes;
+use super::slots::source::PrimarySlots;
 use crate::status::job_store::JobStore;
 use crate::sys::carry_over;
 
@@ -66,6 +68,9 @@ pub(super) struct Inner {
     pub(super) loaded_settings: Option<(u64, cluster_core::model::settings::Role)>,
     pub(super) settings_effect: SettingsEffect,
     pub(super) slots: Vec<SlotReport>,
+    slot_listing: Option<SlotListing>,
+    own_slots: Option<Slots>,
+    pub(super) remote_slots: PrimarySlots,
     pub(super) collations: Option<Collations>,
     pub(super) host: Option<Box<HostFacts>>,
     pub(super) of_primary: Option<PrimaryCollations>,
@@ -128,6 +133,14 @@ impl Findings {
             refusal: inner.refusal.clone(),
             settings_effect: Some(Box::new(inner.settings_effect.clone())),
             slots: inner.slots.clone(),
+            slot_status: SlotStatus {
+                listing: inner.slot_listing,
+                ..inner
+                    .own_slots
+                    .as_ref()
+                    .map(Slots::status)
+                    .unwrap_or_default()
+            },
             archive: self
                 .archive
                 .as_ref()
@@ -308,8 +321,18 @@ impl Findings {
         self.lock().of_primary.clone()
     }
 
-    pub(in crate::reconcile) fn set_slots(&self, found: Vec<SlotReport>) {
-        self.lock().slots = found;
+    pub(in crate::reconcile) fn set_slots(
+        &self,
+        found: Vec<SlotReport>,
+        listing: Option<SlotListing>,
+    ) {
+        let mut inner = self.lock();
+        (inner.slots, inner.slot_listing) = (found, listing);
+    }
+
+    /// Includes the status of these slots in every report. A start changes it at once.
+    pub(in crate::reconcile) fn watch_slots(&self, slots: Slots) {
+        self.lock().own_slots = Some(slots);
     }
 
     /// Discards the pending restarts after parameters were written, so that they are queried again.

@@ -94,16 +94,7 @@ impl Translated {
             return;
         }
         match text.parse::<PermanentSlot>() {
-            Ok(slot) => {
-                if slot != PermanentSlot::Physical {
-                    slots.note(
-                        name,
-                        "before PostgreSQL 17, a standby gets a logical slot only at its next \
-                         start; run `clusterctl restart --pending`",
-                    );
-                }
-                self.set(&format!("slots.{name}"), &slot.to_string());
-            }
+            Ok(slot) => self.set(&format!("slots.{name}"), &slot.to_string()),
             Err(error) => slots.note(name, error),
         }
     }

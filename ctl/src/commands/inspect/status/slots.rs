@@ -1,8 +1,9 @@
-//! The replication slot lines of `status`: where permanent slots are usable, and inactive slots
+//! The replication slot lines of `status`: where consumers' slots are usable, and inactive slots
 //! that retain much WAL.
 
 use std::collections::BTreeMap;
 
+use cluster_core::model::replication::slots::MEMBER_SLOT_PREFIX;
 use cluster_proto::json::non_empty;
 use cluster_proto::v1;
 
@@ -10,23 +11,23 @@ use crate::units::format_bytes;
 
 use super::Screen;
 
-/// An inactive slot is reported once it retains this many bytes of WAL: a quarter of clusterd's
-/// default `max_slot_wal_keep_size`.
+/// An inactive slot is reported once it retains this many bytes of WAL.
 const RETAINED_WAL_WARNING_BYTES: u64 = 1 << 30;
 
 impl Screen {
     pub(super) fn slots(&mut self, status: &v1::Status) {
-        let mut permanent: BTreeMap<&str, (Vec<&str>, Vec<String>)> = BTreeMap::new();
+        let mut by_name: BTreeMap<&str, (Vec<&str>, Vec<String>)> = BTreeMap::new();
         for member in &status.members {
-            for slot in member.slots.iter().filter(|slot| slot.is_permanent) {
-                let (usable, unusable) = permanent.entry(&slot.name).or_default();
+            let slots = member.slots.iter();
+            for slot in slots.filter(|slot| !slot.name.starts_with(MEMBER_SLOT_PREFIX)) {
+                let (usable, unusable) = by_name.entry(&slot.name).or_default();
                 match non_empty(&slot.trouble) {
                     None => usable.push(&member.name),
                     Some(problem) => unusable.push(format!("{}: {problem}", member.name)),
                 }
             }
         }
-        for (name, (usable, unusable)) in permanent {
+        for (name, (usable, unusable)) in by_name {
             let mut text = match usable[..] {
                 [] => format!("{name}: not usable on any member"),
                 _ => format!("{name}: on {}", usable.join(", ")),

@@ -81,10 +81,6 @@ impl Resources {
                 "max_wal_size",
                 (disk / 16).clamp(256 * MB, 8 * GB).max(16 * wal_segment),
             ),
-            (
-                "max_slot_wal_keep_size",
-                (disk / 8).clamp(512 * MB, 64 * GB),
-            ),
         ];
         let per_statement = (cpus / 2).min(4);
         let counts = [
@@ -282,11 +278,11 @@ mod tests {
         // In the order of the names, from effective_cache_size to work_mem.
         assert_eq!(
             shown(host(24 * GB, 8, 500 * GB)),
-            "18GB 1536MB 4 8 4 60GB 8GB 16 6GB 30MB"
+            "18GB 1536MB 4 8 4 8GB 16 6GB 30MB"
         );
         assert_eq!(
             shown(host(256 * MB, 1, 2 * GB)),
-            "192MB 16MB 0 1 0 512MB 256MB 9 64MB 1MB"
+            "192MB 16MB 0 1 0 256MB 9 64MB 1MB"
         );
         let parameters = host(24 * GB, 8, GB).parameters(1000, GB);
         assert_eq!(parameters["work_mem"], "3MB");
@@ -297,7 +293,7 @@ mod tests {
     fn only_a_much_smaller_host_is_too_small() {
         let parameters = host(64 * GB, 32, 500 * GB).parameters(100, 4 * MB);
         assert_eq!(host(48 * GB, 16, 250 * GB).shortages(&parameters), [""; 0]);
-        let found = host(32 * GB, 8, 100 * GB).shortages(&parameters);
+        let found = host(32 * GB, 8, 10 * GB).shortages(&parameters);
         assert_eq!(found.len(), 3, "{found:?}");
     }
 

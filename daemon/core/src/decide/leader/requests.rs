@@ -3,23 +3,21 @@
 use std::time::Duration;
 
 use crate::change::Command;
-use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, RequestOutcome, Step};
-use crate::model::{Cause, EpochState, MemberName, MemberReport, PostgresStatus, Request};
+use crate::model::{Cause, MemberName, MemberReport, PostgresStatus, Request};
 
 use super::restart_result::{START_LIMIT, restart_result};
-use super::{Verdict, propose};
+pub(crate) use super::target::best_target;
+use super::target::may_take_over;
+pub use super::target::{SWITCHOVER_LAG, switchover_target};
+use super::{Verdict, propose, switchover_slots};
 use crate::decide::member::restart;
-use crate::decide::rank::Rank;
 use crate::decide::reason::Reason;
 
 /// How long a switchover step may take before the switchover is cancelled, which is possible only
 /// before the epoch is revoked. A checkpoint on a busy server takes several seconds.
 pub const STEP_LIMIT: Duration = Duration::from_secs(30);
-
-/// The maximum replay lag, in bytes, of a switchover target: one default-size WAL segment.
-pub const SWITCHOVER_LAG: u64 = 16 * 1024 * 1024;
 
 /// Advances a switchover, a forced failover or a restart of the primary.
 pub fn move_primary(view: &ClusterView) -> Verdict {
@@ -117,7 +115,12 @@ fn step(request: &Request, step: Step, text: String) -> Verdict {
 
 fn switchover(view: &ClusterView, request: &Request, to: Option<&MemberName>) -> Verdict {
     match &request.step {
+        Step::Accepted if switchover_slots::awaits_listing(view, request) => Verdict::Pass,
         Step::Accepted => match switchover_target(view, to) {
+            Ok(to) if switchover_slots::unprepared(view, &to).is_some() => {
+                let text = format!("to {to}: waiting for its copies of the logical slots");
+                step(request, Step::Prepare { to }, text)
+            }
             Ok(to) => {
                 let text = format!("to {to}: draining the primary");
                 step(request, Step::Drain { to }, text)
@@ -126,120 +129,29 @@ fn switchover(view: &ClusterView, request: &Request, to: Option<&MemberName>) ->
             Err(_) if view.leading_for < view.fresh_within() * 2 => Verdict::Pass,
             Err(why) => fail(request, why),
         },
-        Step::Prepare { to } => step(
-            request,
-            Step::Drain { to: to.clone() },
-            format!("to {to}: draining the primary"),
-        ),
+        Step::Prepare { to } => prepared(view, request, to),
         Step::Drain { to } => drained(view, request, to),
         Step::Moving { to } => moving(view, request, to),
         Step::Rolling { .. } | Step::Ended(_) => Verdict::Pass,
     }
 }
 
-/// The requested or best switchover target, or why none can take over now.
-pub fn switchover_target(
-    view: &ClusterView,
-    wanted: Option<&MemberName>,
-) -> Result<MemberName, String> {
-    best_target(view, |name| wanted.is_none_or(|wanted| wanted == name))
-}
-
-/// The best eligible standby that can take over now.
-pub(crate) fn best_target(
-    view: &ClusterView,
-    is_eligible: impl Fn(&MemberName) -> bool,
-) -> Result<MemberName, String> {
-    let Some(epoch_state) = view
-        .state
-        .granted()
-        .filter(|epoch_state| epoch_state.is_activated)
-    else {
-        return Err("there is no active primary to switch over from".to_owned());
-    };
-    let primary = &epoch_state.holder;
-    if view
-        .fresh(primary)
-        .is_some_and(|report| report.health.fails(Code::InboundCalls))
-    {
-        return Err(format!("the Raft leader cannot connect to {primary}"));
+/// Waits until the target has every logical slot, which can take a restart. Clients are served meanwhile.
+fn prepared(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
+    let awaited = view.state.granted().filter(|it| it.holder != *to);
+    let awaited = awaited.and_then(|epoch_state| match may_take_over(view, epoch_state, to) {
+        Ok(_) => switchover_slots::unprepared(view, to),
+        Err(why) => Some(why),
+    });
+    match awaited {
+        Some(why) if is_overdue(view, request) => fail(request, format!("{to} {why}")),
+        Some(_) => Verdict::Pass,
+        None => step(
+            request,
+            Step::Drain { to: to.clone() },
+            format!("to {to}: draining the primary"),
+        ),
     }
-    let mut ready = Vec::new();
-    let mut refused = Vec::new();
-    for (name, _) in view
-        .state
-        .databases()
-        .filter(|(name, _)| **name != epoch_state.holder)
-    {
-        if !is_eligible(name) {
-            continue;
-        }
-        match may_take_over(view, epoch_state, name) {
-            Ok(rank) => ready.push(rank),
-            Err(why) => refused.push(format!("{name} {why}")),
-        }
-    }
-    match ready.into_iter().min() {
-        Some(best) => Ok(best.member),
-        None if refused.is_empty() => Err("there is no other database member".to_owned()),
-        None => Err(refused.join("; ")),
-    }
-}
-
-/// The member's rank, or why it cannot take over.
-fn may_take_over(
-    view: &ClusterView,
-    epoch_state: &EpochState,
-    name: &MemberName,
-) -> Result<Rank<()>, String> {
-    let Some(report) = view.fresh(name) else {
-        return Err("is unreachable".to_owned());
-    };
-    if let Some(why) = view.state.never_promoted(name) {
-        return Err(why.to_owned());
-    }
-    if let Some(why) = report.not_promotable.first() {
-        return Err(why.clone());
-    }
-    let PostgresStatus::Standby(standby) = &report.postgres else {
-        return Err(format!("is {}", report.postgres.as_str()));
-    };
-    // A switchover must not have to wait for a paused standby to replay its backlog.
-    if standby.replay_paused {
-        return Err("has paused WAL replay (run pg_wal_replay_resume())".to_owned());
-    }
-    let follows = standby
-        .follows
-        .as_ref()
-        .filter(|follows| follows.epoch == epoch_state.epoch);
-    let streams = standby
-        .receiver
-        .as_ref()
-        .is_some_and(|receiver| receiver.is_streaming);
-    match follows.filter(|_| streams) {
-        None if standby.is_archive_only => {
-            return Err("restores WAL from the archive only (nostream)".to_owned());
-        }
-        None => return Err("is not streaming from the primary".to_owned()),
-        Some(follows) if follows.member != epoch_state.holder => {
-            let source = &follows.member;
-            return Err(format!(
-                "streams from {source} instead of the primary (replicatefrom)"
-            ));
-        }
-        Some(_) => {}
-    }
-    let behind = view
-        .fresh(&epoch_state.holder)
-        .and_then(|report| match &report.postgres {
-            PostgresStatus::Primary(primary) => Some(primary.flushed),
-            _ => None,
-        })
-        .map_or(0, |flushed| standby.replayed.bytes_behind(flushed));
-    if behind > SWITCHOVER_LAG {
-        return Err(format!("has a replay lag of {behind} bytes"));
-    }
-    Ok(Rank::of(view, name, (), standby.end_of_wal()))
 }
 
 /// Waits until the primary reports that writes are blocked and the target has all WAL.
@@ -266,6 +178,9 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         .fresh(&epoch_state.holder)
         .and_then(|report| report.drained.as_ref())
         .is_some_and(|(id, _)| *id == request.id);
+    if is_drained && let Some(why) = switchover_slots::lost(view, to) {
+        return fail(request, format!("{to} {why}; try again"));
+    }
     if is_drained {
         // Revoke first, because clients are waiting. The step becomes `Moving` while the old
         // primary is being killed.
@@ -282,7 +197,10 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         .reports
         .get(&epoch_state.holder)
         .and_then(|seen| seen.report.health.poolers.as_ref());
-    let waited = Duration::from_millis(poolers.map_or(0, |poolers| poolers.waited_ms));
+    let mut waited = Duration::from_millis(poolers.map_or(0, |poolers| poolers.waited_ms));
+    if switchover_slots::logical_primary(view).is_some() {
+        waited = waited.saturating_add(STEP_LIMIT);
+    }
     if view.request_ages.get(&request.id) > Some(&STEP_LIMIT.saturating_add(waited)) {
         return fail(request, "the primary did not drain in time".to_owned());
     }

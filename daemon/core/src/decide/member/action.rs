@@ -172,7 +172,7 @@ pub enum Action {
     KillForeign,
     /// Restart a standby.
     RestartStandby {
-        /// The restart request; `None` if the restart raises a parameter that has paused replay.
+        /// The restart request; `None` if the restart raises a parameter or loads logical slots.
         request: Option<RequestId>,
     },
     /// Rewrite the configuration files and reload.

@@ -168,6 +168,9 @@ fn promote(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
             Reason::StopReceiving(epoch_state.epoch),
         );
     }
+    if view.health.slot_status.has_staged && !view.state.has_unsafe_slot_copies() {
+        return act(Action::RestartStandby { request: None }, Reason::LoadSlots);
+    }
     if standby.replay_is_held {
         return seal::replay_everything(epoch_state.epoch);
     }

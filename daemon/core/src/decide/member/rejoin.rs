@@ -129,6 +129,9 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
             Reason::ParameterTooLow,
         );
     }
+    if is_attached && let Some(verdict) = requests::load_slots(view) {
+        return verdict;
+    }
     if is_attached {
         // Divergence was checked before attaching, and all WAL replayed since came from the
         // primary.

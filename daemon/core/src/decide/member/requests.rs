@@ -4,6 +4,7 @@ use crate::change::Command;
 use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::MemberView;
 use crate::model::operations::request::Step;
+use crate::model::replication::slots::are_usable;
 use crate::model::{EpochState, PostgresStatus, RequestKind, RequestOutcome};
 
 use super::{Action, MemberVerdict, act, cloning, idle, overwrite};
@@ -53,6 +54,14 @@ pub(super) fn on_request(view: &MemberView, epoch_state: &EpochState) -> Option<
         | RequestKind::Failover { .. }
         | RequestKind::RestartPending => None,
     }
+}
+
+/// Restarts the target of a switchover while the primary still serves, once its staged slots are complete.
+pub(super) fn load_slots(view: &MemberView) -> Option<MemberVerdict> {
+    let request = view.state.moving_request()?;
+    let is_target = matches!(&request.step, Step::Prepare { to } if to == view.me);
+    (is_target && view.health.slot_status.has_staged && are_usable(&view.health.slots))
+        .then(|| act(Action::RestartStandby { request: None }, Reason::LoadSlots))
 }
 
 /// Fails the restart of a standby that cannot start, because it would block the `reinit` that repairs it.

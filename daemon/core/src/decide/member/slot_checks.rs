@@ -1,5 +1,7 @@
 //! The readiness checks of a server's replication slots, and the room that is kept for members.
 
+use std::collections::BTreeSet;
+
 use crate::model::cluster::check::CheckResult;
 use crate::model::replication::slots::{
     MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, ReplicationCapacity, SPARE_SLOTS, SlotReport,
@@ -40,7 +42,7 @@ pub fn reserve_capacity(
     let members: Vec<String> = others.map(|(name, _)| name.slot_name()).collect();
     let is_missing = |name: &&String| view.here(name).is_none();
     let taken = capacity.slots + members.iter().filter(is_missing).count();
-    let mut free = capacity.max_slots.saturating_sub(taken + SPARE_SLOTS);
+    let mut free = capacity.max_slots.saturating_sub(taken);
     let of_site = view
         .state
         .site
@@ -49,13 +51,22 @@ pub fn reserve_capacity(
         .map(|pairing| &pairing.slot);
     let mut postponed = Vec::new();
     plan.steps.retain(|step| {
-        let SlotStep::Create(name, _) = step else {
-            return true;
+        let name = step.slot();
+        let fits = match step {
+            SlotStep::Create(..) => {
+                free > SPARE_SLOTS || of_site.is_some_and(|of_site| of_site == name)
+            }
+            // A copy may use the spare slots, as its original does.
+            SlotStep::Stage { .. } if view.here(name).is_none() => free > 0,
+            SlotStep::Stage { .. }
+            | SlotStep::Advance(..)
+            | SlotStep::Decode(..)
+            | SlotStep::Drop(_) => return true,
         };
-        let fits = free > 0 || Some(name) == of_site;
-        free = free.saturating_sub(1);
-        if !fits {
-            postponed.push(name.clone());
+        if fits {
+            free = free.saturating_sub(1);
+        } else {
+            postponed.push(name.to_owned());
         }
         fits
     });
@@ -64,6 +75,7 @@ pub fn reserve_capacity(
         .iter_mut()
         .filter(|slot| postponed.contains(&slot.name))
     {
+        report.needs_restart = false;
         report.trouble = Some("is not created until max_replication_slots is raised".to_owned());
     }
 
@@ -100,13 +112,40 @@ fn shortage(parameter: &str, limit: usize, needed: usize) -> (String, String) {
     )
 }
 
+/// The output plugins of the slots that this server has or would get.
+pub fn output_plugins(view: &SlotsView) -> BTreeSet<String> {
+    let declared = view.state.settings.slots.values();
+    let declared = declared.filter_map(|slot| match slot {
+        PermanentSlot::Logical { plugin, .. } => Some(plugin),
+        PermanentSlot::Physical => None,
+    });
+    let own = view.found.iter().map(|slot| &slot.logical);
+    let existing = own.chain(view.primary.iter().map(|slot| &slot.logical));
+    let existing = existing.flatten().map(|(_, plugin)| plugin);
+    declared.chain(existing).cloned().collect()
+}
+
+/// Marks the slots that no consumer could read, because `output_plugin_libraries` lacks their plugin.
+pub fn require_plugins(allowed: &[String], plan: &mut SlotPlan) {
+    for slot in &mut plan.reports {
+        if let Some((_, plugin)) = &slot.logical
+            && !allowed.contains(plugin)
+        {
+            slot.trouble = Some(format!(
+                "uses the plugin {plugin}, which is not in output_plugin_libraries"
+            ));
+            plan.refused_plugins.push(slot.name.clone());
+        }
+    }
+}
+
 /// Checks the slots that must survive a failover. `None` if there are none, or if no failover makes
 /// this server a primary.
 pub fn unusable(view: &SlotsView, plan: &SlotPlan) -> Option<CheckResult> {
     let is_candidate = view.state.settings.standby_cluster.is_none()
         && view.state.never_promoted(view.me).is_none();
     let matters = |slot: &&SlotReport| match view.role {
-        Role::Primary => slot.is_permanent,
+        Role::Primary => slot.must_survive(),
         // The primary reports a slot that is broken there.
         Role::Standby => view
             .on_primary(&slot.name)
@@ -134,6 +173,10 @@ fn remedy(view: &SlotsView, plan: &SlotPlan, slot: &SlotReport) -> String {
     };
     let can_decode = wanted != Some(&PermanentSlot::Physical) && view.cannot_decode.is_none();
     match (wanted, found) {
+        _ if plan.refused_plugins.contains(name) => {
+            "add the plugin to the parameter output_plugin_libraries, or reset that parameter"
+                .to_owned()
+        }
         (Some(wanted), Some(found)) if !found.matches_definition(wanted) => {
             format!(
                 "correct the setting slots.{name}, or {}",
@@ -144,30 +187,25 @@ fn remedy(view: &SlotsView, plan: &SlotPlan, slot: &SlotReport) -> String {
             "run `clusterctl settings set slots.{name}=`, then {}, and resynchronize the consumer",
             declare(name, wanted)
         ),
-        (_, Some(_)) if can_decode && is_primary => enable_failover(name),
-        (_, Some(found)) if can_decode && view.has_native_sync && !found.is_copy => {
-            drop_slot(view, name)
+        (None, Some(_)) if is_primary => {
+            format!("{}, and resynchronize the consumer", drop_slot(view, name))
         }
-        _ if slot.needs_restart => "run `clusterctl restart --pending`".to_owned(),
+        (None, Some(_)) if !plan.known.contains_key(name) => drop_slot(view, name),
         _ if can_decode && !is_primary => {
-            "keep the slot's consumer running: a copy is usable once the consumer has advanced"
-                .to_owned()
+            "wait for the copy, or remove the cause if there is one".to_owned()
         }
-        _ => "remove the cause, or the slot from the settings".to_owned(),
+        _ => "remove the cause, or the slot".to_owned(),
     }
 }
 
-/// Finds the slots that users created and that do not follow the primary. They are never dropped,
-/// because each is the only record of its consumer's position.
+/// Finds the slots that users created and that do not follow the primary: physical ones, and those
+/// created on a standby. They are never dropped, because each is the only record of its consumer's
+/// position.
 pub fn unmanaged(view: &SlotsView, plan: &SlotPlan) -> CheckResult {
     let slots = view.found.iter().filter(|slot| {
-        // A subscriber creates and drops `pg_OID_sync_…` while it copies a table.
-        let is_table_sync =
-            slot.is_active && slot.name.starts_with("pg_") && slot.name.contains("_sync_");
         !(slot.name.starts_with(MEMBER_SLOT_PREFIX)
             || plan.known.contains_key(&slot.name)
-            || slot.is_lost
-            || is_table_sync)
+            || slot.is_lost)
     });
     combine(slots.filter_map(|slot| match view.role {
         Role::Primary => only_on_primary(view, slot),
@@ -176,33 +214,20 @@ pub fn unmanaged(view: &SlotsView, plan: &SlotPlan) -> CheckResult {
 }
 
 fn only_on_primary(view: &SlotsView, slot: &ObservedSlot) -> Option<(String, String)> {
-    if slot.has_failover || view.successors().next().is_none() {
-        return None;
-    }
+    view.successors().next()?;
     let name = &slot.name;
-    let definition = match slot.logical.clone() {
-        Some((database, plugin)) => PermanentSlot::Logical { database, plugin },
-        None => PermanentSlot::Physical,
-    };
-    let keep = if slot.logical.is_some() && view.has_native_sync {
-        enable_failover(name)
-    } else if definition.to_string().parse::<PermanentSlot>().is_ok() {
-        format!("run {}", declare(name, &definition))
-    } else {
-        "resynchronize its consumer after each change of primary".to_owned()
-    };
+    let keep = declare(name, &PermanentSlot::Physical);
     Some((
         format!(
             "slot {name} does not follow a switchover or failover, so its consumer would lose its position"
         ),
-        format!("{keep}; if it is unused, {}", drop_slot(view, name)),
+        format!("run {keep}; if it is unused, {}", drop_slot(view, name)),
     ))
 }
 
 fn left_behind(view: &SlotsView, slot: &ObservedSlot) -> Option<(String, String)> {
     let name = &slot.name;
-    let is_followed = slot.has_failover && view.on_primary(name).is_some();
-    if slot.is_active || slot.is_copy || is_followed || slot.restart.is_none() {
+    if slot.is_active || slot.is_copy || slot.restart.is_none() {
         return None;
     }
     Some((
@@ -228,12 +253,5 @@ fn drop_slot(view: &SlotsView, name: &str) -> String {
     format!(
         "run `clusterctl query --member {member} -c \"SELECT pg_drop_replication_slot('{name}')\"` \
          as root on {member}"
-    )
-}
-
-fn enable_failover(name: &str) -> String {
-    format!(
-        "set `failover = true` in its subscription, or stop its consumer and run \
-         `psql \"$(clusterctl dsn) dbname=postgres replication=database\" -c 'ALTER_REPLICATION_SLOT \"{name}\" (FAILOVER)'`"
     )
 }

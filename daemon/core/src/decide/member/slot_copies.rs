@@ -1,114 +1,179 @@
-//! Logical slot failover before PostgreSQL 17, which does not synchronize slots itself.
+//! How a standby follows each of the primary's logical slots.
 //!
-//! A standby installs a copy of the primary's slot at startup, the only time PostgreSQL reads slot
-//! files, and then advances it.
+//! PostgreSQL reads slot files only at startup. So a copy is first *staged*: the standby stores the
+//! slot's file, the snapshot at its restart point and the WAL from there, and keeps them current. Its
+//! next start installs the copy, and a promotion is preceded by a restart if necessary. An installed
+//! copy is advanced in SQL. A slot that PostgreSQL synchronizes is staged until that copy is usable.
 //!
-//! A copy may exist and still be incomplete. Decoding needs the WAL and, unless the slot is new, a
-//! serialized snapshot at its restart point, and catalog rows that the primary retains only once it
-//! knows about the copy. A consumer of an incomplete copy would silently miss changes.
+//! The consumer of a copy without its snapshot or its WAL would miss changes, so such a copy is never
+//! kept.
 
-use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecord, SlotReport};
+use crate::model::replication::slots::{ObservedSlot, SlotRecord, SlotReport};
 
-use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
+use super::slot_plan::{SlotPlan, SlotStep, SlotsView, slot_report};
+use super::slot_sync;
 
 /// How many consecutive checks must find the copy ahead of the primary's slot before it counts as
 /// stale. Reports from the primary can lag.
 const STALE_AFTER_CHECKS: u32 = 5;
 
-/// Plans the steps for one logical slot on a standby and returns its problem, if any.
-pub(crate) fn on_standby(
+const NO_COPY: &str = "has not been copied to this standby";
+
+/// Plans the steps for one logical slot on a standby, and returns its report.
+pub(super) fn on_standby(
     view: &SlotsView,
-    (name, wanted): (&String, &PermanentSlot),
-    found: Option<&ObservedSlot>,
+    name: &str,
     known: &mut SlotRecord,
     plan: &mut SlotPlan,
-) -> Option<String> {
-    let primary = view.on_primary(name);
+) -> SlotReport {
+    let found = view.here(name);
+    let with = |trouble: Option<&str>| SlotReport {
+        trouble: trouble.map(str::to_owned),
+        ..slot_report(name, found)
+    };
+    if found.is_some_and(|found| found.logical.is_none()) {
+        return with(Some("exists here as a physical slot"));
+    }
+    let Some(original) = view.on_primary(name).filter(|slot| slot.is_logical()) else {
+        return with(without_original(view, found, known, plan));
+    };
+    if original.is_lost {
+        found.inspect(|found| discard(found, plan));
+        return with(Some("has been invalidated on the primary"));
+    }
+    if original.needs_no_snapshot {
+        known.created_at = original.restart;
+    }
+    let is_synchronized = original.has_failover && view.is_synchronized();
+    if let Some(found) = found {
+        let is_usable = if is_synchronized {
+            slot_sync::is_usable(view, found)
+        } else {
+            follow(view, found, original, known, plan)
+        };
+        if is_usable {
+            return with(None);
+        }
+        discard(found, plan);
+    }
+    if view.state.never_promoted(view.me).is_some() {
+        return with(Some("is not copied to a member that is never promoted"));
+    }
+    if !view.has_logical_wal {
+        return with(view.cannot_decode.as_deref());
+    }
+    plan.steps.push(SlotStep::Stage {
+        original: Box::new(original.clone()),
+        is_synchronized,
+    });
+    SlotReport {
+        name: name.to_owned(),
+        restart: original.restart,
+        confirmed: original.confirmed,
+        logical: original.logical.clone(),
+        is_two_phase: original.is_two_phase,
+        has_failover: original.has_failover,
+        needs_restart: !is_synchronized,
+        ..SlotReport::default()
+    }
+}
+
+/// Judges a copy by itself, because a failover needs to know whether it is usable.
+fn without_original(
+    view: &SlotsView,
+    found: Option<&ObservedSlot>,
+    known: &SlotRecord,
+    plan: &mut SlotPlan,
+) -> Option<&'static str> {
     let Some(found) = found else {
-        // Such a copy could never advance, so the restart would be in vain.
-        if view.lacks_wal_for(name) {
-            return Some(
-                "cannot be copied until its consumer has reached this standby's oldest WAL"
-                    .to_owned(),
-            );
-        }
-        if let Some(state) = primary.and_then(|slot| slot.state.as_ref()) {
-            plan.install_at_start.insert(name.clone(), state.clone());
-        }
-        let problem = "is not on this standby yet; it is copied from the primary at the next restart \
-         (clusterctl restart --pending)";
-        return Some(problem.to_owned());
+        return Some(NO_COPY);
     };
-    if !found.matches_definition(wanted) {
-        return Some("exists here with a different definition".to_owned());
-    }
-    let Some(primary) = primary else {
-        // A failover needs to know whether a copy is usable. The last primary has the original.
-        let mut entries = view.state.ledger.entries.iter();
-        let last = entries.rfind(|entry| entry.fork.is_some())?;
-        if last.member == *view.me {
-            return None;
-        }
-        return incompleteness(found, known, plan);
-    };
-    track_catalog_xmin(view, primary, known);
-    if primary.needs_no_snapshot {
-        known.created_at = primary.restart;
-    }
-    // A new primary's slot lags behind what the consumer had confirmed to its predecessor.
-    let inherited = view.state.granted().map(|epoch_state| epoch_state.start);
-    let is_ahead = found.confirmed > primary.confirmed.max(inherited);
-    known.is_ahead_for = if is_ahead { known.is_ahead_for + 1 } else { 0 };
-    let is_useless = found.is_lost || known.is_ahead_for >= STALE_AFTER_CHECKS;
-    if is_useless && !found.is_active {
-        plan.steps.push(SlotStep::Drop(name.clone()));
-    }
-    let PermanentSlot::Logical { database, .. } = wanted else {
+    // The last primary has the original.
+    let mut entries = view.state.ledger.entries.iter();
+    let last = entries.rfind(|entry| entry.fork.is_some());
+    if last.is_none_or(|last| last.member == *view.me) {
         return None;
-    };
-    if let Some(to) = primary.confirmed.filter(|to| Some(*to) > found.confirmed) {
-        let step = SlotStep::Decode(name.clone(), database.clone(), to);
+    }
+    if found.is_copy {
+        return (found.is_lost || found.is_unfinished).then_some(NO_COPY);
+    }
+    if is_complete(found, known) {
+        return None;
+    }
+    plan.unfinished.push(found.name.clone());
+    Some("has only an incomplete copy on this standby")
+}
+
+/// Advances an installed copy. Returns whether a consumer could resume from it.
+fn follow(
+    view: &SlotsView,
+    found: &ObservedSlot,
+    original: &SlotReport,
+    known: &mut SlotRecord,
+    plan: &mut SlotPlan,
+) -> bool {
+    // A new primary's slot lags behind what the consumer had confirmed to its predecessor.
+    let is_ahead = found.confirmed > original.confirmed.max(view.start_of_epoch());
+    known.is_ahead_for = if is_ahead { known.is_ahead_for + 1 } else { 0 };
+    // Only PostgreSQL can advance a copy that it has synchronized.
+    let is_usable = !found.is_copy
+        && is_complete(found, known)
+        && known.is_ahead_for < STALE_AFTER_CHECKS
+        && slot_report(&found.name, Some(found)).can_stand_for(original);
+    let to = original.confirmed.min(Some(view.replayed));
+    if let (true, Some(to), Some((database, _))) = (is_usable, to, &found.logical)
+        && Some(to) > found.confirmed
+    {
+        let step = SlotStep::Decode(found.name.clone(), database.clone(), to);
         plan.steps.push(step);
     }
-    incompleteness(found, known, plan)
+    is_usable
 }
 
-/// Why a consumer could not resume from the copy, which is then listed as unfinished.
-fn incompleteness(found: &ObservedSlot, known: &SlotRecord, plan: &mut SlotPlan) -> Option<String> {
-    let problem = match is_complete(found, known) {
-        _ if found.is_lost => "has been invalidated: required WAL was removed",
-        // The copy is complete and may only seem ahead because the primary's report lags.
-        true if known.is_ahead_for < STALE_AFTER_CHECKS => return None,
-        true => "is left over from when this server was the primary",
-        false => "is not ready for failover until its consumer has advanced further",
-    };
+/// Drops a useless copy, at the latest before a promotion. PostgreSQL drops its own.
+pub(super) fn discard(found: &ObservedSlot, plan: &mut SlotPlan) {
+    if found.is_copy {
+        return;
+    }
     plan.unfinished.push(found.name.clone());
-    Some(problem.to_owned())
-}
-
-/// Records the oldest transaction whose catalog rows the primary retains for this standby: the
-/// `catalog_xmin` of the primary's slot when it first received this standby's feedback.
-fn track_catalog_xmin(view: &SlotsView, primary: &SlotReport, known: &mut SlotRecord) {
-    let own = view.me.slot_name();
-    let mut slots = view.primary.iter();
-    let is_known = slots.any(|slot| slot.name == own && slot.catalog_xmin.is_some());
-    let epoch = view.state.epoch();
-    known.kept_from = match known.kept_from {
-        _ if !is_known => None,
-        Some((of, xid)) if of == epoch => Some((of, xid)),
-        Some(_) | None => primary.catalog_xmin.map(|xid| (epoch, xid)),
-    };
+    if !found.is_active {
+        plan.steps.push(SlotStep::Drop(found.name.clone()));
+    }
 }
 
 fn is_complete(found: &ObservedSlot, known: &SlotRecord) -> bool {
-    let is_kept = known.kept_from.zip(found.catalog_xmin);
     let is_new = known.created_at.is_some() && known.created_at == found.restart;
-    (found.has_snapshot || is_new)
-        && !found.lacks_wal
-        && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
+    (found.has_snapshot || is_new) && !found.lacks_wal && !found.is_lost
 }
 
-/// Compares transaction ids modulo 2^32, as PostgreSQL does.
-fn is_before(left: u32, right: u32) -> bool {
-    left != right && right.wrapping_sub(left) < 1 << 31
+/// Plans a slot that is not in the settings, and returns its report if it exists or should.
+pub(super) fn undeclared(view: &SlotsView, name: &str, plan: &mut SlotPlan) -> Option<SlotReport> {
+    let (found, record) = (view.here(name), view.known.get(name));
+    let mut known = record.copied().unwrap_or(SlotRecord {
+        is_undeclared: true,
+        ..SlotRecord::default()
+    });
+    let mut report = found.map(|found| slot_report(name, Some(found)));
+    if view.on_primary(name).is_some_and(SlotReport::is_logical) {
+        // From PostgreSQL 16 on, a consumer can have a slot of its own on a standby.
+        let is_foreign = |found: &ObservedSlot| {
+            record.is_none()
+                && !found.is_copy
+                && (found.is_active || found.confirmed > view.start_of_epoch())
+        };
+        if found.is_some_and(is_foreign) {
+            let trouble = "cannot be copied, because this standby has its own slot of that name";
+            report.as_mut()?.trouble = Some(trouble.to_owned());
+            return report;
+        }
+        report = Some(on_standby(view, name, &mut known, plan));
+    } else if record.is_none() {
+        return report;
+    } else if view.is_primary_list_current {
+        // Its consumer has dropped it. Otherwise it was lost in a failover, and the new primary has
+        // not retained the catalog rows that it needs.
+        discard(found.filter(|found| found.logical.is_some())?, plan);
+    }
+    plan.known.insert(name.to_owned(), known);
+    report
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::replication::cascade;
 use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecords, SlotReport};
 use crate::model::settings::Role;
 use crate::model::{ClusterState, Lsn, MemberName};
@@ -19,6 +20,8 @@ pub struct SlotsView<'a> {
     pub found: &'a [ObservedSlot],
     /// The primary's slots as last reported; empty on the primary or if unknown.
     pub primary: &'a [SlotReport],
+    /// The primary listed them in the current epoch, so a slot that is missing there does not exist.
+    pub is_primary_list_current: bool,
     /// The slots that each member last reported, however long ago.
     pub members: &'a BTreeMap<MemberName, Vec<SlotReport>>,
     /// The state remembered from earlier checks.
@@ -27,8 +30,10 @@ pub struct SlotsView<'a> {
     pub cannot_decode: Option<String>,
     /// PostgreSQL synchronizes logical slots to standbys itself (version 17 and later).
     pub has_native_sync: bool,
-    /// The start of this server's WAL, if it was looked up.
-    pub oldest_wal: Option<Lsn>,
+    /// This server is configured with `wal_level = logical`.
+    pub has_logical_wal: bool,
+    /// How far this standby has replayed.
+    pub replayed: Lsn,
 }
 
 impl SlotsView<'_> {
@@ -42,12 +47,19 @@ impl SlotsView<'_> {
         self.primary.iter().find(|slot| slot.name == name)
     }
 
-    /// Whether the primary's slot needs WAL that this server lacks, as after a clone.
-    pub(super) fn lacks_wal_for(&self, name: &str) -> bool {
-        let restart = self.on_primary(name).and_then(|slot| slot.restart);
-        restart
-            .zip(self.oldest_wal)
-            .is_some_and(|(restart, oldest)| restart < oldest)
+    /// Whether PostgreSQL synchronizes failover slots to this standby. It does not to a cascading one.
+    pub(super) fn is_synchronized(&self) -> bool {
+        let holder = self.state.granted().map(|epoch_state| &epoch_state.holder);
+        let is_direct = match self.state.settings.standby_cluster {
+            Some(_) => self.state.standby_leader.as_ref() == Some(self.me),
+            None => cascade::upstream(self.state, self.me).is_none_or(|it| Some(&it) == holder),
+        };
+        self.has_native_sync && self.cannot_decode.is_none() && is_direct
+    }
+
+    /// Where the current primary's WAL starts.
+    pub(super) fn start_of_epoch(&self) -> Option<Lsn> {
+        self.state.granted().map(|epoch_state| epoch_state.start)
     }
 
     /// The other members that may be promoted.
@@ -70,6 +82,26 @@ pub enum SlotStep {
     Decode(String, String, Lsn),
     /// Drop a slot that is no longer configured or can never be used again.
     Drop(String),
+    /// Store a copy of the primary's logical slot for the next start, or keep that copy current.
+    Stage {
+        /// The primary's report.
+        original: Box<SlotReport>,
+        /// Whether PostgreSQL synchronizes the copy once it is installed.
+        is_synchronized: bool,
+    },
+}
+
+impl SlotStep {
+    /// The name of the slot.
+    pub fn slot(&self) -> &str {
+        match self {
+            SlotStep::Create(name, _)
+            | SlotStep::Advance(name, _)
+            | SlotStep::Decode(name, ..)
+            | SlotStep::Drop(name) => name,
+            SlotStep::Stage { original, .. } => &original.name,
+        }
+    }
 }
 
 /// The steps to execute, the status to report and the state to remember.
@@ -81,10 +113,37 @@ pub struct SlotPlan {
     pub reports: Vec<SlotReport>,
     /// The state for the next check.
     pub known: SlotRecords,
-    /// The primary's logical slot files, in base64, to install at this server's next start.
-    pub install_at_start: BTreeMap<String, String>,
     /// Slots whose consumers would miss changes. They are dropped before a promotion.
     pub unfinished: Vec<String>,
+    /// Slots whose output plugin this server does not allow.
+    pub refused_plugins: Vec<String>,
     /// The primary's failover slots that become synchronized copies at this server's next start.
     pub convert_at_start: Vec<String>,
+}
+
+/// The report of a slot as it was found.
+pub fn slot_report(name: &str, found: Option<&ObservedSlot>) -> SlotReport {
+    SlotReport {
+        name: name.to_owned(),
+        is_active: found.is_some_and(|slot| slot.is_active),
+        restart: found.and_then(|slot| slot.restart),
+        kept_bytes: found.map_or(0, |slot| slot.kept_bytes),
+        confirmed: found.and_then(|slot| slot.confirmed),
+        catalog_xmin: found.and_then(|slot| slot.catalog_xmin),
+        state: found.and_then(|slot| slot.state.clone()),
+        has_failover: found.is_some_and(|slot| slot.has_failover),
+        needs_no_snapshot: found.is_some_and(|slot| slot.logical.is_some() && !slot.has_snapshot),
+        logical: found.and_then(|slot| slot.logical.clone()),
+        is_two_phase: found.is_some_and(|slot| slot.is_two_phase),
+        is_lost: found.is_some_and(|slot| slot.is_lost),
+        ..SlotReport::default()
+    }
+}
+
+/// Whether a live sync quorum lists the member.
+pub(super) fn is_in_live_quorum(state: &ClusterState, name: &MemberName) -> bool {
+    state
+        .live_quorums
+        .iter()
+        .any(|rule| rule.set.contains_key(name))
 }

@@ -7,35 +7,18 @@
 use crate::model::replication::slots::ObservedSlot;
 use crate::model::settings::Role;
 
-use super::slot_plan::{SlotStep, SlotsView};
+use super::slot_plan::{SlotsView, slot_report};
 
-/// The step for a failover slot on a standby, and its problem.
-pub(super) fn on_standby(view: &SlotsView, name: &str) -> (Option<SlotStep>, Option<String>) {
-    let step = match view.here(name) {
-        Some(found) if found.is_copy && !found.is_unfinished && !found.is_lost => {
-            return (None, None);
-        }
-        Some(found) if is_left_over(view, found) => {
-            if !found.is_lost && found.confirmed.is_some() && !has_work_to_synchronize(view) {
-                return (None, None);
-            }
-            Some(SlotStep::Drop(name.to_owned()))
-        }
-        Some(_) | None => None,
+/// Whether the standby's slot can stand for the primary's failover slot.
+pub(super) fn is_usable(view: &SlotsView, found: &ObservedSlot) -> bool {
+    let is_current = if found.is_copy {
+        !found.is_unfinished
+    } else {
+        is_original(found) && !has_work_to_synchronize(view)
     };
-    let not_yet = "is not synchronized to this standby yet; a promotion now would lose the \
-        consumer's position";
-    let cause = view.cannot_decode.as_deref().unwrap_or(not_yet);
-    (step, Some(cause.to_owned()))
-}
-
-/// Whether the slot dates from when this standby was the primary, and the new primary has it.
-pub(super) fn is_left_over(view: &SlotsView, found: &ObservedSlot) -> bool {
-    let on_primary = view.on_primary(&found.name);
-    view.role == Role::Standby
-        && is_original(found)
-        && !found.is_active
-        && on_primary.is_some_and(|slot| slot.restart.is_some())
+    let original = view.on_primary(&found.name);
+    let own = slot_report(&found.name, Some(found));
+    is_current && !found.is_lost && original.is_some_and(|it| own.can_stand_for(it))
 }
 
 fn is_original(found: &ObservedSlot) -> bool {
@@ -46,7 +29,7 @@ fn is_original(found: &ObservedSlot) -> bool {
 fn has_work_to_synchronize(view: &SlotsView) -> bool {
     view.primary.iter().any(|slot| {
         let here = view.here(&slot.name);
-        (slot.must_survive() || here.is_some_and(is_original))
+        (slot.has_failover || here.is_some_and(is_original))
             && slot.confirmed > here.and_then(|found| found.confirmed)
     })
 }

@@ -1,19 +1,17 @@
-//! Replication slot management: member slots, permanent slots, and which slot to drop when the WAL
-//! volume is nearly full.
+//! Replication slot management: member slots, declared slots, and the logical slots of consumers.
 //!
 //! Every member evaluates this for its own server, so that the slots exist after a failover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::model::replication::slots::{
-    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, SlotRecord, SlotReport,
-};
+use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecord, SlotReport};
 use crate::model::settings::Role;
 use crate::model::{ClusterState, Lsn, MemberName};
 
 use super::slot_origin::{is_inherited, possible_creators};
-pub use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
+use super::slot_plan::is_in_live_quorum;
+pub use super::slot_plan::{SlotPlan, SlotStep, SlotsView, slot_report};
 use super::{slot_copies, slot_sync};
 
 /// The remedy for a logical slot whose consumer has missed changes.
@@ -40,103 +38,128 @@ pub fn members_with_slots<'a>(
         .collect()
 }
 
-/// Whether a live sync quorum lists the member.
-fn is_in_live_quorum(state: &ClusterState, name: &MemberName) -> bool {
-    state
-        .live_quorums
-        .iter()
-        .any(|rule| rule.set.contains_key(name))
-}
-
-/// Plans the changes to this server's permanent slots.
+/// Plans the changes to this server's slots, other than those of members.
 pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
     let mut plan = SlotPlan {
         convert_at_start: slot_sync::convertible(view),
         ..SlotPlan::default()
     };
-    for (name, wanted) in &view.state.settings.slots {
-        let found = view.here(name);
-        let mut known = update_known(
-            view,
-            name,
-            found.is_some_and(|existing| existing.matches_definition(wanted)),
-        );
-        let is_logical = *wanted != PermanentSlot::Physical;
-        let is_passive = view.state.settings.standby_cluster.is_some();
-        let is_ours =
-            !view.has_native_sync && is_logical && view.cannot_decode.is_none() && !is_passive;
-        known.was_made |=
-            is_logical && view.role == Role::Primary && is_inherited(view.state, name);
-        let (step, trouble) = match view.role {
-            Role::Primary => on_primary(view, (name, wanted), found, known),
-            Role::Standby if is_logical && is_passive => on_passive_site(view, found, &mut plan),
-            Role::Standby if is_ours => {
-                let slot = (name, wanted);
-                let trouble = slot_copies::on_standby(view, slot, found, &mut known, &mut plan);
-                (None, trouble)
-            }
-            Role::Standby if is_logical => slot_sync::on_standby(view, name),
-            Role::Standby => physical_on_standby(view, name),
-        };
-        plan.steps.extend(step);
-        plan.known.insert(name.clone(), known);
-        let is_unknown = is_logical && !known.was_made && found.is_none();
-        plan.reports.push(SlotReport {
-            is_permanent: true,
-            needs_restart: is_ours
-                && view.role == Role::Standby
-                && found.is_none()
-                && !view.lacks_wal_for(name),
-            not_created_before: (is_unknown && view.role == Role::Standby)
-                .then(|| view.state.epoch()),
-            trouble,
-            ..slot_report(name, found)
-        });
-    }
-    let is_wanted = |name: &String| view.state.settings.slots.contains_key(name);
-    for found in view
-        .found
-        .iter()
-        .filter(|existing| !is_wanted(&existing.name))
-    {
-        let mut report = slot_report(&found.name, Some(found));
-        if let Some(known) = view.known.get(&found.name) {
-            let is_over = is_removed(view, known);
-            let is_copy = found.is_copy && view.role == Role::Standby;
-            if is_over && !found.is_active && !is_copy {
-                plan.steps.push(SlotStep::Drop(found.name.clone()));
-            } else if is_over && found.is_active {
-                let text = "is no longer in the settings and will be dropped once it is inactive";
-                report.trouble = Some(text.to_owned());
-            }
-            plan.known.insert(found.name.clone(), *known);
-        } else if slot_sync::is_left_over(view, found)
-            || view.role == Role::Standby && found.is_copy
-            || view
-                .on_primary(&found.name)
-                .is_some_and(|slot| slot.has_failover)
-        {
-            let (step, trouble) = slot_sync::on_standby(view, &found.name);
-            plan.steps.extend(step);
-            report.trouble = trouble;
-        }
+    let declared = &view.state.settings.slots;
+    for (name, wanted) in declared {
+        let report = plan_declared(view, name, wanted, &mut plan);
         plan.reports.push(report);
     }
-    for slot in view.primary {
-        if slot.has_failover && !is_wanted(&slot.name) && view.here(&slot.name).is_none() {
-            plan.reports.push(SlotReport {
-                has_failover: true,
-                trouble: slot_sync::on_standby(view, &slot.name).1,
-                ..slot_report(&slot.name, None)
-            });
-        }
+    let here = view.found.iter().map(|slot| &slot.name);
+    let originals = view.primary.iter().filter(|slot| slot.is_logical());
+    let names: BTreeSet<&String> = here
+        .chain(originals.map(|slot| &slot.name))
+        .chain(view.known.keys())
+        .collect();
+    for name in names.into_iter().filter(|it| !declared.contains_key(*it)) {
+        let report = match view.known.get(name).filter(|known| !known.is_undeclared) {
+            Some(known) => plan_removed(view, name, known, &mut plan),
+            None => plan_undeclared(view, name, &mut plan),
+        };
+        plan.reports.extend(report);
     }
-    for (name, known) in view.known {
-        if !is_removed(view, known) {
-            plan.known.entry(name.clone()).or_insert(*known);
+    if view.role == Role::Primary {
+        // A former primary must recognize that its own slot is complete.
+        for slot in plan.reports.iter().filter(|slot| slot.needs_no_snapshot) {
+            if let Some(known) = plan.known.get_mut(&slot.name) {
+                known.created_at = slot.restart;
+            }
         }
     }
     plan
+}
+
+/// Whether this is a standby cluster that does not know its source's slots.
+fn is_passive(view: &SlotsView) -> bool {
+    view.state.settings.standby_cluster.is_some() && view.primary.is_empty()
+}
+
+fn plan_declared(
+    view: &SlotsView,
+    name: &String,
+    wanted: &PermanentSlot,
+    plan: &mut SlotPlan,
+) -> SlotReport {
+    let found = view.here(name);
+    let is_here = found.is_some_and(|existing| existing.matches_definition(wanted));
+    let mut known = update_known(view, name, is_here);
+    let is_logical = *wanted != PermanentSlot::Physical;
+    known.was_made |= is_logical && view.role == Role::Primary && is_inherited(view.state, name);
+    let mut report = slot_report(name, found);
+    let (step, trouble) = match view.role {
+        Role::Primary => on_primary(view, (name, wanted), found, known),
+        Role::Standby if !is_logical => physical_on_standby(view, name),
+        Role::Standby if is_passive(view) => (on_passive_site(view, found, plan), None),
+        Role::Standby => {
+            report = slot_copies::on_standby(view, name, &mut known, plan);
+            (None, report.trouble.take())
+        }
+    };
+    plan.steps.extend(step);
+    plan.known.insert(name.clone(), known);
+    let is_unknown = is_logical && !known.was_made && found.is_none();
+    SlotReport {
+        is_permanent: true,
+        not_created_before: (is_unknown && view.role == Role::Standby).then(|| view.state.epoch()),
+        trouble,
+        ..report
+    }
+}
+
+/// Drops a slot that has been removed from the settings.
+fn plan_removed(
+    view: &SlotsView,
+    name: &str,
+    known: &SlotRecord,
+    plan: &mut SlotPlan,
+) -> Option<SlotReport> {
+    let (found, is_over) = (view.here(name), is_removed(view, known));
+    if found.is_some() || !is_over {
+        plan.known.insert(name.to_owned(), *known);
+    }
+    let found = found?;
+    let mut report = slot_report(name, Some(found));
+    let is_copy = found.is_copy && view.role == Role::Standby;
+    if is_over && !found.is_active && !is_copy {
+        plan.steps.push(SlotStep::Drop(name.to_owned()));
+    } else if is_over && found.is_active {
+        let text = "is no longer in the settings and will be dropped once it is inactive";
+        report.trouble = Some(text.to_owned());
+    }
+    Some(report)
+}
+
+fn plan_undeclared(view: &SlotsView, name: &str, plan: &mut SlotPlan) -> Option<SlotReport> {
+    if view.role == Role::Standby && !is_passive(view) {
+        return slot_copies::undeclared(view, name, plan);
+    }
+    let found = view.here(name)?;
+    let mut report = slot_report(name, Some(found));
+    let known = view.known.get(name).copied();
+    if found.logical.is_none() || view.role == Role::Standby && known.is_none() {
+        return Some(report);
+    }
+    let known = SlotRecord {
+        is_undeclared: true,
+        ..known.unwrap_or_default()
+    };
+    plan.known.insert(name.to_owned(), known);
+    match view.role {
+        Role::Primary if found.is_lost => {
+            let text = "has been invalidated, and its consumer has missed changes";
+            report.trouble = Some(text.to_owned());
+        }
+        Role::Primary => {}
+        Role::Standby => {
+            let step = on_passive_site(view, Some(found), plan);
+            plan.steps.extend(step);
+        }
+    }
+    Some(report)
 }
 
 /// Whether the settings are newer than those that defined the slot. A stale cluster state may
@@ -155,6 +178,7 @@ fn update_known(view: &SlotsView, name: &str, is_here: bool) -> SlotRecord {
     if was_taken_out {
         known.was_made = false;
     }
+    known.is_undeclared = false;
     known.revision = known.revision.max(view.state.settings_revision());
     known.was_made |= match view.role {
         Role::Primary => is_here,
@@ -198,9 +222,6 @@ fn on_primary(
             format!("has been invalidated because required WAL was removed, and {RESYNCHRONIZE}")
         }
         Some(found) if found.is_lost => return recreate(found),
-        Some(found) if is_logical && view.has_native_sync && !found.has_failover => {
-            "was created without the `failover` option and would be lost in a failover".to_owned()
-        }
         Some(_) => return (None, None),
     };
     (None, Some(trouble))
@@ -213,15 +234,11 @@ fn on_passive_site(
     view: &SlotsView,
     found: Option<&ObservedSlot>,
     plan: &mut SlotPlan,
-) -> SlotDecision {
+) -> Option<SlotStep> {
     let has_followed = view.state.ledger.entries.is_empty();
-    let Some(stale) = found.filter(|slot| has_followed && slot.logical.is_some() && !slot.is_copy)
-    else {
-        return (None, None);
-    };
+    let stale = found.filter(|slot| has_followed && slot.logical.is_some() && !slot.is_copy)?;
     plan.unfinished.push(stale.name.clone());
-    let step = (!stale.is_active).then(|| SlotStep::Drop(stale.name.clone()));
-    (step, None)
+    (!stale.is_active).then(|| SlotStep::Drop(stale.name.clone()))
 }
 
 fn physical_on_standby(view: &SlotsView, name: &str) -> SlotDecision {
@@ -258,69 +275,4 @@ fn recreate(found: &ObservedSlot) -> SlotDecision {
         step,
         Some("has been invalidated: required WAL was removed".to_owned()),
     )
-}
-
-fn slot_report(name: &str, found: Option<&ObservedSlot>) -> SlotReport {
-    SlotReport {
-        name: name.to_owned(),
-        is_active: found.is_some_and(|slot| slot.is_active),
-        restart: found.and_then(|slot| slot.restart),
-        kept_bytes: found.map_or(0, |slot| slot.kept_bytes),
-        confirmed: found.and_then(|slot| slot.confirmed),
-        catalog_xmin: found.and_then(|slot| slot.catalog_xmin),
-        state: found.and_then(|slot| slot.state.clone()),
-        has_failover: found.is_some_and(|slot| slot.has_failover),
-        needs_no_snapshot: found.is_some_and(|slot| {
-            slot.state.is_some() && slot.logical.is_some() && !slot.has_snapshot
-        }),
-        ..SlotReport::default()
-    }
-}
-
-/// Space on the WAL volume, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WalVolumeSpace {
-    /// Space available to PostgreSQL.
-    pub free: u64,
-    /// The size of the volume.
-    pub total: u64,
-}
-
-/// The upper limit, in bytes, of the free space to maintain: about what a busy server writes while
-/// a slot is dropped and a checkpoint removes its WAL.
-const MAX_RESERVED_BYTES: u64 = 1 << 30;
-
-/// The next slot to drop while the WAL volume is nearly full, since a full volume stops the server.
-///
-/// Only inactive slots qualify: first those of asynchronous members, which are cloned when they
-/// return, then permanent physical slots. Within each class, the slot that retains the most WAL
-/// goes first. Logical slots are never dropped, because their consumers would not notice, and
-/// neither are unmanaged slots; `max_slot_wal_keep_size` limits those.
-pub fn slot_to_drop<'a>(
-    state: &ClusterState,
-    found: &'a [ObservedSlot],
-    space: WalVolumeSpace,
-) -> Option<&'a ObservedSlot> {
-    let reserve = (space.total / 20).min(MAX_RESERVED_BYTES);
-    if space.free >= reserve {
-        return None;
-    }
-    let counted_on: Vec<String> = state
-        .databases()
-        .filter(|(name, _)| is_in_live_quorum(state, name))
-        .map(|(name, _)| name.slot_name())
-        .collect();
-    let drop_order = |slot: &&ObservedSlot| {
-        if slot.name.starts_with(MEMBER_SLOT_PREFIX) {
-            (!counted_on.contains(&slot.name)).then_some(0)
-        } else {
-            let is_permanent = state.settings.slots.contains_key(&slot.name);
-            (is_permanent && slot.logical.is_none()).then_some(1)
-        }
-    };
-    let idle = found.iter().filter(|slot| !slot.is_active);
-    idle.filter(|slot| slot.kept_bytes >= reserve / 2)
-        .filter_map(|slot| Some((drop_order(&slot)?, slot)))
-        .min_by_key(|(drop_order, slot)| (*drop_order, std::cmp::Reverse(slot.kept_bytes)))
-        .map(|(_, slot)| slot)
 }

@@ -14,7 +14,7 @@ use crate::model::backup::run::FailedBackup;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
 use crate::model::operations::{integrity::IntegrityReport, job::JobRecords, open::ManualJob};
-use crate::model::replication::slots::SlotReport;
+use crate::model::replication::slots::{SlotReport, SlotStatus};
 use crate::model::replication::sync_standbys::SyncReport;
 use crate::model::settings::endpoint::AddressKind;
 use crate::model::site::{DivergedCopy, RemoteProbe, SurvivingWal};
@@ -191,6 +191,9 @@ pub struct Health {
     /// The member's replication slots, and any missing permanent slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slots: Vec<SlotReport>,
+    /// What else a change of primary needs to know about them.
+    #[serde(default, skip_serializing_if = "SlotStatus::is_empty")]
+    pub slot_status: SlotStatus,
     /// Whether a backup repository is configured.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_repository: bool,

@@ -83,7 +83,7 @@ pub enum InvalidSlot {
     Form(String),
     /// It names an output plugin that is not allowed.
     #[error("output plugin `{0}` is not allowed in settings (use one of {allowed}, or create the slot \
-         in SQL with failover = true)", allowed = PLUGINS.join(", "))]
+         in SQL)", allowed = PLUGINS.join(", "))]
     Plugin(String),
 }
 
@@ -143,6 +143,8 @@ pub struct ObservedSlot {
     pub name: String,
     /// The database and output plugin of a logical slot.
     pub logical: Option<(String, String)>,
+    /// Whether it decodes prepared transactions before they commit.
+    pub is_two_phase: bool,
     /// Whether the slot is in use.
     pub is_active: bool,
     /// `restart_lsn`, or `None` if the slot retains no WAL.
@@ -209,7 +211,7 @@ pub struct SlotReport {
     /// The oldest transaction whose catalog rows the slot needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog_xmin: Option<u32>,
-    /// The state file from which a standby creates its copy. See `ObservedSlot::state`.
+    /// The state file from which a standby of release 0.4.0 or earlier creates its copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
     /// For a logical slot that this standby has no record of: the latest epoch that it knows. It
@@ -219,25 +221,92 @@ pub struct SlotReport {
     /// Whether the slot has the `failover` option, so that PostgreSQL synchronizes it to standbys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failover: bool,
-    /// Whether this standby lacks the slot and can only get it through a restart.
+    /// Whether this standby's copy is staged, and stays so until a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_restart: bool,
     /// Whether the primary decodes from `restart` without a stored snapshot, as it does for a new slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_no_snapshot: bool,
+    /// The database and output plugin of a logical slot. `None` from an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logical: Option<(String, String)>,
+    /// Whether it decodes prepared transactions before they commit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_two_phase: bool,
+    /// Whether the slot is invalidated and can never be used again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lost: bool,
 }
 
 impl SlotReport {
-    /// Whether its owner has asked for the slot to survive a failover, in the settings or in SQL.
+    /// Whether the slot exists and is logical.
+    pub fn is_logical(&self) -> bool {
+        self.logical.is_some() || self.confirmed.is_some()
+    }
+
+    /// Whether the slot follows the primary: it is logical, or in the settings.
     pub fn must_survive(&self) -> bool {
-        self.is_permanent || self.has_failover
+        self.is_permanent || self.is_logical()
+    }
+
+    /// Whether this copy decodes as `original` does, once it is at the same position. That may also be
+    /// true of the copy of an earlier slot with the same name.
+    pub fn can_stand_for(&self, original: &SlotReport) -> bool {
+        let definition = |slot: &SlotReport| (slot.is_two_phase, slot.has_failover);
+        self.is_logical()
+            && (original.logical.is_none()
+                || self.logical == original.logical && definition(self) == definition(original))
     }
 }
 
-/// A member's own records about permanent slots, which survive daemon restarts.
+/// Whether a consumer could resume from each of the logical slots.
+pub fn are_usable(slots: &[SlotReport]) -> bool {
+    let mut logical = slots.iter().filter(|slot| slot.is_logical());
+    logical.all(|slot| slot.trouble.is_none())
+}
+
+/// What a member reports about its slots as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlotStatus {
+    /// Set if the member listed its slots as the primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listing: Option<SlotListing>,
+    /// The logical slots of a primary that has been drained for a switchover.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub final_slots: Option<Vec<SlotReport>>,
+    /// Whether this standby has copies that only a restart makes known to PostgreSQL.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_staged: bool,
+}
+
+impl SlotStatus {
+    /// Whether there is nothing to report.
+    pub fn is_empty(&self) -> bool {
+        *self == SlotStatus::default()
+    }
+
+    /// Whether the reported slots are those of the primary of `epoch`.
+    pub fn is_listed_in(&self, epoch: Epoch) -> bool {
+        self.listing.is_some_and(|listing| listing.epoch == epoch)
+    }
+}
+
+/// When a primary listed its slots. A slot that is not in the list did not exist then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotListing {
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// The Raft log index that it had applied before.
+    pub after_index: u64,
+    /// Whether it has logical slots, or its `wal_level` allows them.
+    pub has_logical_wal: bool,
+}
+
+/// A member's own records about declared and logical slots, which survive daemon restarts.
 pub type SlotRecords = BTreeMap<String, SlotRecord>;
 
-/// A member's record about one permanent slot.
+/// A member's record about one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRecord {
     /// The settings revision that defines the slot. Only a newer revision may drop it.
@@ -245,10 +314,9 @@ pub struct SlotRecord {
     /// Whether the slot has existed on a primary. If it is then lost, recreating it would hide the
     /// gap.
     pub was_made: bool,
-    /// For a copy made by clusterd: the epoch, and the transaction from which that epoch's primary
-    /// retains catalog rows for it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept_from: Option<(Epoch, u32)>,
+    /// Whether this is a logical slot that a consumer created on a primary, or a copy of one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undeclared: bool,
     /// The `restart_lsn` of the slot when it was new. Decoding from there needs no stored snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Lsn>,

@@ -29,7 +29,7 @@ fn request(state: &ClusterState, request: &Request) -> Option<Operation> {
             Some(_) => ("accepted", format!("{name} to complete it")),
             None => ("accepted", "the Raft leader to start it".to_owned()),
         },
-        Step::Prepare { .. } => ("prepare", "a checkpoint".to_owned()),
+        Step::Prepare { to } => ("prepare", format!("{to} to have every logical slot")),
         Step::Drain { to } => ("drain", format!("{to} to receive all WAL")),
         Step::Rolling { member, .. } => ("rolling", format!("{member} to restart")),
         Step::Moving { to } => ("moving", format!("{to} to accept writes")),

@@ -1,34 +1,33 @@
-//! Maintains member slots and permanent slots, and protects the disk from the WAL that they retain.
+//! Maintains member slots, declared slots and the copies of logical slots.
 //!
 //! The core decides which slots are wanted; this module queries, executes and stores the result.
 
+pub(super) mod source;
+mod space;
+mod staging;
+
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::decide::member::slot_checks;
-use cluster_core::decide::member::slots::WalVolumeSpace;
-use cluster_core::decide::member::slots::{
-    SlotPlan, SlotStep, SlotsView, permanent_slots, slot_to_drop,
-};
+use cluster_core::decide::member::slots::{SlotPlan, SlotStep, SlotsView, permanent_slots};
 use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::replication::slots::{
-    ObservedSlot, PermanentSlot, SlotRecord, SlotRecords, SlotReport,
+    ObservedSlot, PermanentSlot, SlotListing, SlotRecords, SlotReport,
 };
 use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, PostgresStatus};
-use cluster_host::atomic_file::{self, Options};
-use cluster_host::disk_space::FreeSpace;
-use cluster_postgres::ConfigInputs;
-use tokio::time::{Instant, timeout};
+use cluster_postgres::{ConfigInputs, Slots};
+use tokio::time::Instant;
 
 use crate::sys::timers::{interval, sleep};
 
 use super::BackgroundTasks;
 use super::parameters;
 use crate::reconcile::other_members::wanted_slots;
+use crate::reconcile::slot_records::{self, assume_created, read, write};
+use source::{PrimarySlots, listed_slots};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// After a change of the settings or the primary, slots settle in several rounds of reports between
@@ -38,14 +37,12 @@ const QUICK_INTERVAL: Duration = Duration::from_millis(400);
 /// A member whose report is older than this counts as unreachable; several times the report
 /// interval.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(5);
-/// Timeout for querying the free space of a volume that may hang.
-const DISK_SPACE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the checkpoint that removes the WAL of a dropped slot.
-const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
+/// The longest check: one that creates or advances a logical slot.
+const LONGEST_CHECK: Duration = Duration::from_secs(60);
+/// How often a primary looks for a new slot, which a failover loses until a standby has a copy.
+const NEW_SLOT_INTERVAL: Duration = Duration::from_millis(250);
 /// PostgreSQL's error text for missing WAL during decoding.
 const WAL_IS_GONE: &str = "has already been removed";
-/// File in the state directory that stores the state of the permanent slots.
-const FILE: &str = "permanent-slots.json";
 
 /// A slot's `restart_lsn` and `catalog_xmin`.
 type SlotPosition = (Option<Lsn>, Option<u32>);
@@ -65,6 +62,18 @@ fn generation(state: &ClusterState) -> (u64, Epoch, bool) {
         state.epoch(),
         state.moving_request().is_some(),
     )
+}
+
+/// Returns once the server has other slots than `known`.
+async fn wait_for_other_slots(slots: &Slots, known: &mut Vec<String>) {
+    loop {
+        sleep(NEW_SLOT_INTERVAL).await;
+        let mut names = slots.slots_on_disk().unwrap_or_default();
+        names.sort();
+        if std::mem::replace(known, names) != *known {
+            return;
+        }
+    }
 }
 
 /// Since when each unreachable member has been unreachable.
@@ -117,7 +126,14 @@ impl BackgroundTasks {
                 continue;
             };
             let silent = unreachable.durations(&self, &state);
-            let wanted = wanted_slots(&self.me, &state, &self.member_positions(), &silent);
+            let mut positions = self.member_positions();
+            // PostgreSQL does not know of staged copies, so these slots retain their WAL.
+            if let Some(needed) = self.postgres.slots().oldest_staged() {
+                for (_, position) in &mut positions {
+                    *position = needed.min(*position);
+                }
+            }
+            let wanted = wanted_slots(&self.me, &state, &positions, &silent);
             if let Err(error) = self.postgres.slots().apply(&wanted).await {
                 tracing::debug!(%error, "could not maintain the members' replication slots");
             }
@@ -149,11 +165,11 @@ impl BackgroundTasks {
             .collect()
     }
 
-    /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
+    /// Maintains the declared slots and the copies of logical slots.
     pub(crate) async fn maintain_permanent_slots(mut self) {
         self.findings
             .require_check(Code::ReplicationCapacity, CHECK_INTERVAL);
-        let file = self.records_file();
+        let file = slot_records::path(&self.postgres);
         let mut stored = read(&file)
             .inspect_err(|error| {
                 tracing::warn!(
@@ -169,22 +185,36 @@ impl BackgroundTasks {
             stored = None;
         }
         let mut tick = interval(CHECK_INTERVAL);
-        // A pass may wait this long for a checkpoint, or for the creation of a slot.
         self.findings
-            .require_check(Code::SlotUnusable, CHECKPOINT_LIMIT);
+            .require_check(Code::SlotUnusable, LONGEST_CHECK);
+        let slots = self.postgres.slots().clone();
+        slots.staged_names();
+        self.findings.watch_slots(slots.clone());
+        let (mut on_disk, mut listed, mut is_logical) = (Vec::new(), Vec::new(), false);
         let (mut seen, mut quick_checks, mut awaited) = (None, 0, Vec::new());
         loop {
             let role = role_of(&self.postgres_status.borrow());
             let is_news = |state: &ClusterState| {
-                !state.settings.slots.is_empty() && seen != Some(generation(state))
+                (is_logical || !state.settings.slots.is_empty()) && seen != Some(generation(state))
             };
+            let (me, is_primary) = (&self.me, role == Some(Role::Primary));
             tokio::select! {
                 _ = tick.tick() => {}
                 () = sleep(QUICK_INTERVAL), if quick_checks > 0 => quick_checks -= 1,
+                () = wait_for_other_slots(&slots, &mut on_disk), if is_logical && is_primary => {
+                    quick_checks = QUICK_CHECKS;
+                }
+                Ok(_) = self.merged.wait_for(|all| listed_slots(me, all) != listed), if is_logical => {}
                 Ok(_) = self.postgres_status.wait_for(|now| role_of(now) != role) => seen = None,
                 Ok(applied) = self.state.wait_for(|applied| is_news(&applied.state)) => {
                     (seen, quick_checks) = (Some(generation(&applied.state)), QUICK_CHECKS);
                 }
+            }
+            listed = listed_slots(&self.me, &self.merged.borrow());
+            is_logical = self.postgres.config().has_logical_wal();
+            let index = self.state.borrow().index;
+            if self.state.borrow().state.moving_request().is_none() {
+                slots.forget_final_slots();
             }
             let Some((role, state)) = self.role_and_state() else {
                 for check in [
@@ -198,22 +228,28 @@ impl BackgroundTasks {
                 }
                 continue;
             };
-            // Slot maintenance must not delay a switchover.
+            // A switchover waits for the copies of logical slots, and for nothing else here.
             if state.moving_request().is_some() {
-                continue;
+                if !is_logical {
+                    continue;
+                }
+                quick_checks = QUICK_CHECKS;
             }
             let known = stored.clone().unwrap_or_else(|| assume_created(&state));
             match self
-                .reconcile_permanent_slots(role, &state, &known, &mut awaited)
+                .reconcile_permanent_slots(role, (index, &state), &known, &mut awaited)
                 .await
             {
-                Ok(Some(plan)) if stored.as_ref() != Some(&plan.known) => {
-                    if let Err(error) = write(&file, &plan.known).await {
+                Ok(Some((plan, is_unfinished))) => {
+                    quick_checks = quick_checks.max(u32::from(is_unfinished));
+                    if stored.as_ref() != Some(&plan.known)
+                        && let Err(error) = write(&file, &plan.known).await
+                    {
                         tracing::warn!(%error, "could not store the state of the permanent slots");
                     }
                     stored = Some(plan.known);
                 }
-                Ok(_) => {}
+                Ok(None) => {}
                 Err(error) => {
                     tracing::debug!(%error, "could not maintain the permanent replication slots")
                 }
@@ -221,23 +257,25 @@ impl BackgroundTasks {
         }
     }
 
-    /// Returns `None` if the previous plan stays in force.
+    /// Returns the plan and whether a copy is unfinished, or `None` if the previous plan stays in force.
     async fn reconcile_permanent_slots(
         &self,
         role: Role,
-        state: &ClusterState,
+        (index, state): (u64, &ClusterState),
         known: &SlotRecords,
         awaited: &mut Vec<SlotPosition>,
-    ) -> Result<Option<SlotPlan>, cluster_postgres::Error> {
+    ) -> Result<Option<(SlotPlan, bool)>, cluster_postgres::Error> {
         let found = self.postgres.slots().list().await?;
-        self.free_wal_space(state, &found).await;
-        let primary = self.slots_of_primary(state);
+        let PrimarySlots {
+            slots: primary,
+            is_current: is_primary_list_current,
+        } = self.slots_of_primary(state);
         // Copies are judged against the primary's slots. A failover needs the last such judgment.
         let has_logical = found.iter().any(|slot| slot.logical.is_some());
         if role == Role::Standby
-            && has_logical
+            && (has_logical || !self.postgres.slots().staged_names().is_empty())
             && primary.is_empty()
-            && state.settings.standby_cluster.is_none()
+            && (state.settings.standby_cluster.is_none() || state.site.pairing.is_some())
         {
             return Ok(None);
         }
@@ -248,21 +286,14 @@ impl BackgroundTasks {
             .await?;
         let mut wanted = ConfigInputs::default();
         parameters::for_member(&self.me, &state.settings, role).apply_to(&mut wanted);
-        let awaits_copy = |slot: &SlotReport| {
-            slot.is_permanent
-                && slot.state.is_some()
-                && found.iter().all(|own| own.name != slot.name)
-        };
-        let oldest_wal = if primary.iter().any(awaits_copy) {
-            let control = self.postgres.control().read().await?;
-            self.postgres
-                .start_of_wal(control.wal_segment_bytes)
-                .await?
-        } else {
-            None
+        let replayed = match &*self.postgres_status.borrow() {
+            PostgresStatus::Standby(standby) => standby.replayed,
+            _ => Lsn::ZERO,
         };
         let view = SlotsView {
-            oldest_wal,
+            is_primary_list_current,
+            has_logical_wal: self.postgres.config().has_logical_wal(),
+            replayed,
             me: &self.me,
             has_native_sync: self.postgres.major().has_failover_slots(),
             state,
@@ -274,42 +305,53 @@ impl BackgroundTasks {
             cannot_decode: self.postgres.config().logical_slot_problem(&wanted),
         };
         self.check_subscriptions(&view).await;
+        let plugins = slot_checks::output_plugins(&view);
+        let allowed = self.postgres.allow_output_plugins(&plugins).await?;
         let mut plan = permanent_slots(&view);
+        if let Some(allowed) = allowed {
+            slot_checks::require_plugins(&allowed, &mut plan);
+        }
         let room = slot_checks::reserve_capacity(&view, capacity, &mut plan);
         self.findings
             .set_check(Code::ReplicationCapacity, Some(room));
         let slots = self.postgres.slots();
-        if slots.stage_copies(
-            &plan.install_at_start,
-            &plan.convert_at_start,
-            &plan.unfinished,
-        )? {
-            self.findings.invalidate_pending();
-        }
+        slots.mark_copies(&plan.convert_at_start, &plan.unfinished)?;
+        // A new slot is copied first, because advancing the others can take long.
+        let is_unfinished = self.stage_slots(&view, &mut plan).await?;
         self.execute_slot_steps(&mut plan).await;
-        self.findings.set_slots(plan.reports.clone());
+        let is_holder = state.granted().is_some_and(|it| it.holder == self.me);
+        let listing = (role == Role::Primary && is_holder).then(|| SlotListing {
+            epoch: state.epoch(),
+            after_index: index,
+            has_logical_wal: has_logical || view.has_logical_wal,
+        });
+        self.findings.set_slots(plan.reports.clone(), listing);
         self.findings
             .set_check(Code::SlotUnusable, slot_checks::unusable(&view, &plan));
         self.findings.set_check(
             Code::UnmanagedSlots,
             Some(slot_checks::unmanaged(&view, &plan)),
         );
-        self.wake_slot_synchronization(&primary, &plan, awaited)
+        self.wake_slot_synchronization(&primary, (&plan, &found), awaited)
             .await;
-        Ok(Some(plan))
+        Ok(Some((plan, is_unfinished)))
     }
 
     /// PostgreSQL's worker sleeps for up to 30 s, and a minute after an error. A reload wakes it,
-    /// which helps when a slot that is unusable here has appeared or moved on the primary.
+    /// which helps when a slot that it has not copied yet has appeared or moved on the primary.
     async fn wake_slot_synchronization(
         &self,
         primary: &[SlotReport],
-        plan: &SlotPlan,
+        (plan, found): (&SlotPlan, &[ObservedSlot]),
         awaited: &mut Vec<SlotPosition>,
     ) {
         let is_awaited = |slot: &&SlotReport| {
             let mut own = plan.reports.iter();
-            slot.has_failover && own.any(|own| own.name == slot.name && own.trouble.is_some())
+            slot.has_failover
+                && own.any(|own| own.name == slot.name && !own.needs_restart)
+                && !found
+                    .iter()
+                    .any(|own| own.name == slot.name && own.is_copy && !own.is_unfinished)
         };
         let positions: Vec<_> = primary
             .iter()
@@ -335,6 +377,7 @@ impl BackgroundTasks {
                     tracing::info!(slot = name.as_str(), "dropping a replication slot");
                 }
                 SlotStep::Advance(..) | SlotStep::Decode(..) => {}
+                SlotStep::Stage { .. } => continue,
             }
             let result = if let SlotStep::Create(name, PermanentSlot::Logical { .. }) = step {
                 self.create_logical_slot(step, name, &mut plan.known).await
@@ -349,20 +392,17 @@ impl BackgroundTasks {
                 && error.contains(WAL_IS_GONE)
             {
                 // This server's WAL starts after the slot's position; drop the slot so that it is
-                // recreated at a later one.
+                // copied again, with its WAL.
                 let drop = SlotStep::Drop(name.clone());
                 let _ = self.postgres.slots().apply_step(&drop).await;
             }
-            let (SlotStep::Create(name, _)
-            | SlotStep::Advance(name, _)
-            | SlotStep::Decode(name, ..)
-            | SlotStep::Drop(name)) = step;
+            let name = step.slot();
             tracing::debug!(
-                slot = name.as_str(),
+                slot = name,
                 error,
                 "replication slot operation failed; will retry"
             );
-            if let Some(report) = plan.reports.iter_mut().find(|slot| slot.name == *name) {
+            if let Some(report) = plan.reports.iter_mut().find(|slot| slot.name == name) {
                 report.trouble = Some(error);
             }
         }
@@ -376,7 +416,7 @@ impl BackgroundTasks {
         name: &str,
         known: &mut SlotRecords,
     ) -> Result<(), String> {
-        let file = self.records_file();
+        let file = slot_records::path(&self.postgres);
         let describe = |error| format!("could not write {}: {error}", file.display());
         let mut created = known.clone();
         created.entry(name.to_owned()).or_default().was_made = true;
@@ -389,113 +429,11 @@ impl BackgroundTasks {
         Ok(())
     }
 
-    fn records_file(&self) -> PathBuf {
-        self.postgres.options().state_dir.join(FILE)
-    }
-
     fn slots_of_members(&self) -> BTreeMap<MemberName, Vec<SlotReport>> {
         let merged = self.merged.borrow();
         merged
             .iter()
             .map(|(name, seen)| (name.clone(), seen.report.health.slots.clone()))
             .collect()
-    }
-
-    fn slots_of_primary(&self, state: &ClusterState) -> Vec<SlotReport> {
-        let merged = self.merged.borrow();
-        let holder = state.granted().map(|epoch_state| &epoch_state.holder);
-        let report = holder
-            .filter(|holder| **holder != self.me)
-            .and_then(|holder| merged.get(holder))
-            .map(|seen| &*seen.report);
-        let report = report.filter(|report| matches!(report.postgres, PostgresStatus::Primary(_)));
-        report.map_or_else(Vec::new, |report| report.health.slots.clone())
-    }
-
-    /// Drops an unused slot if the WAL volume is nearly full, because PostgreSQL stops when it
-    /// fills up.
-    async fn free_wal_space(&self, state: &ClusterState, found: &[ObservedSlot]) {
-        let volume = self.postgres.wal().path();
-        let task = tokio::task::spawn_blocking(move || FreeSpace::of(&volume));
-        let Ok(Ok(Ok(space))) = timeout(DISK_SPACE_TIMEOUT, task).await else {
-            return;
-        };
-        let room = WalVolumeSpace {
-            free: space.bytes,
-            total: space.total_bytes,
-        };
-        let Some(slot) = slot_to_drop(state, found, room) else {
-            return;
-        };
-        tracing::warn!(
-            slot = slot.name,
-            kept_bytes = slot.kept_bytes,
-            free_bytes = room.free,
-            "the WAL volume is nearly full; dropping an unused replication slot"
-        );
-        let step = SlotStep::Drop(slot.name.clone());
-        if let Err(error) = self.postgres.slots().apply_step(&step).await {
-            let why = error.short_message();
-            tracing::warn!(why, "could not drop the replication slot");
-            return;
-        }
-        if let Err(error) = self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT).await {
-            tracing::warn!(%error, "could not run a checkpoint to remove the dropped slot's WAL");
-        }
-    }
-}
-
-/// A missing file means that this member has never had a permanent slot.
-fn read(file: &Path) -> io::Result<SlotRecords> {
-    match std::fs::read(file) {
-        Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SlotRecords::new()),
-        Err(error) => Err(error),
-    }
-}
-
-/// Replaces unreadable records. Any configured slot may have existed, and recreating a lost logical
-/// slot would hide the gap from its consumer.
-fn assume_created(state: &ClusterState) -> SlotRecords {
-    let record = SlotRecord {
-        revision: state.settings_revision(),
-        was_made: true,
-        ..SlotRecord::default()
-    };
-    let names = state.settings.slots.keys();
-    names.map(|name| (name.clone(), record)).collect()
-}
-
-/// Stores the state of the permanent slots, which changes when the settings do.
-async fn write(file: &Path, known: &SlotRecords) -> io::Result<()> {
-    let (file, text): (PathBuf, _) = (file.to_owned(), serde_json::to_vec(known));
-    let written = tokio::task::spawn_blocking(move || {
-        atomic_file::replace(&file, &text?, Options::default())
-    });
-    written.await?
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_damaged_file_is_not_read_as_empty() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join(FILE);
-        assert_eq!(read(&file).unwrap(), SlotRecords::new());
-        let known = SlotRecords::from([("cdc".to_owned(), SlotRecord::default())]);
-        write(&file, &known).await.unwrap();
-        assert_eq!(read(&file).unwrap(), known);
-        std::fs::write(&file, "").unwrap();
-        assert!(read(&file).is_err());
-    }
-
-    #[test]
-    fn without_records_every_configured_slot_counts_as_created() {
-        let mut state = ClusterState::default();
-        let slot: PermanentSlot = "logical app pgoutput".parse().unwrap();
-        state.settings.slots.insert("cdc".to_owned(), slot);
-        assert!(assume_created(&state)["cdc"].was_made);
     }
 }
