@@ -18,7 +18,7 @@ use cluster_core::model::replication::slots::{
 };
 use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Epoch, Lsn, MemberName, PostgresStatus};
-use cluster_postgres::{ConfigInputs, Slots};
+use cluster_postgres::{ConfigInputs, Slots, WantedSlot};
 use tokio::time::Instant;
 
 use crate::sys::timers::{interval, sleep};
@@ -128,12 +128,21 @@ impl BackgroundTasks {
             let silent = unreachable.durations(&self, &state);
             let mut positions = self.member_positions();
             // PostgreSQL does not know of staged copies, so these slots retain their WAL.
-            if let Some(needed) = self.postgres.slots().oldest_staged() {
+            let oldest_staged = self.postgres.slots().oldest_staged();
+            if let Some(needed) = oldest_staged {
                 for (_, position) in &mut positions {
                     *position = needed.min(*position);
                 }
             }
-            let wanted = wanted_slots(&self.me, &state, &positions, &silent);
+            let mut wanted = wanted_slots(&self.me, &state, &positions, &silent);
+            // The only database member of a passive site has no other member's slot.
+            if wanted.is_empty() && oldest_staged.is_some() {
+                wanted.push(WantedSlot {
+                    name: self.me.slot_name(),
+                    reached: oldest_staged,
+                    is_for_primary: false,
+                });
+            }
             if let Err(error) = self.postgres.slots().apply(&wanted).await {
                 tracing::debug!(%error, "could not maintain the members' replication slots");
             }
@@ -265,6 +274,7 @@ impl BackgroundTasks {
         known: &SlotRecords,
         awaited: &mut Vec<SlotPosition>,
     ) -> Result<Option<(SlotPlan, bool)>, cluster_postgres::Error> {
+        let staged = self.postgres.slots().staged_names();
         let found = self.postgres.slots().list().await?;
         let PrimarySlots {
             slots: primary,
@@ -273,7 +283,7 @@ impl BackgroundTasks {
         // Copies are judged against the primary's slots. A failover needs the last such judgment.
         let has_logical = found.iter().any(|slot| slot.logical.is_some());
         if role == Role::Standby
-            && (has_logical || !self.postgres.slots().staged_names().is_empty())
+            && (has_logical || !staged.is_empty())
             && primary.is_empty()
             && (state.settings.standby_cluster.is_none() || state.site.pairing.is_some())
         {
@@ -308,6 +318,10 @@ impl BackgroundTasks {
         let plugins = slot_checks::output_plugins(&view);
         let allowed = self.postgres.allow_output_plugins(&plugins).await?;
         let mut plan = permanent_slots(&view);
+        // A restart may install a copy before this check removes it, and it must still be known as one.
+        for (name, record) in known.iter().filter(|(name, _)| staged.contains(name)) {
+            plan.known.entry(name.clone()).or_insert(*record);
+        }
         if let Some(allowed) = allowed {
             slot_checks::require_plugins(&allowed, &mut plan);
         }
