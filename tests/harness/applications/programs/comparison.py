@@ -44,10 +44,11 @@ QUERIES = {
     "'DateStyle', 'search_path', 'default_transaction_isolation', 'transaction_read_only', "
     "'statement_timeout', 'lock_timeout', 'work_mem', 'max_prepared_transactions') ORDER BY 1",
 }
-# The rows of `feed` arrive in their own time.
-CHANGES = """SELECT count(*), md5(string_agg(data, '' ORDER BY number))
-    FROM pg_logical_slot_peek_changes('changes', NULL, NULL)
-        WITH ORDINALITY it (lsn, xid, data, number)
+# The rows of `feed` arrive in their own time. The order in a transaction depends on the heap.
+CHANGES = """SELECT count(*), md5(string_agg(data, '' ORDER BY began, data))
+    FROM (SELECT data, min(number) OVER (PARTITION BY xid::text) AS began
+        FROM pg_logical_slot_peek_changes('changes', NULL, NULL)
+        WITH ORDINALITY it (lsn, xid, data, number)) changes
     WHERE data LIKE 'table public.%' AND data NOT LIKE 'table public.feed:%'"""
 # Two clients take turns, so that a pooler has every chance to mix them up.
 SESSIONS = [
