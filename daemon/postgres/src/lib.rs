@@ -91,7 +91,7 @@ pub use server::probe::Probed;
 pub use server::promote::Promotion;
 pub use server::reachability::Reachability;
 pub use session::Sessions;
-pub use slots::{Slots, Staging, StagingInputs, UnsafeSubscription, WantedSlot};
+pub use slots::{Slots, Staging, StagingInputs, WantedSlot};
 pub use state_dir::StateDir;
 pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 pub use tool::Tools;

@@ -127,14 +127,6 @@ SELECT current_setting('max_replication_slots')::int4 AS max_replication_slots, 
   (SELECT count(*) FROM pg_stat_get_wal_senders() WHERE state <> 'backup' AND NOT EXISTS \
     (SELECT FROM slot WHERE active_pid = pid AND (of_member OR of_backup)))::int4 AS client_senders";
 
-/// The enabled subscriptions whose commits do not wait for a standby's flush. The catalog is shared
-/// by all databases, and keeps the value as it was spelled.
-pub(crate) const UNSAFE_SUBSCRIPTIONS: &str = "\
-SELECT quote_ident(subname) AS name, datname::text AS database, subsynccommit AS level \
-FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
-WHERE subenabled AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') \
-ORDER BY datname, subname";
-
 /// The disabled subscriptions that still have a slot on their publisher.
 pub(crate) const DISABLED_SUBSCRIPTIONS: &str = "\
 SELECT quote_ident(subname) || ' in database ' || datname AS description \

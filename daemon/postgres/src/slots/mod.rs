@@ -36,17 +36,6 @@ const LOGICAL_LIMIT: Duration = Duration::from_secs(60);
 
 const MAX_SLOTS: &str = "max_replication_slots";
 
-/// An enabled subscription that confirms rows to its publisher before a standby has flushed them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnsafeSubscription {
-    /// Its name, as an SQL identifier.
-    pub name: String,
-    /// The name of its database.
-    pub database: String,
-    /// Its `synchronous_commit`.
-    pub level: String,
-}
-
 /// A slot that should exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedSlot {
@@ -225,23 +214,6 @@ impl Slots {
             max_senders: limit("max_wal_senders"),
             client_senders: count("client_senders"),
         })
-    }
-
-    /// The unsafe subscriptions of all databases.
-    ///
-    /// # Errors
-    /// The server does not respond.
-    pub async fn unsafe_subscriptions(&self) -> Result<Vec<UnsafeSubscription>, Error> {
-        let rows = self
-            .sessions
-            .query(limits::STATEMENT, sql::UNSAFE_SUBSCRIPTIONS, &[])
-            .await?;
-        let found = rows.iter().map(|row| UnsafeSubscription {
-            name: row.get::<_, Text>("name").0,
-            database: row.get::<_, Text>("database").0,
-            level: row.get("level"),
-        });
-        Ok(found.collect())
     }
 
     /// The name and database of each disabled subscription that still has a slot on its publisher.
