@@ -216,6 +216,14 @@ fn cluster_wide_settings_of_feature_version_16() -> Result<()> {
 }
 
 #[test]
+fn plain_defaults_of_feature_version_17() -> Result<()> {
+    check::<change::StampedCommand>("feature-17/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-17/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-17/member_report", Policy::Extensible)?;
+    check::<guard::RequestLine>("feature-17/guard_request", Policy::Exact)
+}
+
+#[test]
 fn direct_addresses_of_feature_version_15() -> Result<()> {
     check::<change::StampedCommand>("feature-15/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-15/cluster_state", Policy::Exact)?;

@@ -17,7 +17,7 @@ const STRINGS: &[&str] = &[
     "127.0.0.1",
     "127.0.0.1:8009",
     "127.0.0.0/8",
-    "on port=7432 vip=10.0.0.9 name=db primary_vip=10.0.0.8 primary_name=rw read_vip=10.0.0.7 read_name=ro pool_size=5 wait=9s",
+    "on port=7432 vip=10.0.0.9 name=db primary_vip=10.0.0.8 primary_name=rw read_vip=10.0.0.7 read_name=ro pool_size=5 wait=9s pool_mode=session transaction_role=web",
 ];
 
 type Names = &'static [&'static str];
