@@ -21,6 +21,9 @@ enum Policy {
     Extensible,
 }
 
+/// The progress of a kind of slot copy that is no longer made. It is read and ignored.
+const OBSOLETE_SLOT_FIELD: &str = ".kept_from";
+
 /// The released samples of a format, as JSON lines.
 pub fn released<T: Serialize + DeserializeOwned>(name: &str) -> Result<Vec<String>> {
     fixtures::lines(&format!("{name}.jsonl"), || {
@@ -42,7 +45,8 @@ fn check<T: Serialize + DeserializeOwned>(name: &str, policy: Policy) -> Result<
         let decoded: T = serde_json::from_str(&line).with_context(|| place.clone())?;
         let old: Value = serde_json::from_str(&line)?;
         let new: Value = serde_json::from_slice(&serde_json::to_vec(&decoded)?)?;
-        let lost = missing(&old, &new, "");
+        let mut lost = missing(&old, &new, "");
+        lost.retain(|path| !(name.ends_with("/known_slot") && path == OBSOLETE_SLOT_FIELD));
         ensure!(lost.is_empty(), "{place}: lost or changed {lost:?}");
         let added = missing(&new, &old, "");
         ensure!(
