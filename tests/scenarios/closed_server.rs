@@ -31,7 +31,7 @@ fn rejection(address: &str) -> Option<String> {
 
 #[test]
 fn no_client_is_called_unauthorized_while_the_primary_changes() -> Result<()> {
-    let mut cluster = ClusterBuilder::new("closed-server").start()?;
+    let cluster = ClusterBuilder::new("closed-server").start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let is_done = Arc::new(AtomicBool::new(false));
     let probes = [0, 1, 2].map(|member| {
