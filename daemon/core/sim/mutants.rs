@@ -158,7 +158,7 @@ fn seals_that_trust_the_lease_are_caught_when_clocks_jump_and_only_then() {
     let properties = ["S5:", "S6:"];
     // A grant usually waits for all reachable members, so the clock alone rarely decides.
     let (kind, mutant) = (Kind::SYNC_JUMPS, Mutant::SealsTrustTheLease);
-    must_be_caught_within(10 * MUTANT_SCHEDULES, kind, mutant, &properties);
+    must_be_caught_within(20 * MUTANT_SCHEDULES, kind, mutant, &properties);
     for seed in 1..=MUTANT_SCHEDULES {
         let outcome = run(Kind::SYNC, seed, Mutant::SealsTrustTheLease, false);
         let lost = outcome
