@@ -137,13 +137,18 @@ impl Deployment {
     }
 
     fn check_grant(&mut self, own: usize, before: &ClusterState, grant: &Grant) {
-        self.checks.allocate(grant.timeline);
+        if grant.continues {
+            self.check_continuation(own, grant);
+        } else {
+            self.checks.allocate(grant.timeline);
+        }
         let world = &self.sites[own].world;
         let node = world.index_of(&grant.member);
         let Some(mut data) = node.and_then(|node| world.data_of(node)).cloned() else {
             return;
         };
-        data.history.retain(|(id, _)| *id != grant.timeline);
+        data.history
+            .retain(|(id, _)| grant.continues || *id != grant.timeline);
         data.end = grant.start;
         self.check_first_primary(own, before, &data);
         if let Some(promotion) = before.site.promotion.as_ref()
@@ -165,6 +170,16 @@ impl Deployment {
                     *known = end.min(*known);
                 }
             }
+        }
+    }
+
+    /// The other site has no WAL where a timeline is continued. Each site checks its own members.
+    fn check_continuation(&mut self, own: usize, grant: &Grant) {
+        let other = self.sites.get(1 - own);
+        let mut copies = other.into_iter().flat_map(|site| intact_data(&site.world));
+        if copies.any(|data| data.end_on(grant.timeline) > Some(grant.start)) {
+            let text = format!("{TWIN_TIMELINE}: {} is continued", grant.timeline);
+            self.checks.fail(text);
         }
     }
 
