@@ -158,7 +158,7 @@ fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
             a.run(statement).await?;
         }
         b.follow_by_clone(&a, 1).await?;
-        let (source, received) = (b.upstream(&a, 1), a.flushed().await?);
+        let (source, received) = (a.upstream(&b, 1), a.flushed().await?);
         b.wait_replayed(received).await?;
         let mut inputs = StagingInputs {
             source: &source,
