@@ -67,7 +67,10 @@ pub(super) fn replace(view: &MemberView, epoch_state: &EpochState) -> Option<Mem
 /// primary's. The sync quorums protect only the timelines since the site's promotion, so a member that
 /// missed it may have the last copy of earlier commits.
 pub(super) fn keep_earlier(view: &MemberView, timeline: TimelineId) -> Option<MemberVerdict> {
-    if view.state.site.is_empty() || view.state.ledger.entry(timeline).is_some() {
+    // The ledger outlives a time as the passive site in which no other timeline arrived.
+    let writer = view.state.ledger.writer(timeline);
+    let is_protected = writer.is_some_and(|it| Some(it.epoch) >= view.state.promoted_in());
+    if view.state.site.is_empty() || is_protected {
         return None;
     }
     if let Some(ConflictKind::Diverged(divergence)) = view.source_conflict.map(|it| it.kind) {
