@@ -199,22 +199,22 @@ impl Comparison {
         if operation == Operation::Adoption {
             return Ok(());
         }
-        let is_upgrade = operation == Operation::MajorUpgrade;
-        if is_upgrade {
-            // pg_upgrade refuses prepared transactions and unread changes, and Debian 13 has these
-            // extensions only for its own version.
+        if operation == Operation::MajorUpgrade {
+            // An upgrade refuses prepared transactions and a slot without a connected consumer, and
+            // Debian 13 has these extensions only for its own version.
             let commits = self.work.commit_prepared();
             self.execute(operation, &commits)?;
             for host in [self.hosts.primary()?, &self.hosts.plain] {
                 sql(host, "app", "DROP EXTENSION pg_cron, vector CASCADE")?;
+                sql(host, "app", "SELECT pg_drop_replication_slot('changes')")?;
             }
             self.hosts
                 .ctl("settings set parameters.shared_preload_libraries=")?;
             self.hosts.ctl("restart --pending")?;
             self.hosts.install_new_major()?;
-            self.compare(operation)?;
+            return self.compare(operation);
         }
-        if is_upgrade || self.work.random.random() {
+        if self.work.random.random() {
             sql(&self.hosts.plain, "app", CONSUME)?;
             if let Err(error) = sql(self.hosts.primary()?, "app", CONSUME) {
                 self.record(
@@ -222,10 +222,8 @@ impl Comparison {
                     vec![("reading the slot".to_owned(), format!("{error:#}"))],
                 );
             }
-            if !is_upgrade {
-                let batch = self.work.batch();
-                self.execute(operation, &batch)?;
-            }
+            let batch = self.work.batch();
+            self.execute(operation, &batch)?;
         }
         Ok(())
     }
