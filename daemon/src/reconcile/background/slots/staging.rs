@@ -60,7 +60,7 @@ impl BackgroundTasks {
                     show_bytes(*bytes)
                 )),
                 Ok(Staging::NoRoom(bytes)) => Some(format!(
-                    "needs {} of older WAL, for which this standby has no room",
+                    "needs {} of older WAL, for which this standby lacks disk space",
                     show_bytes(*bytes)
                 )),
                 Err(error) => Some(format!("could not be copied: {}", error.short_message())),
