@@ -109,21 +109,19 @@ fn an_undeclared_slot_follows_a_site_switchover_there_and_back() -> Result<()> {
     let sites = Sites::paired(first, second)?;
     let (first, second) = (&sites.first, &sites.second);
     first.sql(0, "CREATE TABLE t (n int)")?;
+    Sites::wait_switchable(first, second)?;
+    // The switchover itself waits for the copy.
     first.sql(
         0,
         "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')",
     )?;
     for (from, to, row) in [(first, second, 10), (second, first, 20)] {
         from.sql(0, &format!("INSERT INTO t VALUES ({row})"))?;
-        wait_until("the passive site has a copy", WAIT_TIMEOUT, || {
-            let status = to.status().unwrap_or_default();
-            status.contains("cdc: on").then_some(()).ok_or(status)
-        })?;
-        Sites::wait_switchable(from, to)?;
         from.ctl(&["site", "switchover", "--yes"])?;
         let changes = to.sql(to.wait_primary(WAIT_TIMEOUT)?, CHANGES)?;
         let is_read = changes.iter().any(|it| it.ends_with(&format!(":{row}")));
         ensure!(is_read, "row {row} was skipped: {changes:?}");
+        Sites::wait_switchable(to, from)?;
     }
     sites.remove()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::leader::site::{advance_demotion, continuity_warnings, remote_probe, upgrade_gap};
+use super::leader::switchover_slots::lost_at_other_site;
 use super::reason::Reason;
 use super::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
@@ -148,8 +149,11 @@ fn source_warning(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Names the logical slots that this site declares or has.
+/// Names the logical slots that this site declares or has, unless its demotion waits for their copies.
 fn slot_warning(view: &ClusterView) -> Option<String> {
+    if view.site.other().is_some_and(|it| it.slot_copies.is_some()) {
+        return None;
+    }
     let state = view.state;
     let declared = state.settings.slots.iter();
     let declared = declared.filter(|(_, slot)| **slot != PermanentSlot::Physical);
@@ -162,8 +166,7 @@ fn slot_warning(view: &ClusterView) -> Option<String> {
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "logical slots may be lost: {}; a site switchover keeps those that `clusterctl status` at \
-             the passive site shows as usable; the consumer of a lost slot must resynchronize",
+            "logical slots may be lost: {}; the consumer of a lost slot must resynchronize",
             Vec::from_iter(names).join(", ")
         )
     })
@@ -242,7 +245,7 @@ pub fn target_obstacle(view: &ClusterView) -> Option<String> {
         _ if other.term != view.state.site.term => "the sites do not agree which one is active",
         Some(obstacle) => obstacle.as_str(),
         None if other.end.is_none() => "its WAL position is unknown",
-        None => return None,
+        None => return lost_at_other_site(view).map(|loss| format!("{name} {loss}")),
     };
     Some(format!("{name} cannot take over: {obstacle}"))
 }

@@ -30,7 +30,7 @@ fn standby<'a>(site: &'a mut Site, member: &str) -> &'a mut Standby {
 }
 
 /// A paired passive site whose members all stream.
-fn passive(mode: Mode) -> Site {
+pub fn passive(mode: Mode) -> Site {
     let mut site = Site::passive(mode).paired();
     let upstreams = [
         ("a", RemotePrimary::name()),

@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::{Grant, SiteCommand};
+use cluster_core::decide::leader::site::site_report;
+use cluster_core::decide::member::slots::slot_report;
+use cluster_core::decide::site_role::target_obstacle;
 use cluster_core::decide::{Verdict, decide_cluster};
 use cluster_core::model::cluster::view::ClusterView;
+use cluster_core::model::replication::slots::{SlotListing, SlotReport};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::site::{
@@ -18,6 +22,8 @@ use cluster_core::model::{
 
 use crate::cluster::{commit, formed, must_apply, name, revoke, seal, serving, set};
 use crate::decisions::{Fixture, standby};
+use crate::site_continuity;
+use crate::slots::cdc;
 
 const LONG: Duration = Duration::from_secs(100);
 
@@ -261,6 +267,35 @@ fn a_switchover_is_aborted_unless_the_other_site_has_the_final_position() {
         assert_eq!((grant.member, grant.start), (name("a"), Lsn(210)));
         assert_eq!(grant.timeline, TimelineId(4));
         assert!(matches!(site.stage(), DemotionStage::Aborted { .. }));
+    }
+}
+
+#[test]
+fn a_switchover_waits_until_every_candidate_of_the_other_site_has_the_logical_slots() {
+    let slot = slot_report("cdc", Some(&cdc(false)));
+    let unusable = SlotReport {
+        trouble: Some("lacks WAL".to_owned()),
+        ..slot.clone()
+    };
+    for (on_c, may_stop) in [(None, false), (Some(&unusable), false), (Some(&slot), true)] {
+        let mut passive = site_continuity::passive(Mode::Sync);
+        for (member, copy) in [("a", Some(&slot)), ("b", Some(&slot)), ("c", on_c)] {
+            passive.fixture.report(member).health.slots = copy.into_iter().cloned().collect();
+        }
+        let mut site = Site::unpaired(serving()).paired();
+        let health = &mut site.fixture.report("a").health;
+        health.slots = vec![slot.clone()];
+        health.slot_status.listing = Some(SlotListing {
+            epoch: Epoch(1),
+            after_index: 0,
+            has_logical_wal: true,
+        });
+        site.other().end = Some(end(2, 200));
+        site.other().slot_copies = passive.ask(site_report).and_then(|it| it.slot_copies);
+        assert_eq!(site.ask(target_obstacle).is_none(), may_stop);
+        site.begin_demotion(true);
+        assert_eq!(site.waits(), "site-demotion");
+        assert_eq!(site.stage() == DemotionStage::Stopping, may_stop);
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) fn awaits_listing(view: &ClusterView, request: &Request) -> bool {
 /// What `to` must still do before the primary is drained. Its restart must not add to the outage.
 pub(super) fn unprepared(view: &ClusterView, to: &MemberName) -> Option<String> {
     let (primary, target) = (logical_primary(view)?, view.fresh(to)?);
-    missing(&primary.health.slots, target).or_else(|| {
+    missing(&primary.health.slots, &target.health.slots).or_else(|| {
         let restarts = target.health.slot_status.has_staged && are_usable(&target.health.slots);
         restarts.then(|| "has not restarted to load its copies of the logical slots".to_owned())
     })
@@ -35,14 +35,19 @@ pub(super) fn unprepared(view: &ClusterView, to: &MemberName) -> Option<String> 
 /// Why a slot of the drained primary would be lost. It has then been created during the drain.
 pub(super) fn lost(view: &ClusterView, to: &MemberName) -> Option<String> {
     let status = &logical_primary(view)?.health.slot_status;
-    missing(status.final_slots.as_ref()?, view.fresh(to)?)
+    missing(status.final_slots.as_ref()?, &view.fresh(to)?.health.slots)
 }
 
-fn missing(originals: &[SlotReport], target: &MemberReport) -> Option<String> {
+/// Why a slot would be lost if the paired site took over now.
+pub(in crate::decide) fn lost_at_other_site(view: &ClusterView) -> Option<String> {
+    let copies = view.site.other()?.slot_copies.as_ref()?;
+    missing(&logical_primary(view)?.health.slots, copies)
+}
+
+fn missing(originals: &[SlotReport], copies: &[SlotReport]) -> Option<String> {
     let in_order = |slot: &&SlotReport| slot.is_logical() && slot.trouble.is_none();
     originals.iter().filter(in_order).find_map(|original| {
-        let mut copies = target.health.slots.iter();
-        let copy = copies.find(|copy| copy.name == original.name);
+        let copy = copies.iter().find(|copy| copy.name == original.name);
         let trouble = match copy.filter(|copy| copy.can_stand_for(original)) {
             Some(copy) => copy.trouble.as_deref()?,
             None => copy

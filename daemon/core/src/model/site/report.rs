@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Location, Offer, SiteDatabase, SiteSettings, SiteTerm, WalEnd};
 use crate::model::ClusterState;
 use crate::model::ids::MemberName;
+use crate::model::replication::slots::SlotReport;
 
 /// What a site publishes to its paired site. Only a member with a quorum publishes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +70,9 @@ pub struct SiteReport {
     /// The site's setting `endpoint`, as text, because a later release may add options.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
+    /// The logical slots that a passive site would have after a switchover. Absent before version 17.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot_copies: Option<Vec<SlotReport>>,
 }
 
 /// Orders the reports of one site, which arrive late and out of order.

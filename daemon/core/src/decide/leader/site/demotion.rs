@@ -7,6 +7,7 @@ use super::report::{most_wal, remote_probe};
 use super::term::other;
 use crate::change::command::SiteCommand;
 use crate::decide::leader::failover::candidate::collect_seals;
+use crate::decide::leader::switchover_slots::lost_at_other_site;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
@@ -57,7 +58,10 @@ pub fn advance_demotion(view: &ClusterView) -> Verdict {
                 (PREPARE_TIMEOUT, "notifying the other site".to_owned())
             }
             (Target::Passive(end), Some(own)) if is_near(end, own) => {
-                return advance(SiteCommand::StopPrimary { id }, "stopping the primary");
+                let Some(loss) = lost_at_other_site(view) else {
+                    return advance(SiteCommand::StopPrimary { id }, "stopping the primary");
+                };
+                (PREPARE_TIMEOUT, format!("the other site {loss}"))
             }
             (Target::Passive(end), _) => (PREPARE_TIMEOUT, not_caught_up(end)),
             (Target::Unusable(cause), _) => (PREPARE_TIMEOUT, cause),

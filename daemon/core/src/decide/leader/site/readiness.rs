@@ -8,6 +8,7 @@ use crate::decide::limitations::Limitations;
 use crate::decide::sync::facts::cannot_confirm;
 use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
+use crate::model::replication::slots::SlotReport;
 use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::settings::Mode;
 use crate::model::site::WalEnd;
@@ -99,6 +100,26 @@ fn exclusion(view: &ClusterView, name: &MemberName) -> Option<String> {
 fn candidates<'a>(view: &ClusterView<'a>) -> Vec<&'a MemberName> {
     let names = view.state.databases().map(|(name, _)| name);
     names.filter(|it| exclusion(view, it).is_none()).collect()
+}
+
+/// The logical slots that every candidate has, because any of them may be chosen. Each is in its
+/// worst state.
+pub(super) fn slot_copies(view: &ClusterView) -> Vec<SlotReport> {
+    let reports = candidates(view).into_iter().filter_map(|it| view.fresh(it));
+    let lists: Vec<&[SlotReport]> = reports.map(|it| it.health.slots.as_slice()).collect();
+    let worst = |slot: &SlotReport| {
+        let copies = lists
+            .iter()
+            .map(|list| list.iter().find(|it| it.name == slot.name));
+        let copies: Vec<&SlotReport> = copies.collect::<Option<_>>()?;
+        let unusable = |it: &&SlotReport| it.trouble.is_some() || !it.can_stand_for(slot);
+        Some(copies.into_iter().find(unusable).unwrap_or(slot).clone())
+    };
+    let first = lists.first().into_iter().copied().flatten();
+    first
+        .filter(|it| it.is_logical())
+        .filter_map(worst)
+        .collect()
 }
 
 /// Why commits would wait after a promotion. Any candidate may be chosen, whatever standbys that

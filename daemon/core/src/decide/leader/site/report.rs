@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::location::stale_pairing;
 use super::other;
 pub(super) use super::readiness::{end_of, most_wal, takeover_obstacle};
-use super::readiness::{failed_checks, standby_fault};
+use super::readiness::{failed_checks, slot_copies, standby_fault};
 use crate::model::ClusterState;
 use crate::model::cluster::view::ClusterView;
 use crate::model::site::{
@@ -78,6 +78,7 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
             .endpoint
             .as_ref()
             .map(|it| it.for_other_site()),
+        slot_copies: is_passive.then(|| slot_copies(view)),
     })
 }
 
