@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
 use clusterd_guard::protocol::FirstDeadline;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::datadir::control_data::{ControlData, RecoveryParameters};
 use crate::datadir::state::DataDirKind;
@@ -15,6 +15,9 @@ use crate::{Error, Postgres, durable_file, lock};
 
 /// How often a starting primary is checked. Clients are waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long the start of a standby waits for it to listen. The daemon holds the clients of a slower one.
+const LISTEN_LIMIT: Duration = Duration::from_secs(2);
 
 /// A rehearsal asks for this timeline, which makes recovery exit before it reads or changes any data.
 const NO_SUCH_TIMELINE: &str = "2147483647";
@@ -36,8 +39,10 @@ impl Postgres {
         if let Err(error) = self.slots().prepare_for_standby(&inputs.permanent_slots) {
             tracing::warn!(%error, "could not prepare the replication slots; starting PostgreSQL with them unchanged");
         }
-        self.launch(self.command(&self.minimums(&control)), None)
-            .await
+        let command = self.command(&self.minimums(&control));
+        let pid = self.launch(command, None).await?;
+        let _ = timeout(LISTEN_LIMIT, self.hold_first_clients()).await;
+        Ok(pid)
     }
 
     /// Starts a server that was shut down cleanly as a primary, without recovery and closed to
@@ -62,6 +67,7 @@ impl Postgres {
         // After a failure the barriers stay until the next start.
         self.data().allow_only(&command)?;
         self.launch(command, Some(lease())).await?;
+        self.hold_first_clients().await;
         self.wait_until_primary().await?;
         self.data().restore_standby_signal()
     }
@@ -174,17 +180,27 @@ impl Postgres {
         }
     }
 
+    /// Returns once the postmaster's connections are held, cannot be held, or it has exited. It rejects
+    /// logins by `pg_hba.conf` about 10 ms after it listens, before the daemon has observed its start.
+    async fn hold_first_clients(&self) {
+        while matches!(self.hold_connections().await, Ok(false))
+            && matches!(
+                self.postmaster().process().await,
+                Ok(ServerProcess::Running { .. })
+            )
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Has no time limit, because allocating shared memory can be slow. The leader revokes the grant of
     /// a start that hangs.
     async fn wait_until_primary(&self) -> Result<(), Error> {
-        let mut is_listening = false;
         loop {
             let process = self.postmaster().process().await?;
             if !matches!(process, ServerProcess::Running { .. }) {
                 return Err(self.exited_during_startup());
             }
-            // The server rejects logins by `pg_hba.conf` as soon as it has started.
-            is_listening = is_listening || self.hold_connections().await.unwrap_or(true);
             if let (PostgresStatus::Primary(_), _) = self.observe_process(Ok(process)).await {
                 return Ok(());
             }
