@@ -179,7 +179,7 @@ fn write_primary_steps(text: &mut String, config: &Config, facts: &ServerFacts) 
             "a CHECKPOINT while clients are still served ({} of WAL since the last one)",
             size(facts.since_checkpoint_bytes)
         ),
-        "the takeover's restart: fast shutdown, start in recovery, promotion. Clients see a few seconds \
+        "the takeover's restart: a fast shutdown, and a start under clusterd. Clients see a few seconds \
          of downtime, which is measured and logged"
             .to_owned(),
         format!(
