@@ -26,8 +26,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 const VERDICT: &str = "the verdict";
 const ENDPOINT: &str = "endpoint enable --vip 10.77.0.100 --primary-vip 10.77.0.101";
 const PRELOAD_NOTHING: &str = r#"mkdir -p /etc/clusterd/clusterd.toml.d
-echo 'postgres.parameters.shared_preload_libraries = ""' >/etc/clusterd/clusterd.toml.d/preload.toml
-systemctl reload clusterd"#;
+echo 'postgres.parameters.shared_preload_libraries = ""' >/etc/clusterd/clusterd.toml.d/preload.toml"#;
 const CONSUME: &str = "SELECT count(*) FROM pg_logical_slot_get_changes('changes', NULL, NULL)";
 const ORDERS: &str = "SELECT count(*), md5(string_agg(it::text, '' ORDER BY id)) FROM orders it";
 
@@ -212,6 +211,7 @@ impl Comparison {
                 sql(host, "app", "SELECT pg_drop_replication_slot('changes')")?;
             }
             in_parallel(&self.hosts.members, |host| host.sh(PRELOAD_NOTHING))?;
+            self.hosts.ctl("reload")?;
             self.hosts.ctl("restart --pending")?;
             self.hosts.install_new_major()?;
             return self.compare(operation);
