@@ -269,7 +269,18 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported(
         old,
         "SELECT pg_create_physical_replication_slot('own', true)",
     )?;
-    wait_status(cluster, "HEALTHY", "slot own does not follow")?;
+    wait_status(cluster, "HEALTHY", "slot own has no consumer")?;
+    let own = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'own'";
+    let wait_own = |cluster: &Cluster, count: &str| {
+        wait_until("the copies of the slot", WAIT_TIMEOUT, || {
+            let seen = [0, 1, 2].map(|member| cluster.sql(member, own).ok());
+            let agree = seen
+                .iter()
+                .all(|it| it.as_ref().is_some_and(|it| *it == [count]));
+            agree.then_some(()).ok_or(format!("{seen:?}"))
+        })
+    };
+    wait_own(cluster, "1")?;
 
     let slots: Vec<String> = (0..14).map(|i| format!("slots.s{i}=physical")).collect();
     let mut set = vec!["settings", "set"];
@@ -279,10 +290,11 @@ fn unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported(
     let has_room = "SELECT count(*) <= 14 FROM pg_replication_slots";
     ensure!(cluster.sql(old, has_room)? == ["t"]);
     cluster.ctl(&["restart", "--pending", "--yes"])?;
-    wait_status(cluster, "HEALTHY", "slot own is inactive on this standby")?;
+    wait_status(cluster, "HEALTHY", "slot own has no consumer")?;
     let new = cluster.wait_replicating(WAIT_TIMEOUT)?;
     let declared = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^s'";
     ensure!(cluster.sql(new, declared)? == ["14"]);
-    Ok(())
+    cluster.sql(new, "SELECT pg_drop_replication_slot('own')")?;
+    wait_own(cluster, "0")
 }
 step!(unsafe_subscriptions_and_undeclared_or_excess_slots_are_reported);

@@ -121,6 +121,22 @@ fn slots_that_do_not_follow_the_primary_are_reported_and_never_dropped() {
 }
 
 #[test]
+fn the_primary_follows_a_consumer_that_streams_from_a_standby() {
+    let mut server = Server::new(serving(), vec![found("feed", 1)]);
+    let in_use = SlotReport {
+        name: "feed".to_owned(),
+        is_active: true,
+        restart: Some(Lsn(40)),
+        ..SlotReport::default()
+    };
+    server.members.insert(name("c"), vec![in_use]);
+    let view = server.view(Role::Primary);
+    let plan = permanent_slots(&view);
+    assert_eq!(plan.steps, [SlotStep::Advance("feed".to_owned(), Lsn(40))]);
+    assert!(unmanaged(&view, &plan).problem().is_none());
+}
+
+#[test]
 fn permanent_slots_leave_room_for_members_and_clones() {
     let mut server = Server::new(with("slots.one", "physical"), Vec::new());
     set(&mut server.state, "slots.two", "physical");

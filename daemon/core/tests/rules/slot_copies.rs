@@ -6,12 +6,14 @@ use cluster_core::decide::member::slot_handover;
 use cluster_core::decide::member::slots::{
     SlotPlan, SlotStep, SlotsView, permanent_slots, slot_report,
 };
-use cluster_core::model::replication::slots::{ObservedSlot, SlotRecords, SlotReport};
+use cluster_core::model::replication::slots::{
+    ObservedSlot, PermanentSlot, SlotRecords, SlotReport,
+};
 use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Lsn};
 
 use crate::cluster::{name, serving};
-use crate::slots::{cdc, with};
+use crate::slots::{cdc, found, with};
 
 /// Standby b, which follows the slot `cdc`. The primary's epoch starts at 100.
 struct Standby {
@@ -175,6 +177,33 @@ fn a_slot_that_a_consumer_created_on_the_standby_is_left_alone() {
     assert!(plan.steps.is_empty() && plan.reports[0].trouble.is_some());
     standby.primary.clear();
     assert_eq!(standby.plan(&[slot(200)]).steps, []);
+}
+
+#[test]
+fn an_undeclared_physical_slot_is_copied_advanced_and_dropped() {
+    let [_, mut standby] = standbys();
+    let name = || "barman".to_owned();
+    standby.primary = vec![
+        report(&found("barman", 30)),
+        report(&found("clusterd_b", 30)),
+    ];
+    let own = [found("barman", 20)];
+    assert_eq!(
+        standby.plan(&own).steps,
+        [],
+        "it was created on this standby"
+    );
+    let create = SlotStep::Create(name(), PermanentSlot::Physical);
+    assert_eq!(standby.plan(&[]).steps, [create]);
+    assert_eq!(
+        standby.plan(&own).steps,
+        [SlotStep::Advance(name(), Lsn(30))]
+    );
+    (standby.primary, standby.is_current) = (Vec::new(), false);
+    assert_eq!(standby.plan(&own).steps, []);
+    standby.is_current = true;
+    assert_eq!(standby.plan(&own).steps, [SlotStep::Drop(name())]);
+    assert!(standby.plan(&[]).known.is_empty());
 }
 
 #[test]

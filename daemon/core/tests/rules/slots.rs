@@ -233,7 +233,7 @@ fn unconfigured_slots_are_dropped_when_idle_and_foreign_ones_kept() {
     let plan = plan_slots(&state, Role::Primary, &has, &[], &mut known);
     assert_eq!(plan.steps, [SlotStep::Drop("receiver".into())]);
     plan_slots(&state, Role::Primary, &has[1..], &[], &mut known);
-    assert!(known.is_empty());
+    assert!(known.keys().eq(["somebody_elses"]));
 }
 
 #[test]

@@ -36,7 +36,7 @@ impl Postgres {
             // Starting without the slots is better than not starting.
             tracing::warn!(%error, "could not copy the primary's logical slots; starting PostgreSQL without them");
         }
-        if let Err(error) = self.slots().prepare_for_standby(&inputs.permanent_slots) {
+        if let Err(error) = self.slots().prepare_for_standby() {
             tracing::warn!(%error, "could not prepare the replication slots; starting PostgreSQL with them unchanged");
         }
         let command = self.command(&self.minimums(&control));

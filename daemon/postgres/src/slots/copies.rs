@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_core::model::replication::slots::{MEMBER_SLOT_PREFIX, SlotRecords};
+use cluster_core::model::replication::slots::SlotRecords;
 use cluster_host::files;
 use tokio::time::{Instant, sleep};
 
@@ -77,10 +77,10 @@ impl Slots {
         files::names(&directory).map_err(Error::file("list", &directory))
     }
 
-    /// Converts the marked failover slots, and clears the feedback in the physical slots that we
-    /// manage. Their consumers move to the new primary, where it would hold back vacuum forever.
+    /// Converts the marked failover slots, and clears the feedback in the physical slots. Their
+    /// consumers move to the new primary, where it would hold back vacuum forever.
     /// SQL could only recreate such a slot, which releases its WAL.
-    pub(crate) fn prepare_for_standby(&self, permanent: &[String]) -> Result<(), Error> {
+    pub(crate) fn prepare_for_standby(&self) -> Result<(), Error> {
         let marked = self.markers();
         for name in self.slots_on_disk()? {
             let path = self.slot_directory(&name).join("state");
@@ -89,9 +89,7 @@ impl Slots {
             let Some(mut state) = before.clone().and_then(StateFile::parse) else {
                 continue;
             };
-            if name.starts_with(MEMBER_SLOT_PREFIX) || permanent.contains(&name) {
-                state.clear_feedback();
-            }
+            state.clear_feedback();
             if marked.contains(&format!("{name}{CONVERT}")) {
                 state.set_synchronized(true);
             }

@@ -9,6 +9,7 @@ use crate::model::replication::slots::{
 };
 use crate::model::settings::Role;
 
+use super::physical_slots;
 use super::slot_plan::{SlotPlan, SlotStep, SlotsView};
 
 /// `pg_basebackup` uses one WAL sender for the files and one for the WAL.
@@ -198,30 +199,33 @@ fn remedy(view: &SlotsView, plan: &SlotPlan, slot: &SlotReport) -> String {
     }
 }
 
-/// Finds the slots that users created and that do not follow the primary: physical ones, and those
-/// created on a standby. They are never dropped, because each is the only record of its consumer's
-/// position.
+/// Finds the undeclared slots that may have been forgotten: idle physical ones, and those created on a
+/// standby. They are never dropped, because each is the only record of its consumer's position.
 pub fn unmanaged(view: &SlotsView, plan: &SlotPlan) -> CheckResult {
-    let slots = view.found.iter().filter(|slot| {
-        !(slot.name.starts_with(MEMBER_SLOT_PREFIX)
-            || plan.known.contains_key(&slot.name)
-            || slot.is_lost)
-    });
-    combine(slots.filter_map(|slot| match view.role {
-        Role::Primary => only_on_primary(view, slot),
-        Role::Standby => left_behind(view, slot),
-    }))
+    let slots = view.found.iter();
+    let slots = slots.filter(|slot| !slot.name.starts_with(MEMBER_SLOT_PREFIX) && !slot.is_lost);
+    combine(
+        slots.filter_map(|slot| match (view.role, plan.known.get(&slot.name)) {
+            (Role::Primary, Some(known)) if known.is_undeclared => unused(view, slot),
+            (Role::Standby, None) => left_behind(view, slot),
+            (Role::Primary | Role::Standby, _) => None,
+        }),
+    )
 }
 
-fn only_on_primary(view: &SlotsView, slot: &ObservedSlot) -> Option<(String, String)> {
-    view.successors().next()?;
+fn unused(view: &SlotsView, slot: &ObservedSlot) -> Option<(String, String)> {
     let name = &slot.name;
+    let is_used = slot.is_active || physical_slots::in_use(view, name).next().is_some();
+    if is_used || slot.logical.is_some() || slot.restart.is_none() {
+        return None;
+    }
     let keep = declare(name, &PermanentSlot::Physical);
     Some((
+        format!("slot {name} has no consumer, and retains WAL on every member"),
         format!(
-            "slot {name} does not follow a switchover or failover, so its consumer would lose its position"
+            "if it is needed, run {keep}; otherwise {}",
+            drop_slot(view, name)
         ),
-        format!("run {keep}; if it is unused, {}", drop_slot(view, name)),
     ))
 }
 

@@ -1,4 +1,4 @@
-//! Replication slot management: member slots, declared slots, and the logical slots of consumers.
+//! Replication slot management: member slots, declared slots, and the slots that consumers create.
 //!
 //! Every member evaluates this for its own server, so that the slots exist after a failover.
 
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use crate::model::replication::slots::{ObservedSlot, PermanentSlot, SlotRecord, SlotReport};
 use crate::model::settings::Role;
-use crate::model::{ClusterState, Lsn, MemberName};
+use crate::model::{ClusterState, MemberName};
 
 use super::slot_origin::{is_inherited, possible_creators};
 use super::slot_plan::is_in_live_quorum;
 pub use super::slot_plan::{SlotPlan, SlotStep, SlotsView, slot_report};
-use super::{slot_copies, slot_sync};
+use super::{physical_slots, slot_copies, slot_sync};
 
 /// The remedy for a logical slot whose consumer has missed changes.
 const RESYNCHRONIZE: &str =
@@ -50,7 +50,7 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         plan.reports.push(report);
     }
     let here = view.found.iter().map(|slot| &slot.name);
-    let originals = view.primary.iter().filter(|slot| slot.is_logical());
+    let originals = view.primary.iter();
     let names: BTreeSet<&String> = here
         .chain(originals.map(|slot| &slot.name))
         .chain(view.known.keys())
@@ -134,6 +134,9 @@ fn plan_removed(
 }
 
 fn plan_undeclared(view: &SlotsView, name: &str, plan: &mut SlotPlan) -> Option<SlotReport> {
+    if physical_slots::follow(view, name, plan) {
+        return view.here(name).map(|found| slot_report(name, Some(found)));
+    }
     if view.role == Role::Standby && !is_passive(view) {
         return slot_copies::undeclared(view, name, plan);
     }
@@ -188,12 +191,7 @@ fn update_known(view: &SlotsView, name: &str, is_here: bool) -> SlotRecord {
 }
 
 fn is_on_primary(view: &SlotsView, name: &str) -> bool {
-    position(view, name).is_some()
-}
-
-/// The `restart_lsn` of the primary's slot.
-fn position(view: &SlotsView, name: &str) -> Option<Lsn> {
-    view.on_primary(name)?.restart
+    view.on_primary(name).is_some_and(|it| it.restart.is_some())
 }
 
 type SlotDecision = (Option<SlotStep>, Option<String>);
@@ -222,7 +220,7 @@ fn on_primary(
             format!("has been invalidated because required WAL was removed, and {RESYNCHRONIZE}")
         }
         Some(found) if found.is_lost => return recreate(found),
-        Some(_) => return (None, None),
+        Some(found) => return (physical_slots::advance(view, found), None),
     };
     (None, Some(trouble))
 }
@@ -249,12 +247,7 @@ fn physical_on_standby(view: &SlotsView, name: &str) -> SlotDecision {
         }
         Some(found) if found.logical.is_some() => (None, Some(describe_mismatch(found))),
         Some(found) if found.is_lost => recreate(found),
-        Some(found) => {
-            let ahead =
-                position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
-            let idle = ahead.filter(|_| !found.is_active);
-            (idle.map(|to| SlotStep::Advance(name.to_owned(), to)), None)
-        }
+        Some(found) => (physical_slots::advance(view, found), None),
     }
 }
 

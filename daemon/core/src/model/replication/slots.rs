@@ -303,7 +303,7 @@ pub struct SlotListing {
     pub has_logical_wal: bool,
 }
 
-/// A member's own records about declared and logical slots, which survive daemon restarts.
+/// A member's own records about the slots that follow the primary, which survive daemon restarts.
 pub type SlotRecords = BTreeMap<String, SlotRecord>;
 
 /// A member's record about one slot.
@@ -314,7 +314,7 @@ pub struct SlotRecord {
     /// Whether the slot has existed on a primary. If it is then lost, recreating it would hide the
     /// gap.
     pub was_made: bool,
-    /// Whether this is a logical slot that a consumer created on a primary, or a copy of one.
+    /// Whether this is a slot that a consumer created on a primary, or a copy of one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undeclared: bool,
     /// The `restart_lsn` of the slot when it was new. Decoding from there needs no stored snapshot.

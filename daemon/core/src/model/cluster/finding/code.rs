@@ -122,7 +122,7 @@ codes! {
     ReplayBacklog [Advisory] "A failover to {} would be delayed by WAL replay",
     ReplicationCapacity [] "{} has too few replication slots or WAL senders",
     SlotUnusable [Slow] "A replication slot is not usable on {}",
-    UnmanagedSlots [Advisory] "{} has replication slots that do not follow the primary",
+    UnmanagedSlots [Advisory] "{} has undeclared replication slots that are not in use",
 
     // Poolers and virtual IP addresses.
     Endpoint [Transient] "The pooler on {} does not work",
