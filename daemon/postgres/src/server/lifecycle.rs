@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use cluster_core::model::settings::parameters;
 use cluster_core::model::{Lsn, PostgresStatus};
+use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
+use super::processes;
 use crate::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
 use crate::session::unsigned;
 use crate::supervisor::ServerProcess;
@@ -16,6 +18,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Most starts accept connections within this time.
 const USUAL_START: Duration = Duration::from_secs(1);
+
+/// How long a shutdown waits for logical consumers to confirm all changes. PostgreSQL would wait for
+/// `wal_sender_timeout`, and a server that is killed meanwhile loses its unlogged tables.
+const CONSUMER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The progress of draining the old primary during a switchover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,11 +97,19 @@ impl Postgres {
 
     pub(super) async fn wait_stopped(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
-        while self.postmaster().process().await? != ServerProcess::None {
+        loop {
+            match self.postmaster().process().await? {
+                ServerProcess::None => return Ok(()),
+                // The signal is repeated, because a walsender can block while it reports the first.
+                ServerProcess::Running { pid, .. } if begin.elapsed() > CONSUMER_PATIENCE => {
+                    let senders = processes::logical_senders(pid);
+                    senders.for_each(|sender| processes::signal(sender, Signal::SIGTERM));
+                }
+                ServerProcess::Running { .. } | ServerProcess::Ending { .. } => {}
+            }
             limits::check(begin, limit, "stopping")?;
             sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Admits exactly these members in `pg_hba.conf`, leaving the rest of the configuration as it

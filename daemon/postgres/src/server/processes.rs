@@ -153,6 +153,13 @@ pub(crate) fn highest_sent(postmaster: i32) -> Option<Lsn> {
         .max()
 }
 
+/// The walsenders that do not stream physical WAL.
+pub(crate) fn logical_senders(postmaster: i32) -> impl Iterator<Item = i32> {
+    titles(postmaster)
+        .filter(|(_, title)| title.starts_with("walsender ") && !title.contains(" streaming "))
+        .map(|(pid, _)| pid)
+}
+
 /// A title is rewritten in place, so a read may be torn. Returns the lower of two reads.
 fn position_in(pid: i32, first: &str) -> Option<Lsn> {
     let position = |title: &str| title.rsplit_once(" streaming ")?.1.parse::<Lsn>().ok();
