@@ -99,7 +99,7 @@ pub struct ServerFacts {
     pub roles: Vec<ExistingRole>,
     /// The number of prepared transactions.
     pub prepared: u32,
-    /// The application name and address of each replication client.
+    /// The application name and address of each physical replication client.
     pub standbys: Vec<String>,
     /// The replication state, if the server is a standby.
     pub standby: Option<UnmanagedStandby>,
@@ -154,7 +154,8 @@ const ROLES: &str = "SELECT rolname::text, rolsuper, rolcanlogin FROM pg_roles \
   WHERE rolname !~ '^pg_' ORDER BY rolname";
 
 const STANDBYS: &str = "SELECT application_name || coalesce(' at ' || host(client_addr), '') \
-  FROM pg_stat_replication ORDER BY 1";
+  FROM pg_stat_replication WHERE pid NOT IN \
+    (SELECT pid FROM pg_stat_activity WHERE datid IS NOT NULL) ORDER BY 1";
 
 impl UnmanagedServer {
     /// Collects the facts about this server.
