@@ -1,4 +1,4 @@
-//! A cluster that subscribes to another server loses none of its rows in a failover.
+//! A cluster stays equal to another server through a failover, as its subscriber or its publisher.
 
 use anyhow::{Result, ensure};
 use cluster_tests::clients::writer;
@@ -14,6 +14,59 @@ fn wait_for(cluster: &Cluster, member: usize, query: &str, expected: &str) -> Re
         Ok(found) if found == [expected] => Ok(()),
         seen => Err(format!("{seen:?}, not {expected}")),
     })
+}
+
+#[test]
+fn a_subscriber_receives_no_discarded_row_and_cannot_hold_up_a_restart() -> Result<()> {
+    const SUBSCRIBER: usize = 3;
+    const ROWS: &str = "SELECT string_agg(id::text, ',' ORDER BY id) FROM t";
+    let builder = ClusterBuilder::new("publisher").members(4, 0).major(17);
+    let builder = builder.setting("parameters = { wal_level = \"logical\" }");
+    let mut cluster = builder.joining_later(1).make()?;
+    for member in 0..SUBSCRIBER {
+        cluster.members[member].start()?;
+    }
+    let retry = "wal_retrieve_retry_interval = 200ms";
+    UnmanagedServer::start(&cluster.members[SUBSCRIBER], &["--no-sync"], retry)?;
+    let old = cluster.wait_streaming(2, WAIT_TIMEOUT)?;
+    for member in [SUBSCRIBER, old] {
+        cluster.sql(member, "CREATE TABLE t (id int PRIMARY KEY)")?;
+    }
+    let publish = "CREATE PUBLICATION p FOR TABLE t; CREATE UNLOGGED TABLE u AS SELECT 'kept'";
+    cluster.sql(old, publish)?;
+    let address = |member: usize| cluster.members[member].host.address.clone();
+    let subscribe = format!(
+        "CREATE SUBSCRIPTION s CONNECTION 'host={} user=postgres connect_timeout=2 \
+         target_session_attrs=read-write' PUBLICATION p",
+        [0, 1, 2].map(address).join(",")
+    );
+    let standbys = Cut::Peers([(old + 1) % 3, (old + 2) % 3].map(address).into());
+    cluster.sql(SUBSCRIBER, &subscribe)?;
+    let option =
+        "SELECT (failover AND active)::text FROM pg_replication_slots WHERE slot_name = 's'";
+    wait_for(&cluster, old, option, "true")?;
+    cluster.sql(old, "INSERT INTO t VALUES (1)")?;
+    wait_for(&cluster, SUBSCRIBER, ROWS, "1")?;
+
+    cluster.members[SUBSCRIBER].host.freeze()?;
+    cluster.sql(old, "INSERT INTO t VALUES (2)")?;
+    cluster.ctl(&["restart", &cluster.members[old].name, "--yes"])?;
+    cluster.members[SUBSCRIBER].host.thaw()?;
+    wait_for(&cluster, old, "TABLE u", "kept")?;
+    wait_for(&cluster, SUBSCRIBER, ROWS, "1,2")?;
+    cluster.ctl(&["wait", "--healthy"])?;
+
+    // The primary still reaches its subscriber, until it is replaced.
+    cluster.members[old].cut(&standbys)?;
+    cluster.sql(
+        old,
+        "SET synchronous_commit = local; INSERT INTO t VALUES (3)",
+    )?;
+    let new = cluster.wait_other_primary(old, 2 * WAIT_TIMEOUT)?;
+    cluster.members[old].kill_host()?;
+    cluster.sql(new, "INSERT INTO t VALUES (4)")?;
+    wait_for(&cluster, SUBSCRIBER, ROWS, "1,2,4")?;
+    cluster.remove()
 }
 
 #[test]

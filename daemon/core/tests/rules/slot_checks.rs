@@ -114,9 +114,31 @@ fn slots_that_do_not_follow_the_primary_are_reported_and_never_dropped() {
         let server = Server::new(serving(), vec![slot]);
         let plan = permanent_slots(&server.view(role));
         let result = unmanaged(&server.view(role), &plan);
-        assert_eq!(plan.steps, []);
+        assert!(!plan.steps.iter().any(|it| matches!(it, SlotStep::Drop(_))));
         assert_eq!(result.problem().is_none(), expected.is_empty());
         assert!(remedy(&result).contains(expected), "{result:?}");
+    }
+}
+
+#[test]
+fn a_logical_slot_gets_the_failover_option_where_that_protects_its_consumer() {
+    for (mode, slot, is_enabled) in [
+        ("sync", "cdc", true),
+        ("async", "cdc", false),
+        ("sync", "pg_16390_sync_16385_7", false),
+    ] {
+        let plain = ObservedSlot {
+            name: slot.to_owned(),
+            has_failover: false,
+            ..cdc(false)
+        };
+        let mut server = Server::new(serving(), vec![plain]);
+        server.state.settings.mode = mode.parse().expect("a mode");
+        let step = is_enabled.then(|| SlotStep::EnableFailover(slot.to_owned(), "app".to_owned()));
+        assert_eq!(
+            permanent_slots(&server.view(Role::Primary)).steps,
+            Vec::from_iter(step)
+        );
     }
 }
 

@@ -5,6 +5,7 @@
 //! the primary sees, so that no standby lacks WAL after a failover.
 
 mod copies;
+mod failover_option;
 mod handover;
 pub(crate) mod parameters;
 mod remote;
@@ -226,7 +227,7 @@ impl Slots {
         Ok(rows.iter().map(|row| row.get::<_, Text>(0).0).collect())
     }
 
-    /// Executes one step. Staging is left to [`crate::Postgres::stage_slot`].
+    /// Executes one step. Those that run a client program are left to [`crate::Postgres`].
     ///
     /// # Errors
     /// The server refused or did not respond.
@@ -275,7 +276,7 @@ impl Slots {
                     session.query(decoding, advance, &[name, &to]).await
                 }
                 SlotStep::Drop(name) => self.sessions.query(limit, sql::DROP_SLOT, &[name]).await,
-                SlotStep::Stage { .. } => Ok(Vec::new()),
+                SlotStep::Stage { .. } | SlotStep::EnableFailover(..) => Ok(Vec::new()),
             }
         };
         result.await.map(drop)

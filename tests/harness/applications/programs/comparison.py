@@ -38,6 +38,8 @@ QUERIES = {
     "cron runs": "SELECT count(*) > 0 FROM cron.job_run_details "
     "WHERE status = 'succeeded' AND start_time > pg_postmaster_start_time()",
     "subscription": "SELECT subname, subenabled, subpublications FROM pg_subscription",
+    "slots without failover": """SELECT count(*) FROM pg_replication_slots
+        WHERE database = 'app' AND NOT failover""",
     "subscription's synchronous_commit": "SELECT subsynccommit FROM pg_subscription",
     "publication": "SELECT pubname, tablename FROM pg_publication_tables",
     "session defaults": "SELECT name, setting FROM pg_settings WHERE name IN ('TimeZone', "

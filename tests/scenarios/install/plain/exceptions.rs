@@ -34,6 +34,10 @@ const EXCEPTIONS: &[(&str, Allowance)] = &[
         }),
     ),
     (
+        "A logical slot has the `failover` option",
+        Allowance::Value(|_, label, value| label == "slots without failover" && value == "[(0,)]"),
+    ),
+    (
         "The pooler refuses a login with SQLSTATE `08P01`",
         Allowance::Value(|address, label, value| {
             address == Address::Pooler && label.starts_with("login with") && value == "08P01"

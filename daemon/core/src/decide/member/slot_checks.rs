@@ -62,6 +62,7 @@ pub fn reserve_capacity(
             SlotStep::Stage { .. }
             | SlotStep::Advance(..)
             | SlotStep::Decode(..)
+            | SlotStep::EnableFailover(..)
             | SlotStep::Drop(_) => return true,
         };
         if fits {

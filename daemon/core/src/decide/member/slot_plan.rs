@@ -80,6 +80,8 @@ pub enum SlotStep {
     Advance(String, Lsn),
     /// Advance a logical slot, which requires decoding in this database.
     Decode(String, String, Lsn),
+    /// Give the primary's logical slot in this database the `failover` option.
+    EnableFailover(String, String),
     /// Drop a slot that is no longer configured or can never be used again.
     Drop(String),
     /// Store a copy of the primary's logical slot for the next start, or keep that copy current.
@@ -98,6 +100,7 @@ impl SlotStep {
             SlotStep::Create(name, _)
             | SlotStep::Advance(name, _)
             | SlotStep::Decode(name, ..)
+            | SlotStep::EnableFailover(name, _)
             | SlotStep::Drop(name) => name,
             SlotStep::Stage { original, .. } => &original.name,
         }

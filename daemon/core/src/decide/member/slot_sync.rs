@@ -5,9 +5,28 @@
 //! server starts. Failing that, it is kept for as long as it is up to date.
 
 use crate::model::replication::slots::ObservedSlot;
-use crate::model::settings::Role;
+use crate::model::settings::{Mode, Role};
 
-use super::slot_plan::{SlotsView, slot_report};
+use super::slot_plan::{SlotStep, SlotsView, slot_report};
+
+/// Only the consumer of a failover slot waits for the synchronous standbys. Any other can receive a
+/// transaction that a failover discards.
+pub(super) fn enable_failover(view: &SlotsView) -> Vec<SlotStep> {
+    let applies = view.role == Role::Primary
+        && view.has_native_sync
+        && view.cannot_decode.is_none()
+        && view.state.settings.mode != Mode::Async
+        && view.state.moving_request().is_none()
+        && view.successors().next().is_some();
+    let step = |slot: &ObservedSlot| {
+        let (database, _) = slot.logical.clone()?;
+        // A subscriber would repeat the copy of a table if it were disconnected from its slot.
+        let is_table_copy = slot.name.starts_with("pg_") && slot.name.contains("_sync_");
+        (applies && !slot.has_failover && !slot.is_lost && !is_table_copy)
+            .then(|| SlotStep::EnableFailover(slot.name.clone(), database))
+    };
+    view.found.iter().filter_map(step).collect()
+}
 
 /// Whether the standby's slot can stand for the primary's failover slot.
 pub(super) fn is_usable(view: &SlotsView, found: &ObservedSlot) -> bool {

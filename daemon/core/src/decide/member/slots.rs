@@ -62,6 +62,9 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         };
         plan.reports.extend(report);
     }
+    let mut protected = slot_sync::enable_failover(view);
+    protected.retain(|it| plan.steps.iter().all(|step| step.slot() != it.slot()));
+    plan.steps.extend(protected);
     if view.role == Role::Primary {
         // A former primary must recognize that its own slot is complete.
         for slot in plan.reports.iter().filter(|slot| slot.needs_no_snapshot) {

@@ -392,6 +392,10 @@ impl BackgroundTasks {
                 }
                 SlotStep::Advance(..) | SlotStep::Decode(..) => {}
                 SlotStep::Stage { .. } => continue,
+                SlotStep::EnableFailover(name, database) => {
+                    self.enable_failover(name, database).await;
+                    continue;
+                }
             }
             let result = if let SlotStep::Create(name, PermanentSlot::Logical { .. }) = step {
                 self.create_logical_slot(step, name, &mut plan.known).await
@@ -418,6 +422,16 @@ impl BackgroundTasks {
             );
             if let Some(report) = plan.reports.iter_mut().find(|slot| slot.name == name) {
                 report.trouble = Some(error);
+            }
+        }
+    }
+
+    /// A failure is no problem of the slot, whose copies stay usable.
+    async fn enable_failover(&self, slot: &str, database: &str) {
+        match Box::pin(self.postgres.enable_slot_failover(slot, database)).await {
+            Ok(()) => tracing::info!(slot, "set the failover option of a logical slot"),
+            Err(error) => {
+                tracing::warn!(slot, %error, "could not set the failover option of a logical slot");
             }
         }
     }
