@@ -17,6 +17,10 @@ const PSQL: &str = "/usr/lib/postgresql/17/bin/psql";
 const INSTALL_EXTENSIONS: &str =
     "cd /srv/shared; dpkg --install postgresql-17-*.deb python3-psycopg2_*.deb";
 
+/// Debian's 17.12 gives every column an option that conda-forge's 18.6, an earlier release, rejects.
+const FORGET_COLUMN_VERSIONS: &str =
+    "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions::text LIKE '{pg_attver=%'";
+
 /// Debian's server, as its administrator has set it up.
 const CONFIGURE: &str = r#"cd /etc/postgresql/17/main
 printf '%s\n' "listen_addresses = '*'" 'wal_level = logical' 'max_prepared_transactions = 10' >>postgresql.conf
@@ -137,7 +141,7 @@ impl Hosts {
                  cp /usr/share/postgresql/17/extension/pg_partman* {prefix}/share/extension"
             ))?;
         }
-        Ok(())
+        sql(self.primary()?, "app", FORGET_COLUMN_VERSIONS).map(drop)
     }
 
     /// Adds the other members.
