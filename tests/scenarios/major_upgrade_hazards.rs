@@ -149,7 +149,7 @@ fn a_write_or_a_crash_during_pg_upgrade_leaves_one_primary_of_the_old_version() 
         &cluster.members[0],
         "rm -f postmaster.pid; ! pg_ctl -D . -l manual.log -o '-k .' start; cat manual.log",
     )?;
-    ensure!(log.contains("clusterd-is-upgrading"), "{log}");
+    ensure!(log.contains("start-this-server-with-clusterd"), "{log}");
     cluster.members[0].start()?;
     wait_value(&cluster, 0, "SELECT count(*) FROM t", "1")?;
     cluster.finish()

@@ -92,8 +92,13 @@ fn consumers_go_on(major: u32) -> Result<()> {
             .map_err(|error| format!("{error:#}"))
     })?;
     if major < 17 {
-        let output = cluster.ctl(&["restart", "--pending", "--yes"])?;
-        ensure!(!output.contains("no member has"), "{output}");
+        wait_ready(&cluster, old, &mut consumer)?;
+        let installed = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'";
+        wait_until("the staged copies are installed", WAIT_TIMEOUT, || {
+            let output = cluster.ctl(&["restart", "--pending", "--yes"]);
+            let has = |member| cluster.sql(member, installed).is_ok_and(|it| it == ["1"]);
+            (0..3).all(has).then_some(()).ok_or(format!("{output:?}"))
+        })?;
         cluster.ctl(&["wait", "--healthy"])?;
     }
     wait_ready(&cluster, old, &mut consumer)?;
