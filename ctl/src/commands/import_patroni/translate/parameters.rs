@@ -59,7 +59,9 @@ impl Translated {
             self.put(LOCAL, &name, value);
         }
         for (name, value) in usable(&mut shared, major) {
-            if !parameters::executes_code(&name) {
+            if !parameters::executes_code(&name)
+                && parameters::remote_problem(&name, &value).is_none()
+            {
                 self.put(SHARED, &name, value);
             } else if self.get(LOCAL, &name).is_some() {
                 shared.note(&name, OVERRIDDEN);

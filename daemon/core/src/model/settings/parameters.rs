@@ -69,10 +69,14 @@ pub const NEEDED_BY_RECOVERY: [&str; 5] = [
     "max_locks_per_transaction",
 ];
 
+/// PostgreSQL's parameters, from version 13 to 18, that cannot name code whatever their value.
+const SAFE_PARAMETERS: &str = include_str!("safe_parameters.txt");
+
 /// Parameters that name a command or a library, or contain code to execute.
 const CODE_PARAMETERS: &[&str] = &[
     "dynamic_library_path",
     "extension_control_path",
+    "extension_destdir",
     "jit_provider",
     "local_preload_libraries",
     "oauth_validator_libraries",
@@ -80,13 +84,22 @@ const CODE_PARAMETERS: &[&str] = &[
     "shared_preload_libraries",
     "ssl_passphrase_command",
 ];
-/// Name suffixes of extension parameters that execute code at startup.
+/// How the parameters of extensions end that name or contain code.
 const CODE_SUFFIXES: &[&str] = &[
-    ".on_init",
-    ".on_plperl_init",
-    ".on_plperlu_init",
-    ".start_proc",
+    "_init",
+    "classpath",
+    "command",
+    "libjvm_location",
+    "libraries",
+    "library",
+    "module_path",
+    "program",
+    "script",
+    "start_proc",
+    "vmoptions",
 ];
+/// No extension has this prefix, which is the usual one for an application's own parameters.
+const APPLICATION_PREFIX: &str = "app.";
 
 /// The `synchronous_commit` values that preserve the durability guarantee of the mode.
 const DURABLE_COMMIT_LEVELS: &[&str] = &["on", "remote_apply"];
@@ -112,10 +125,32 @@ pub fn managed_names() -> Vec<&'static str> {
     MANAGED.iter().map(|(name, _)| *name).collect()
 }
 
-/// Whether the parameter can execute code. Only [`super::libraries`] may be set over the network.
+/// Whether the parameter is known to execute code. Only [`super::libraries`] may be set over the network.
 pub fn executes_code(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    CODE_PARAMETERS.contains(&name.as_str()) || CODE_SUFFIXES.iter().any(|end| name.ends_with(end))
+    CODE_PARAMETERS.contains(&name.as_str())
+        || is_of_extension(&name) && CODE_SUFFIXES.iter().any(|end| name.ends_with(end))
+}
+
+fn is_of_extension(name: &str) -> bool {
+    name.contains('.') && !name.starts_with(APPLICATION_PREFIX)
+}
+
+/// Whether the value certainly names no code. Of a parameter that a later version of PostgreSQL adds,
+/// that is known only for a number or a Boolean.
+fn is_harmless(name: &str, value: &str) -> bool {
+    let (name, value) = (name.to_ascii_lowercase(), value.trim().to_ascii_lowercase());
+    if name.contains('.') {
+        let is_path = ["/", "./", "../", "$libdir"]
+            .iter()
+            .any(|start| value.starts_with(start));
+        // pg_cron's host can be a socket directory.
+        return !is_path || !is_of_extension(&name) || name == "cron.host";
+    }
+    let number = value.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    SAFE_PARAMETERS.split_whitespace().any(|safe| safe == name)
+        || number.trim_end().parse::<f64>().is_ok()
+        || ["on", "off", "true", "false", "yes", "no"].contains(&value.as_str())
 }
 
 /// Whether `postgresql.conf` treats this name as an instruction to read another file.
@@ -194,14 +229,20 @@ pub fn remote_problem(name: &str, value: &str) -> Option<String> {
                     .to_owned(),
             );
         }
-        if name.eq_ignore_ascii_case(super::libraries::PARAMETER) {
+        let lists = [super::libraries::PARAMETER, "output_plugin_libraries"];
+        if lists.iter().any(|list| name.eq_ignore_ascii_case(list)) {
             return super::libraries::problem(value);
         }
-        executes_code(name).then(|| {
-            "can execute code, so it may be set only in a member's config file \
-             ([postgres.parameters])"
-                .to_owned()
-        })
+        let cause = if executes_code(name) {
+            "can execute code"
+        } else if !is_harmless(name, value) {
+            "is unrecognized, and its value could name code"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{cause}, so it may be set only in a member's config file ([postgres.parameters])"
+        ))
     })
 }
 
@@ -247,15 +288,33 @@ mod tests {
 
     #[test]
     fn code_executing_parameters_require_a_config_file() {
-        for name in [
-            "Session_Preload_Libraries",
-            "plperl.on_init",
-            "pltcl.start_proc",
+        for (name, value) in [
+            ("Session_Preload_Libraries", "x"),
+            ("jit_provider", "1"),
+            ("extension_destdir", "tmp"),
+            ("output_plugin_libraries", "pgoutput, /tmp/x"),
+            ("hosts_file", "1/hosts"),
+            ("plperl.on_init", "x"),
+            ("pltcl.start_proc", "x"),
+            ("pgsodium.getkey_script", "x"),
+            ("later.directory", "/tmp"),
         ] {
-            assert_eq!(problem(name, "x"), None);
-            let error = remote_problem(name, "x").unwrap_or_default();
+            assert_eq!(problem(name, value), None);
+            let error = remote_problem(name, value).unwrap_or_default();
             assert!(error.contains("config file"), "{name}: {error}");
         }
-        assert_eq!(remote_problem("work_mem", "64MB"), None);
+        for (name, value) in [
+            ("work_mem", "lots"),
+            ("DateStyle", "iso, dmy"),
+            ("output_plugin_libraries", "pgoutput,wal2json"),
+            ("later_limit", "64 MB"),
+            ("later_switch", "on"),
+            ("app.start_script", "/srv/start"),
+            ("cron.host", "/run/postgresql"),
+        ] {
+            assert_eq!(remote_problem(name, value), None, "{name}");
+        }
+        let is_safe = |name| !executes_code(name) && managed(name).is_none();
+        assert!(SAFE_PARAMETERS.split_whitespace().all(is_safe));
     }
 }
