@@ -75,10 +75,10 @@ pub struct Caller {
 #[derive(Clone, Debug)]
 pub struct Refusal(pub String);
 
-/// Whether the caller may see parameter values that could be secrets.
+/// Whether the caller may see parameter values that could be secrets. Only an admin can set them.
 pub fn may_see_secrets(extensions: &Extensions) -> bool {
     let caller = extensions.get::<Caller>();
-    caller.is_some_and(|caller| caller.role.is_some())
+    caller.is_some_and(|caller| caller.role == Some(Role::Admin))
 }
 
 /// Returns the requester to record in the history: the name of the token or certificate, if there

@@ -9,15 +9,15 @@ use crate::ops::settings;
 use crate::peer::wire;
 
 impl AdminService {
-    /// A caller without a role sees neither possible secrets nor the rules of this host.
-    pub(super) async fn settings_reply(&self, has_role: bool) -> v1::SettingsReply {
-        let host_rules = if has_role {
+    /// Only an admin sees possible secrets and the rules of this host.
+    pub(super) async fn settings_reply(&self, is_admin: bool) -> v1::SettingsReply {
+        let host_rules = if is_admin {
             self.validator.host_rules().await
         } else {
             Vec::new()
         };
         let local_status = self.cluster.local_status();
-        let state = &if has_role {
+        let state = &if is_admin {
             Arc::clone(&local_status.state)
         } else {
             Arc::new(settings::without_secrets(&local_status.state))
