@@ -141,25 +141,21 @@ pub fn parse_members(specs: &[String], problems: &mut Vec<String>) -> Vec<Member
 fn write(folder: &Path, translated: &Translated) -> Result<(), CliError> {
     let created = clusterd_guard::links::pin(folder).and_then(|to| fs::create_dir(to.path()));
     created.map_err(|error| io_error(folder, &error))?;
-    write_file(folder, "clusterd.toml", &config(translated), 0o644)?;
+    write_file(folder, "clusterd.toml", &config(translated))?;
     for (name, secret) in &translated.secrets {
-        write_file(folder, name, &format!("{secret}\n"), 0o600)?;
+        write_file(folder, name, &format!("{secret}\n"))?;
     }
-    write_file(
-        folder,
-        "not-carried-over.txt",
-        &manual_steps(translated),
-        0o644,
-    )
+    write_file(folder, "not-carried-over.txt", &manual_steps(translated))
 }
 
-fn write_file(folder: &Path, name: &str, text: &str, mode: u32) -> Result<(), CliError> {
+/// Every file is private, because access rules and parameters can contain passwords too.
+fn write_file(folder: &Path, name: &str, text: &str) -> Result<(), CliError> {
     let path = folder.join(name);
     let pinned = clusterd_guard::links::pin(&path).map_err(|error| io_error(&path, &error))?;
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create_new(true)
-        .mode(mode)
+        .mode(0o600)
         .open(pinned.path())
         .map_err(|error| io_error(&path, &error))?;
     file.write_all(text.as_bytes())
@@ -205,7 +201,7 @@ fn report(folder: &Path, translated: &Translated) -> Report {
     }
     let _ = writeln!(
         human,
-        "  copy clusterd.toml to {FOLDER}/clusterd.toml, next to cluster-secret and \
+        "  copy clusterd.toml (mode 0600) to {FOLDER}/clusterd.toml, next to cluster-secret and \
          admin-token; generate those two once for all members\n  (head -c 32 /dev/urandom | \
          base64)\n{}Migration guide: docs/guides/migration.md",
         manual_steps(translated)

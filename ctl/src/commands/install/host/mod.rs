@@ -187,14 +187,14 @@ impl Host {
             Ok(())
         })?;
         let text = config::render(member, secrets, Path::new(CONFIG_DIR))?;
-        self.write(&config_path(config::FILE), &text)
+        self.write(&config_path(config::FILE), &text, config::mode(&text))
     }
 
     /// Records that the cluster exists, so that this member never forms another.
     pub fn forbid_forming(&self) -> Result<(), CliError> {
         let path = config_path(config::FILE);
         match files::read(&path)? {
-            Some(text) => files::write(&path, &config::with_join_only(&text), 0o644),
+            Some(text) => files::write(&path, &config::with_join_only(&text), config::mode(&text)),
             None => Err(refused("clusterd.toml has been removed")),
         }
     }
@@ -373,13 +373,13 @@ impl Host {
         })
     }
 
-    /// Writes a file that everyone may read, unless it already has this text.
-    fn write(&self, path: &Path, text: &str) -> Result<(), CliError> {
+    /// Writes a file, unless it already has this text.
+    fn write(&self, path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
         if files::read(path)?.as_deref() == Some(text) {
             return Ok(());
         }
         let what = format!("write {}", path.display());
-        self.step(&what, || files::write(path, text, 0o644))
+        self.step(&what, || files::write(path, text, mode))
     }
 
     /// The guard starts before the daemon and identifies the data directory by its parent.

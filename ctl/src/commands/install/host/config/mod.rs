@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cluster_core::model::settings::secrets;
 use serde::Deserialize;
 use tempfile::TempDir;
 use toml::{Table, Value};
@@ -177,6 +178,25 @@ pub(super) fn render(
     }
     let text = toml::to_string(&file).map_err(CliError::unexpected)?;
     Ok(format!("{HEADER}{text}"))
+}
+
+/// The mode of a `clusterd.toml` with this text. An access rule or a parameter can contain a password.
+pub(super) fn mode(text: &str) -> u32 {
+    fn has_secret(path: &str, value: &Value) -> bool {
+        match value {
+            Value::Table(table) => table
+                .iter()
+                .any(|(key, it)| has_secret(&format!("{path}.{key}"), it)),
+            Value::Array(items) => items.iter().any(|it| has_secret(path, it)),
+            other => other
+                .as_str()
+                .is_some_and(|text| secrets::is_secret_at(path, text)),
+        }
+    }
+    match text.parse().map(Value::Table) {
+        Ok(file) if !has_secret("", &file) => 0o644,
+        Ok(_) | Err(_) => 0o600,
+    }
 }
 
 /// Adds `join_only` to the text of `clusterd.toml`. The first member lists only itself, and would

@@ -55,3 +55,17 @@ fn witness_has_no_postgres_and_further_keys_are_merged() {
     assert_eq!(file["security"]["require_viewer"].as_bool(), Some(true));
     assert_eq!(file["security"]["builtin_tls"].as_bool(), Some(true));
 }
+
+#[test]
+fn a_file_with_a_password_is_private() {
+    for (text, expected) in [
+        ("hba = ['host all all all ldap ldapbindpasswd=x']", 0o600),
+        ("parameters = { 'app.jwt' = 'x' }", 0o600),
+        (
+            "hba = ['host all all all md5']\napp_password_file = '/etc/x'",
+            0o644,
+        ),
+    ] {
+        assert_eq!(mode(&format!("[postgres]\n{text}")), expected, "{text}");
+    }
+}
