@@ -13,7 +13,7 @@ Summary: High-availability cluster manager for PostgreSQL
 License: Apache-2.0
 Requires: findutils, iproute, systemd, util-linux
 # Not Recommends: dnf would install the distribution's PostgreSQL beside that of PGDG.
-Suggests: ca-certificates, haproxy, keepalived, pgbouncer >= 1.24.1, postgresql-server
+Suggests: ca-certificates, haproxy, keepalived, pgbouncer >= 1.26.2, postgresql-server
 
 %description
 Matriarch runs a PostgreSQL cluster with automatic failover, fencing, backups

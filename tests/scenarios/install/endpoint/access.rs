@@ -202,7 +202,7 @@ fn an_old_or_missing_pgbouncer_is_refused_with_a_remedy() -> Result<()> {
     host.sh("printf '#!/bin/sh\\necho PgBouncer 1.24.0' >/usr/local/bin/pgbouncer; chmod +x /usr/local/bin/pgbouncer")?;
     fails_with(
         ctl(&host, "settings set endpoint=on"),
-        "1.24.1 or later is required, but this host has PgBouncer 1.24.0",
+        "1.26.2 or later is required, but this host has PgBouncer 1.24.0",
     )?;
     fails_with(ctl(&host, "dsn --pooled"), "not enabled")?;
     machines.finish()

@@ -7,8 +7,10 @@ use super::layout::Layout;
 use super::{files, process, refused, systemd};
 use crate::exit::CliError;
 
-/// The first version that can disconnect one client, and has no known fault in password expiry.
-const MIN_VERSION: [u32; 3] = [1, 24, 1];
+/// Earlier versions have faults that let a client log in as another user.
+const MIN_VERSION: [u32; 3] = [1, 26, 2];
+/// Debian 13's package that has the fixes which our configuration needs. Its version number is older.
+const MIN_DEBIAN_PACKAGE: &str = "1.24.1-1+deb13u3";
 const STOCK_UNIT: &str = "pgbouncer.service";
 const STOCK_CONFIG: &str = "/etc/pgbouncer/pgbouncer.ini";
 
@@ -17,13 +19,16 @@ pub fn check_version() -> Result<(), CliError> {
     let needed = MIN_VERSION.map(|part| part.to_string()).join(".");
     let layout = Layout::of_host();
     let source = match layout {
-        Layout::Debian => "Debian 13 and the PostgreSQL project's repository have it",
-        Layout::RedHat => "the PostgreSQL project's repository has it",
+        Layout::Debian => format!(
+            "the PostgreSQL project's repository has it, and Debian 13's {MIN_DEBIAN_PACKAGE} is accepted too"
+        ),
+        Layout::RedHat => "the PostgreSQL project's repository has it".to_owned(),
     };
     let remedy = format!("{source} (`{}`)", layout.install("pgbouncer"));
     let found = match process::run(process::command("pgbouncer").arg("--version")) {
         Ok(output) => match version(&output) {
             Some(version) if version[..] >= MIN_VERSION[..] => return Ok(()),
+            Some(version) if is_fixed_by_debian(&version) => return Ok(()),
             _ => format!(
                 "this host has {}",
                 output.lines().next().unwrap_or_default()
@@ -34,6 +39,25 @@ pub fn check_version() -> Result<(), CliError> {
     Err(refused(format!(
         "PgBouncer {needed} or later is required, but {found}; {remedy}"
     )))
+}
+
+/// Whether the program that reports `running` is from a Debian 13 package with the fixes.
+fn is_fixed_by_debian(running: &[u32]) -> bool {
+    let mut query = process::command("dpkg-query");
+    let Ok(package) =
+        process::run(query.args(["--showformat=pgbouncer ${Version}", "--show", "pgbouncer"]))
+    else {
+        return false;
+    };
+    let update = |text: &str| {
+        let (base, update) = text.rsplit_once('u')?;
+        Some((base.to_owned(), update.parse::<u32>().ok()?))
+    };
+    let needed = update(&format!("pgbouncer {MIN_DEBIAN_PACKAGE}"));
+    version(&package).is_some_and(|it| it.starts_with(running))
+        && update(&package)
+            .zip(needed)
+            .is_some_and(|(has, needs)| has.0 == needs.0 && has.1 >= needs.1)
 }
 
 fn version(output: &str) -> Option<Vec<u32>> {
@@ -103,7 +127,7 @@ mod tests {
         let is_recent = |text| version(text).is_some_and(|found| found[..] >= MIN_VERSION[..]);
         assert!(
             [
-                "PgBouncer 1.24.1\nlibevent 2.1",
+                "PgBouncer 1.26.2\nlibevent 2.1",
                 "PgBouncer 1.100.0",
                 "PgBouncer 2.0dev"
             ]
@@ -112,7 +136,7 @@ mod tests {
         );
         assert!(
             ![
-                "PgBouncer 1.24.0",
+                "PgBouncer 1.26.1",
                 "PgBouncer 1.9.9",
                 "pgbouncer version 1.8",
                 ""
