@@ -155,7 +155,7 @@ pub struct InviteHost {
 /// Arguments of `endpoint attach`.
 #[derive(Clone, Debug, Args)]
 pub struct Attach {
-    /// The output of `endpoint invite`, or - to read it from stdin; needed only the first time
+    /// The output of `endpoint invite`, needed only the first time. Use - to paste or pipe it
     #[arg(value_name = "STRING")]
     pub string: Option<String>,
     /// Admit the roles in this password file (HOST:PORT:DATABASE:ROLE:PASSWORD); needed the first time

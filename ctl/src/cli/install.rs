@@ -87,11 +87,13 @@ pub struct Init {
     /// restart
     #[arg(long)]
     pub adopt: bool,
-    /// Create a passive site of the cluster on which `invite --site` printed this string; - reads
-    /// it from stdin
+    /// Create a passive site of the cluster on which `invite --site` printed this string. Omit the
+    /// string to paste or pipe it
     #[arg(
         long,
         value_name = "STRING",
+        num_args = 0..=1,
+        default_missing_value = "-",
         requires = "cluster",
         conflicts_with = "adopt"
     )]

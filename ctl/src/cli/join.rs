@@ -10,8 +10,8 @@ use crate::units::parse_duration;
 /// Arguments of `join`.
 #[derive(Clone, Debug, Args)]
 pub struct Join {
-    /// The string that `init` or `invite` printed, or - to read it from stdin
-    #[arg(value_name = "STRING")]
+    /// The string that `init` or `invite` printed. Omit it to paste or pipe it, because other users can see arguments
+    #[arg(value_name = "STRING", default_value = "-", hide_default_value = true)]
     pub join_string: String,
     /// Join as a witness, which votes but runs no PostgreSQL
     #[arg(long, conflicts_with_all = ["bin_dir", "data_dir"])]

@@ -133,7 +133,7 @@ pub(crate) async fn replace(
         let witness = if is_witness { " --witness" } else { "" };
         format!(
             "The name {member} is reserved for a new, empty host at {peer}.\n\
-             Run `clusterctl invite` here, then `clusterctl join STRING --name {member}{witness}` \
+             Run `clusterctl invite` here, then `clusterctl join --name {member}{witness}` \
              on that host.\nIf clusterd already waits there, it joins by itself."
         )
     };

@@ -138,7 +138,7 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
              echo \"data_directory = '{DATA}'\" >postgresql.base.conf; {IS_REGISTERED}"
         ))?;
     }
-    let mut guide = Runbook::read("guides/migration.md")?;
+    let guide = Runbook::read("guides/migration.md")?;
     let line = |guide: &Runbook, command: &str| -> Result<String> {
         Ok(format!(
             "clusterctl {}",
@@ -154,16 +154,14 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     assert_eq!(sql(db1, "SELECT pg_postmaster_start_time()")?, started);
     let init = line(&guide, "clusterctl init --adopt")? + " --timeout 3min -o json";
     let result: Value = serde_json::from_str(&db1.sh(&init)?)?;
-    guide.set(
-        "STRING",
-        result["join_string"].as_str().context("no join string")?,
-    );
+    let string = result["join_string"].as_str().context("no join string")?;
+    let line = |guide, command| anyhow::Ok(format!("echo {string} | {}", line(guide, command)?));
     // The hosts that have not joined yet keep up.
     sql(db1, "INSERT INTO orders VALUES (0)")?;
     shows(db3, ROWS, "1001")?;
 
-    let join = line(&guide, "clusterctl join STRING --adopt")?;
-    db2.sh(&line(&guide, "clusterctl join STRING --adopt --dry-run")?)?;
+    let join = line(&guide, "clusterctl join --adopt")?;
+    db2.sh(&line(&guide, "clusterctl join --adopt --dry-run")?)?;
     db2.sh("test ! -e /etc/clusterd; systemctl is-active patroni")?;
     db2.sh(&format!("{join} --timeout 3min"))?;
     // An interrupted command continues, although Patroni has stopped.
@@ -233,7 +231,7 @@ fn patroni_is_migrated_rebooted_and_rolled_back_by_the_guide() -> Result<()> {
     guide.require_all_executed(&[
         "clusterctl import-patroni",
         "clusterctl doctor",
-        "clusterctl join STRING --witness",
+        "clusterctl join --witness",
     ])?;
     machines.finish()
 }

@@ -7,7 +7,7 @@ use cluster_tests::{Runbook, WAIT_TIMEOUT, wait_until};
 
 pub const INSTALL: &str = "apt install ./matriarch_*.deb";
 pub const INIT: &str = "clusterctl init";
-pub const JOIN: &str = "clusterctl join STRING";
+pub const JOIN: &str = "clusterctl join";
 pub const STATUS: &str = "clusterctl status";
 
 #[test]
@@ -97,10 +97,15 @@ pub fn require_commands() -> Result<()> {
 
 /// [`JOIN`] with the string that `init` printed.
 pub fn join_command(printed: &str) -> Result<String> {
-    let rest = printed.split_once("clusterctl join ").map(|(_, rest)| rest);
-    let string = rest.and_then(|rest| rest.split_whitespace().next());
+    ensure!(
+        !printed.contains("join matriarch_"),
+        "the string is an argument: {printed}"
+    );
+    let string = printed
+        .split_whitespace()
+        .find(|word| word.starts_with("matriarch_join"));
     let string = string.with_context(|| format!("no join string was printed: {printed}"))?;
-    Ok(JOIN.replace("STRING", string))
+    Ok(format!("echo {string} | {JOIN}"))
 }
 
 fn connection_string(text: &str) -> Result<String> {

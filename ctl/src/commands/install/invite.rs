@@ -38,7 +38,7 @@ pub async fn run(context: &Context, args: &Invite) -> Result<(), CliError> {
     };
     let join_string = create(&context.client, args.expires_in, purpose).await?;
     eprintln!(
-        "Run `{}` on {hosts} within {}. Keep the string secret: it gives full access to the \
+        "Run `{}` on {hosts} within {}, and paste this string. Keep it secret: it gives full access to the \
          cluster.",
         purpose.command(),
         format_duration(millis(args.expires_in))

@@ -3,7 +3,7 @@
 //! After the prefix come, in URL-safe Base64: the SHA-256 of the CA's certificate, the token, the
 //! endpoints separated by commas, and a checksum. Errors never quote the string.
 
-use std::io::{self, Read as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -43,9 +43,9 @@ impl Purpose {
     /// The command that uses the string.
     pub fn command(self) -> &'static str {
         match self {
-            Purpose::Member => "clusterctl join STRING",
-            Purpose::Site => "clusterctl init --cluster NAME --follow STRING",
-            Purpose::Application => "clusterctl endpoint attach STRING --passfile FILE",
+            Purpose::Member => "clusterctl join",
+            Purpose::Site => "clusterctl init --cluster NAME --follow",
+            Purpose::Application => "clusterctl endpoint attach - --passfile FILE",
         }
     }
 
@@ -109,7 +109,7 @@ impl JoinString {
         Ok(format!("{}{encoded}", purpose.prefix()))
     }
 
-    /// Parses a command-line argument, or stdin if it is `-`.
+    /// Parses stdin if the argument is `-`. Otherwise it is the string, which `ps` shows to every user.
     ///
     /// # Errors
     /// The text is not a complete join string for this purpose.
@@ -118,7 +118,13 @@ impl JoinString {
             return JoinString::parse(argument, purpose);
         }
         let mut text = String::new();
-        let read = io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut text);
+        let mut input = io::stdin().lock().take(MAX_INPUT_BYTES);
+        let read = if io::stdin().is_terminal() {
+            eprint!("Paste the join string: ");
+            input.read_line(&mut text)
+        } else {
+            input.read_to_string(&mut text)
+        };
         read.map_err(|error| {
             let text = format!("could not read the join string from stdin: {error}");
             CliError::new(ExitKind::Usage, text)
@@ -126,11 +132,9 @@ impl JoinString {
         JoinString::parse(&text, purpose)
     }
 
-    /// Parses the word, or the whole line that `init` prints.
     fn parse(text: &str, purpose: Purpose) -> Result<JoinString, CliError> {
         let usage = |message: &str| CliError::new(ExitKind::Usage, message);
         let text = text.trim_start_matches('\u{feff}').trim();
-        let text = text.strip_prefix("clusterctl join ").unwrap_or(text).trim();
         let (prefix, remedy) = (purpose.prefix(), purpose.remedy());
         let Some(encoded) = text.strip_prefix(prefix) else {
             let mut purposes = [Purpose::Member, Purpose::Site, Purpose::Application].into_iter();
@@ -201,7 +205,7 @@ mod tests {
         for text in [
             word.clone(),
             format!("\u{feff}{word}\r\n"),
-            format!("    clusterctl join {word}\n"),
+            format!("    {word}\n"),
         ] {
             let parsed = JoinString::parse(&text, Purpose::Member);
             assert!(parsed.ok() == Some(sample()), "{text}");

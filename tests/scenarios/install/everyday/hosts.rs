@@ -58,7 +58,8 @@ pub(super) fn reboot(site: &mut Site, page: &mut Section) -> Result<()> {
 /// Runs the page's `invite`, and puts the result into its `join`.
 fn invite(page: &mut Section, member: &Machine) -> Result<()> {
     let string = member.sh(&page.take("invite")?)?;
-    page.text.set("STRING", string.trim());
+    let join = format!("echo {} | clusterctl join", string.trim());
+    page.text.set("clusterctl join", &join);
     Ok(())
 }
 

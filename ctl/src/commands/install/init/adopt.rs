@@ -66,7 +66,7 @@ pub fn find(args: &Init) -> Result<Option<Server>, CliError> {
     if has("standby.signal") || has("recovery.signal") {
         return Err(refused(format!(
             "{path} is a standby or in recovery; run `clusterctl init --adopt` on the primary's \
-             host, and then `clusterctl join STRING --adopt` here"
+             host, and then `clusterctl join --adopt` here"
         )));
     }
     Ok(Some(server))

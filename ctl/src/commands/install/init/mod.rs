@@ -335,8 +335,9 @@ fn report(existing: &Existing, status: &v1::Status, join_string: &str, changed: 
     let password_file = password_file.map(|path| path.display().to_string());
     let mut human = format!(
         "{} is a member of cluster {}.\n\n\
-         To add a host, run this there within an hour (add --witness for one that only votes):\n\n\
-         \x20   clusterctl join {join_string}\n\n\
+         To add a host, run `clusterctl join` there within an hour (add --witness for one that only \
+         votes), and paste this secret string:\n\n\
+         \x20   {join_string}\n\n\
          Applications connect with this string, which changes when a host joins:\n\n\
          \x20   {dsn}\n",
         existing.name, existing.cluster

@@ -117,7 +117,7 @@ impl Patroni {
         if self.data_dir().join("standby.signal").exists() {
             return Err(refused(
                 "Patroni runs a standby here; run `clusterctl init --adopt` on the leader's host, \
-                 and then `clusterctl join STRING --adopt` here",
+                 and then `clusterctl join --adopt` here",
             ));
         }
         self.server()
