@@ -132,6 +132,10 @@ pub struct PostgresOptions {
     pub state_dir: PathBuf,
     /// The directory of the Unix socket.
     pub socket_dir: PathBuf,
+    /// `unix_socket_permissions`.
+    pub socket_mode: u32,
+    /// `unix_socket_group`; empty for the group of the server's user.
+    pub socket_group: String,
     /// `listen_addresses`.
     pub listen_addresses: Vec<String>,
     /// `port`.
@@ -206,6 +210,8 @@ impl PostgresOptions {
             tablespace_map: Vec::new(),
             socket_dir: state_dir.join("socket"),
             state_dir,
+            socket_mode: 0o777,
+            socket_group: String::new(),
             listen_addresses: vec!["localhost".to_owned()],
             port: 5432,
             os_user: "postgres".to_owned(),

@@ -108,6 +108,10 @@ tables! {
         pub wal_dir: Option<PathBuf>,
         /// Directory of the Unix socket; defaults to `socket` in `state_dir`.
         pub socket_dir: Option<PathBuf>,
+        /// `unix_socket_permissions`, in octal.
+        pub socket_mode: Option<String>,
+        /// `unix_socket_group`.
+        pub socket_group: Option<String>,
         /// `listen_addresses`.
         pub listen: Vec<String> = vec!["*".to_owned()],
         /// `port`.

@@ -21,6 +21,7 @@ const FIXED_KEYS: &[(&[&str], &str)] = &[
             "postgres.listen",
             "postgres.port",
             "postgres.socket_dir",
+            "postgres.socket_group",
         ],
         "restart PostgreSQL",
     ),

@@ -6,6 +6,7 @@
 use cluster_core::model::security::access::{AccessState, Binding, is_join_token};
 use cluster_core::model::{ClusterState, EventKind};
 use cluster_host::clock::now_unix_ms;
+use cluster_postgres::Postgres;
 use cluster_proto::v1;
 
 use crate::certificates::expiry::{DAY_MS, EXPIRY_NOTICE_DAYS, expiring, is_near};
@@ -50,10 +51,17 @@ impl Advisor {
     }
 
     /// The current findings.
-    pub fn advice(&self, state: &ClusterState) -> v1::SecurityAdvice {
+    pub fn advice(&self, state: &ClusterState, postgres: Option<&Postgres>) -> v1::SecurityAdvice {
         let now_ms = now_unix_ms();
         let mut advisories = Vec::new();
         advisories.extend(transport(&self.tls));
+        if postgres.is_some_and(|it| it.config().trusts_other_hosts()) {
+            advisories.push(advisory(
+                "password-free-access",
+                "an access rule lets other hosts log in to PostgreSQL without a password",
+                "find it with `clusterctl settings show`, and change it or put a rule before it that requires a password",
+            ));
+        }
         let mut configured = self.configured;
         if let Some(is_required) = state.settings.security.require_viewer {
             configured.allows_anonymous_reads = !is_required;

@@ -164,7 +164,7 @@ impl LocalOperations {
 impl LocalControl for LocalOperations {
     fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
         let state = Arc::clone(&self.status.borrow().state);
-        Some(self.advisor.advice(&state))
+        Some(self.advisor.advice(&state, self.postgres.as_ref()))
     }
 
     async fn unlogged_note(&self) -> Option<String> {

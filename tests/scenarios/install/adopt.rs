@@ -24,6 +24,11 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
         "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id",
     )?;
     sql(&db1, "CREATE ROLE app LOGIN PASSWORD 'old-password'")?;
+    // Only its listen address and its socket's mode protect this server.
+    db1.sh(
+        "cd /etc/postgresql/*/main; echo 'host all all all trust' >>pg_hba.conf
+        echo 'unix_socket_permissions = 0770' >>postgresql.conf; systemctl restart postgresql",
+    )?;
     let certificate = sql(&db1, "SHOW ssl_cert_file")?;
     ensure!(certificate.contains("snakeoil"), "{certificate}");
 
@@ -68,6 +73,23 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
         host.sh("test -f /var/lib/postgresql/*/main.unused/PG_VERSION")?;
     }
     db1.sh(WAIT_HEALTHY)?;
+    for host in [&db1, &db2] {
+        let address = host.address();
+        assert_eq!(
+            sql(host, "SHOW listen_addresses")?,
+            format!("localhost,{address}")
+        );
+        host.sh("test $(stat -c %a /run/postgresql/.s.PGSQL.5432) = 770")?;
+        let error = refusal(
+            &witness,
+            &format!("psql -w -h {address} -U postgres -c SELECT"),
+        )?;
+        ensure!(error.contains("no pg_hba.conf entry"), "{error}");
+    }
+    ensure!(
+        !db1.sh("clusterctl doctor || true")?
+            .contains("password-free-access")
+    );
     wait_until("db2 verifies the primary", WAIT_TIMEOUT, || {
         let receiver = "SELECT status, conninfo LIKE '%verify-ca%' FROM pg_stat_wal_receiver";
         match sql(&db2, receiver) {

@@ -101,7 +101,12 @@ fn output_hides_secrets_and_control_characters_and_doctor_gives_advice() -> Resu
     let doctor: Value = serde_json::from_slice(&doctor.stdout)?;
     let advisories = doctor["security"]["advisories"].as_array();
     let advisories = advisories.with_context(|| doctor.to_string())?;
-    for name in ["no-tls", "shared-admin-token", "anonymous-reads"] {
+    for name in [
+        "no-tls",
+        "shared-admin-token",
+        "anonymous-reads",
+        "password-free-access",
+    ] {
         ensure!(
             advisories.iter().any(|found| found["name"] == name),
             "{doctor}"

@@ -152,6 +152,11 @@ impl ConfigFiles {
                 "unix_socket_directories",
                 options.socket_dir.display().to_string(),
             ),
+            (
+                "unix_socket_permissions",
+                format!("0{:o}", options.socket_mode),
+            ),
+            ("unix_socket_group", options.socket_group.clone()),
             ("cluster_name", options.member.to_string()),
             (
                 "restart_after_crash",

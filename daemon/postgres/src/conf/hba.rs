@@ -16,7 +16,7 @@ use super::config_files::HBA;
 use super::conninfo;
 use super::hba_order::{self, ShadowedLine};
 use crate::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
-use crate::{ConfigFiles, ENDPOINT_GROUP, Error, Postgres, durable_file, limits, sql};
+use crate::{ConfigFiles, ENDPOINT_GROUP, Error, Postgres, durable_file, limits, lock, sql};
 
 const GATE_OPEN: &str = "# gate: open";
 const GATE_CLOSED: &str = "# gate: closed";
@@ -89,7 +89,23 @@ impl ConfigFiles {
     }
 
     pub(crate) fn hba(&self, inputs: &ConfigInputs) -> String {
-        self.hba_with(inputs, &self.access_lines(inputs))
+        let text = self.hba_with(inputs, &self.access_lines(inputs));
+        if inputs.gate == Gate::Open {
+            let rules: Vec<Rule> = text.lines().filter_map(Rule::parse).collect();
+            let is_open = |rule: &Rule| {
+                rule.trusts_other_hosts()
+                    && rule
+                        .methods_in(&rules)
+                        .any(|it| it == Some(&rule.method[..]))
+            };
+            *lock(&self.trusts_other_hosts) = rules.iter().any(is_open);
+        }
+        text
+    }
+
+    /// Whether a rule lets other hosts log in without a password. This reads no file.
+    pub fn trusts_other_hosts(&self) -> bool {
+        *lock(&self.trusts_other_hosts)
     }
 
     /// The text of `pg_hba.conf` with `lines` instead of the access rules in `inputs`. The daemon's

@@ -40,6 +40,8 @@ pub struct ConfigFiles {
     trials: Arc<Mutex<start_trials::StartTrials>>,
     /// Which access rules the server accepted and rejected.
     access: Arc<Mutex<access_rules::AccessValidation>>,
+    /// Whether the last `pg_hba.conf` for clients had a rule that trusts other hosts.
+    trusts_other_hosts: Arc<Mutex<bool>>,
 }
 
 impl ConfigFiles {
@@ -63,6 +65,7 @@ impl ConfigFiles {
             inputs: Arc::new(Mutex::new(state_dir.read_json(config_files::INPUTS))),
             trials: Arc::new(Mutex::new(state_dir.read_json(start_trials::FILE))),
             access: Arc::new(Mutex::new(state_dir.read_json(access_rules::FILE))),
+            trusts_other_hosts: Arc::default(),
         }
     }
 

@@ -6,8 +6,7 @@ use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 
 use crate::{Error, Postgres};
 
-/// The modes of the Unix-domain socket: PostgreSQL's default, and for the superuser only.
-const SOCKET_OPEN: Mode = Mode::from_bits_truncate(0o777);
+/// The mode of the Unix-domain socket that admits only the superuser.
 const SOCKET_CLOSED: Mode = Mode::S_IRWXU;
 
 /// What happens to a client's new TCP connection.
@@ -38,7 +37,7 @@ impl Postgres {
                 self.set_socket_mode(if is_closed {
                     SOCKET_CLOSED
                 } else {
-                    SOCKET_OPEN
+                    self.open_mode()
                 })?;
                 let refused = self.supervisor().refuse_connections().await;
                 if refused.is_err() && is_closed {
@@ -60,8 +59,12 @@ impl Postgres {
 
     pub(crate) async fn accept_connections(&self) -> Result<(), Error> {
         let accepted = self.supervisor().accept_connections().await;
-        self.set_socket_mode(SOCKET_OPEN)?;
+        self.set_socket_mode(self.open_mode())?;
         Ok(accepted?)
+    }
+
+    fn open_mode(&self) -> Mode {
+        Mode::from_bits_truncate(self.options().socket_mode)
     }
 
     /// Returns whether the socket exists.

@@ -145,6 +145,13 @@ impl Validator<'_> {
             );
             self.problem("postgres.encoding", text);
         }
+        let socket_mode =
+            u32::from_str_radix(table.socket_mode.as_deref().unwrap_or("777"), 8).ok();
+        let socket_mode = socket_mode.filter(|mode| mode & !0o777 == 0 && mode & 0o200 != 0);
+        if socket_mode.is_none() {
+            let text = "expected an octal mode that lets the owner write, such as \"0770\"";
+            self.problem("postgres.socket_mode", text);
+        }
         let listen = table.listen.iter().map(|host| without_brackets(host));
         let readable = archives.backup.as_ref().filter(|own| own.is_readable());
         let upstream = archives.upstream.as_ref();
@@ -157,6 +164,8 @@ impl Validator<'_> {
             tablespace_map: self.tablespace_map(table),
             state_dir: state_dir.join("postgres"),
             socket_dir,
+            socket_mode: socket_mode?,
+            socket_group: table.socket_group.clone().unwrap_or_default(),
             listen_addresses: listen.map(str::to_owned).collect(),
             port: table.port,
             os_user,

@@ -307,3 +307,37 @@ fn an_ident_line_with_a_continuation_blocks_the_takeover() {
         "pg_ident.conf: `staff alice \\` continues on the next line"
     );
 }
+
+#[test]
+fn rules_admit_nobody_who_could_not_reach_the_old_server() {
+    let rules = [
+        "local all all peer",
+        "host all all ::1/128 md5 # kept as it is",
+        "host all all 0.0.0.0/0 trust",
+        "host all all 10.0.0.0/8 md5",
+        "hostssl all all all ldap ldapserver=x",
+    ];
+    let assess = |listen: &str| {
+        let mut facts = good();
+        facts.hba = rules.map(str::to_owned).into();
+        facts.parameters.push(ExistingParameter {
+            name: "listen_addresses".to_owned(),
+            value: listen.to_owned(),
+            file: None,
+        });
+        assess_with(&config(""), &facts, &[])
+    };
+    for listen in ["localhost", "", "127.0.0.1, ::1"] {
+        let findings = assess(listen);
+        let restricted = [
+            "host all all 127.0.0.0/8 trust",
+            "hostssl all all 127.0.0.0/8 ldap ldapserver=x",
+            "hostssl all all ::1/128 ldap ldapserver=x",
+        ];
+        assert_eq!(findings.imported.hba, [&rules[..2], &restricted].concat());
+        assert_eq!(findings.blockers, []);
+    }
+    assert_eq!(assess("10.0.0.1").blockers.len(), 1);
+    let findings = assess("*");
+    assert!(findings.imported.hba == rules && findings.blockers.is_empty());
+}

@@ -248,14 +248,14 @@ impl Host {
                 let old = files::read(&guard_file)?.unwrap_or_default();
                 let text =
                     guard_env::update(&old, &postgres.data_dir, &config.state_dir, postgres.user());
-                self.write(&guard_file, &text)?;
+                self.write(&guard_file, &text, 0o644)?;
             }
             if let Some((path, text)) = debian::missing_apt_protection() {
-                self.write(path, text)?;
+                self.write(path, text, 0o644)?;
             }
             if is_first_start {
                 for (path, text) in debian::settings(postgres)? {
-                    self.write(&path, &text)?;
+                    self.write(&path, &text, 0o644)?;
                 }
                 self.create_parent(postgres)?;
             }
@@ -264,7 +264,7 @@ impl Host {
             self.step(&what, || files::move_aside(&guard_file))?;
         }
         for (path, text) in systemd::missing_units(&self.binary_dir) {
-            self.write(&path, &text)?;
+            self.write(&path, &text, 0o644)?;
         }
         if self.changed() && !self.dry_run {
             systemd::systemctl(&["daemon-reload"])?;
@@ -302,7 +302,7 @@ impl Host {
             }
         };
         let ca_file = config_path("ca.crt");
-        self.write(&ca_file, &published.ca)?;
+        self.write(&ca_file, &published.ca, 0o644)?;
         let token_file = config.security.admin_token_file.as_deref();
         let client_file = config_path("clusterctl.toml");
         match files::read(&client_file)? {
@@ -312,7 +312,11 @@ impl Host {
                     ("tls_ca", Some(ca_file.as_path())),
                     ("token_file", token_file),
                 ];
-                self.write(&client_file, &client_config(&published.endpoints, &paths))?;
+                self.write(
+                    &client_file,
+                    &client_config(&published.endpoints, &paths),
+                    0o644,
+                )?;
             }
             Some(text) if !text.contains("state_dir") => eprintln!(
                 "clusterctl: warning: {} was kept; to have it generated, remove it and repeat \

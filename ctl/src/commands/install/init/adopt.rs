@@ -28,6 +28,8 @@ const TAKE_OVER: &str = "[Service]\nEnvironment=CLUSTERD_TAKE_OVER=yes\n";
 const WAY_BACK: &str = "taken-over/way-back.txt";
 const NEEDS_HINTS: &str = "SELECT NOT (current_setting('data_checksums')::bool \
                            OR current_setting('wal_log_hints')::bool)";
+const REACH: &str = "SELECT json_build_array(current_setting('listen_addresses'), \
+    current_setting('unix_socket_permissions'), current_setting('unix_socket_group'))";
 /// Every cluster has it, whereas `postgres` may have been dropped.
 const DATABASE: &str = "template1";
 
@@ -147,6 +149,42 @@ pub fn local_keys(server: &Server, postmaster: &PidFile) -> Result<toml::Table, 
         keys.insert("socket_dir".into(), directory.display().to_string().into());
     }
     Ok(keys)
+}
+
+/// Keeps the server's listen addresses and the access to its socket. Only the address at which the
+/// other members reach it is added.
+pub fn keep_reach(server: &Server, member: &mut Member) -> Result<(), CliError> {
+    let address = member.own_host()?;
+    let Some(database) = &mut member.database else {
+        return Ok(());
+    };
+    // The takeover report explains a failed login, and refuses to widen access.
+    let Ok(row) = server.query(&database.postgres.bin_dir, DATABASE, REACH) else {
+        return Ok(());
+    };
+    let [listen, mode, group]: [String; 3] =
+        serde_json::from_str(&row).map_err(CliError::unexpected)?;
+    let mut hosts: Vec<&str> = listen
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .collect();
+    let wildcard = if address.contains(':') {
+        "::"
+    } else {
+        "0.0.0.0"
+    };
+    if !hosts
+        .iter()
+        .any(|it| ["*", wildcard, &address].contains(it))
+    {
+        hosts.push(&address);
+    }
+    let keys = &mut database.keys;
+    keys.extend((hosts != ["*"]).then(|| ("listen".to_owned(), hosts.into())));
+    keys.extend((mode != "0777").then(|| ("socket_mode".to_owned(), mode.into())));
+    keys.extend((!group.is_empty()).then(|| ("socket_group".to_owned(), group.into())));
+    Ok(())
 }
 
 /// Other names for the members' roles, where the default ones exist. The members set the passwords and
@@ -278,7 +316,9 @@ pub fn review(
              streaming, but until they have joined, replication is asynchronous and there is no \
              failover."
         }
-        None => "It then listens on all addresses, unless postgres.listen is set.",
+        None => {
+            "It keeps its listen addresses, and also listens on the address for the other members."
+        }
     };
     if server.debian.is_some() {
         plan += "\nDebian's tools no longer list the cluster, so that they cannot delete its data. \

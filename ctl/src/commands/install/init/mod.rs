@@ -189,6 +189,9 @@ async fn configure(
         database: Some(database),
         keys: toml::Table::new(),
     };
+    if let Some(server) = &adopted {
+        adopt::keep_reach(server, &mut member)?;
+    }
     if let Some(patroni) = &patroni {
         patroni.configure_first(&mut member)?;
     }

@@ -106,14 +106,38 @@ pub fn describe(
         keys.insert("security".to_owned(), toml::Value::Table(security));
     }
     let database = postgres.map(|postgres| database(reply, postgres));
-    Ok(Member {
+    let mut member = Member {
         cluster: status.cluster.clone(),
         name: own.name.clone(),
         preset: Some(status.preset.clone()),
         members: others.chain([own.clone()]).collect(),
         database: database.transpose()?,
         keys,
-    })
+    };
+    let address = member.own_host()?;
+    if let Some((database, shared)) = member.database.as_mut().zip(reply.database.as_ref()) {
+        database.keys.extend(reach(shared, address));
+    }
+    Ok(member)
+}
+
+/// The keys that make this server no easier to reach than the cluster's, whose access rules it gets.
+fn reach(shared: &v1::EnrollmentDatabase, address: String) -> toml::Table {
+    let mut keys = toml::Table::new();
+    if shared.has_listen_list {
+        keys.insert(
+            "listen".to_owned(),
+            vec!["localhost".to_owned(), address].into(),
+        );
+    }
+    if let Some(mode) = shared.socket_mode {
+        keys.insert("socket_mode".to_owned(), format!("{mode:04o}").into());
+    }
+    // PostgreSQL does not start with a group that this host lacks.
+    if let Ok(Some(group)) = nix::unistd::Group::from_name(&shared.socket_group) {
+        keys.insert("socket_group".to_owned(), group.name.into());
+    }
+    keys
 }
 
 fn database(reply: &v1::EnrollReply, postgres: Postgres) -> Result<Database, CliError> {

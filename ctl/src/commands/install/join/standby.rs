@@ -87,6 +87,8 @@ impl Standby {
                 keys.remove("superuser");
                 database.port = postmaster.port;
                 database.keys.extend(keys);
+                database.keys.remove("listen");
+                adopt::keep_reach(server, member)?;
             }
             (Standby::Plain(..), None) => {}
         }

@@ -72,6 +72,15 @@ fn managed_parameters(own: &DaemonConfig, postgres: &PostgresTable) -> Vec<(&'st
     ];
     let socket_dir = postgres.socket_dir.iter();
     values.extend(socket_dir.map(|it| ("unix_socket_directories", it.display().to_string())));
+    for (name, key) in [
+        ("unix_socket_permissions", "socket_mode"),
+        ("unix_socket_group", "socket_group"),
+    ] {
+        let value = own.get(&["postgres", key]).and_then(Value::as_str);
+        // PostgreSQL reads a mode as octal only after a zero.
+        let zero = if key == "socket_mode" { "0" } else { "" };
+        values.extend(value.map(|value| (name, format!("{zero}{value}"))));
+    }
     let command = own.get(&["postgres", "parameters", "archive_command"]);
     if let Some(command) = command.and_then(Value::as_str) {
         values.push(("archive_mode", "on".to_owned()));

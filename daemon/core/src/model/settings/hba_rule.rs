@@ -1,8 +1,13 @@
 //! Parses lines of `pg_hba.conf`, as far as it is needed to compare them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+
+const LOOPBACK: [IpNet; 2] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
+];
 
 /// The kinds of connection that a connection type can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +138,40 @@ impl Rule {
     /// Whether its method is `reject`.
     pub fn rejects(&self) -> bool {
         self.method[0] == "reject"
+    }
+
+    /// Whether it lets another host log in without proof of identity. The host itself answers `ident`.
+    pub fn trusts_other_hosts(&self) -> bool {
+        let has_certificate = self
+            .method
+            .iter()
+            .any(|it| it.starts_with("clientcert=verify"));
+        self.for_loopback().is_some()
+            && !has_certificate
+            && ["trust", "ident"].contains(&self.method[0].as_str())
+    }
+
+    /// The lines that do on any server what this one does on a server that listens only on loopback.
+    /// `None` if it admits no other host anyway.
+    pub fn for_loopback(&self) -> Option<Vec<String>> {
+        let networks: Vec<IpNet> = match &self.address {
+            _ if self.is_local() || self.rejects() => return None,
+            Some(Address::Network(own)) if LOOPBACK.iter().any(|it| it.contains(own)) => {
+                return None;
+            }
+            Some(Address::Network(own)) => {
+                LOOPBACK.into_iter().filter(|it| own.contains(it)).collect()
+            }
+            Some(Address::All) => LOOPBACK.into(),
+            Some(Address::Named(name)) if name == "samenet" => LOOPBACK.into(),
+            Some(Address::Named(name)) if name == "samehost" || name == "localhost" => {
+                return None;
+            }
+            Some(Address::Named(_)) | None => Vec::new(),
+        };
+        let (selectors, method) = (self.fields[..3].join(" "), self.method.join(" "));
+        let line = |network| format!("{selectors} {network} {method}");
+        Some(networks.into_iter().map(line).collect())
     }
 
     /// Whether the user field lists this role by name.

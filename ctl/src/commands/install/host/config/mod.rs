@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cluster_core::model::cluster::address::Address;
 use cluster_core::model::settings::secrets;
 use serde::Deserialize;
 use tempfile::TempDir;
@@ -63,6 +64,16 @@ pub struct Member {
     pub database: Option<Database>,
     /// Further top-level keys and tables, which are merged last.
     pub keys: Table,
+}
+
+impl Member {
+    /// The host name or address at which the other members reach this one.
+    pub fn own_host(&self) -> Result<String, CliError> {
+        let own = self.members.iter().find(|it| it.name == self.name);
+        let address = own.and_then(|it| it.peer.parse::<Address>().ok());
+        let address = address.ok_or_else(|| CliError::unexpected("this member has no address"))?;
+        Ok(address.host().to_owned())
+    }
 }
 
 /// The secrets that all members share.
