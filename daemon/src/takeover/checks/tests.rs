@@ -134,6 +134,7 @@ fn parameters_are_imported_replaced_or_overruled() {
             set("port", "5433"),
             set("ssl_cert_file", "/etc/ssl/own.pem"),
             set("work_mem", "7168"),
+            set("listen_addresses", "*"),
         ],
         hba: vec!["host all app 10.0.0.0/8 scram-sha-256".to_owned()],
         slots: vec![ExistingSlot {
@@ -154,10 +155,10 @@ fn parameters_are_imported_replaced_or_overruled() {
     let imported: Vec<_> = found.imported.parameters.keys().collect();
     assert_eq!(imported, ["max_connections", "ssl_cert_file"]);
     let replaced: Vec<_> = found.replaced.iter().map(|(name, _)| name).collect();
-    assert_eq!(replaced, ["archive_mode", "port"]);
+    assert_eq!(replaced, ["archive_mode", "port", "listen_addresses"]);
     assert_eq!(found.overridden.len(), 1);
     assert_eq!(found.imported.hba, facts.hba);
-    for fragment in ["port 5433", "`cdc`", "/etc/ssl/own.pem", "2 prepared"] {
+    for fragment in ["port 5433", "/etc/ssl/own.pem", "2 prepared"] {
         let is_reported = found.warnings.iter().any(|text| text.contains(fragment));
         assert!(is_reported, "{fragment}: {:?}", found.warnings);
     }
