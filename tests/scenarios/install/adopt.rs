@@ -80,10 +80,9 @@ fn a_debian_cluster_with_data_is_adopted_and_other_hosts_join() -> Result<()> {
             format!("localhost,{address}")
         );
         host.sh("test $(stat -c %a /run/postgresql/.s.PGSQL.5432) = 770")?;
-        let error = refusal(
-            &witness,
-            &format!("psql -w -h {address} -U postgres -c SELECT"),
-        )?;
+        let error = witness.sh(&format!(
+            "! psql -w -h {address} -U postgres -c SELECT 2>&1"
+        ))?;
         ensure!(error.contains("no pg_hba.conf entry"), "{error}");
     }
     ensure!(
