@@ -78,6 +78,7 @@ fn imports_patroni_config_and_reports_dropped_keys() {
             meta.permissions().mode() & 0o777
         };
         assert_eq!(mode("replication-password"), 0o600);
+        assert_eq!(mode("clusterd.toml"), 0o600);
         assert!(
             run_on(&args, &host()).is_err(),
             "an existing directory must not be written to"

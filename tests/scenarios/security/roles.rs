@@ -45,11 +45,28 @@ fn wait_exit(cluster: &Cluster, token: &str, arguments: &[&str], code: i32) -> R
     })
 }
 
+fn only_an_admin_sees_secret_settings(cluster: &Cluster) -> Result<()> {
+    const SHOW: [&str; 2] = ["settings", "show"];
+    cluster.ctl(&["settings", "set", "parameters.app.jwt_secret=signing-key"])?;
+    let token = cluster.ctl(&["token", "create", "reader", "--role", "viewer"])?;
+    let shown = wait_exit(cluster, token.trim(), &SHOW, 0)?;
+    ensure!(
+        shown.contains("app.jwt_secret") && !shown.contains("signing-key"),
+        "{shown}"
+    );
+    ensure!(cluster.ctl(&SHOW)?.contains("signing-key"));
+    cluster.ctl(&["token", "revoke", "reader", "--yes"])?;
+    cluster
+        .ctl(&["settings", "set", "parameters.app.jwt_secret="])
+        .map(drop)
+}
+
 fn named_token_has_its_role_across_a_failover_until_it_is_revoked(
     cluster: &mut Cluster,
 ) -> Result<()> {
     let lockout = cluster.ctl(&["settings", "set", "security.write_allowlist=192.0.2.0/24"]);
     ensure!(lockout.is_err_and(|error| format!("{error:#}").contains("lock you out")));
+    only_an_admin_sees_secret_settings(cluster)?;
     set_require_viewer(cluster, "true", 401)?;
     let old = cluster.wait_primary(WAIT_TIMEOUT)?;
     wait_until("a healthy cluster", WAIT_TIMEOUT, || {
