@@ -207,6 +207,18 @@ fn an_undeclared_physical_slot_is_copied_advanced_and_dropped() {
 }
 
 #[test]
+fn a_site_that_becomes_passive_keeps_its_undeclared_physical_slots() {
+    let [_, mut standby] = standbys();
+    standby.primary = vec![report(&found("barman", 30))];
+    standby.plan(&[]);
+    standby.state.settings.standby_cluster = Some(crate::sites::remote());
+    standby.primary = vec![report(&found("paired_site", 30))];
+    for _ in 0..2 {
+        assert_eq!(standby.plan(&[found("barman", 30)]).steps, []);
+    }
+}
+
+#[test]
 fn a_new_primary_takes_over_the_last_positions_up_to_its_own_wal() {
     let steps = |reported: &[SlotReport], last: Option<&[SlotReport]>| {
         slot_handover::steps(&[slot(20)], reported, last, |_| true, Lsn(50))

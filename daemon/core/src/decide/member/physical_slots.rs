@@ -32,11 +32,14 @@ pub(super) fn follow(view: &SlotsView, name: &str, plan: &mut SlotPlan) -> bool 
     if name.starts_with(MEMBER_SLOT_PREFIX) || found.is_some_and(|it| it.logical.is_some()) {
         return false;
     }
-    // One that retains no WAL has no position to keep. Another site has consumers of its own.
-    let has_original = view.state.settings.standby_cluster.is_none()
-        && view.on_primary(name).is_some_and(|it| {
-            !it.is_logical() && !it.is_permanent && it.restart.is_some() && it.trouble.is_none()
-        });
+    // The other site has consumers of its own, so its list says nothing about this site's slots.
+    if view.state.settings.standby_cluster.is_some() {
+        return false;
+    }
+    // One that retains no WAL has no position to keep.
+    let has_original = view.on_primary(name).is_some_and(|it| {
+        !it.is_logical() && !it.is_permanent && it.restart.is_some() && it.trouble.is_none()
+    });
     let step = match (view.role, found) {
         (Role::Primary, Some(found)) => advance(view, found),
         (Role::Standby, None) if has_original => {
