@@ -120,6 +120,13 @@ fn backups_and_a_logical_slot_continue_across_an_upgrade() -> Result<()> {
                 SELECT pg_create_logical_replication_slot('cdc', '$libdir/test_decoding')";
     cluster.sql(primary, slot)?;
     let consumer = Consumer::start(&cluster)?;
+    // The upgrade begins while the consumer waits to reconnect.
+    eventually("the consumer to be disconnected", || {
+        let end = "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots \
+                   WHERE slot_name = 'cdc' AND failover AND active";
+        ensure!(cluster.sql(primary, end)? == ["t"], "it is not connected");
+        Ok(())
+    })?;
     let before = insert(&cluster, 5)?;
     upgrade(&cluster)?;
     insert(&cluster, 6)?;

@@ -8,6 +8,7 @@ use cluster_backup::storage::pgbackrest;
 use cluster_core::model::operations::upgrade::UpgradeFindings;
 use cluster_host::disk_space;
 use cluster_host::files::bytes_below;
+use tokio::time::{Instant, sleep};
 
 use super::{refusal, text};
 use crate::conf::conf_file;
@@ -23,6 +24,9 @@ pub(super) const QUERY_LIMIT: Duration = Duration::from_secs(120);
 const MAX_NAMES: usize = 5;
 /// Each database is read at a different time, so one can be dropped, or use a new role, meanwhile.
 const SCHEMA_ATTEMPTS: u32 = 3;
+/// A disconnected subscriber or `pg_recvlogical` reconnects after 5 s, and Debezium after 10 s.
+const RECONNECT_LIMIT: Duration = Duration::from_secs(12);
+const RECONNECT_POLL: Duration = Duration::from_millis(200);
 
 pub(super) const DATABASES: &str =
     "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
@@ -231,10 +235,16 @@ impl Postgres {
 
     async fn losses(&self, session: &Session) -> Result<Vec<String>, Error> {
         let migrates = self.major().upgrades_logical_replication();
-        let slots = session
-            .query(QUERY_LIMIT, LOGICAL_SLOTS, &[&migrates])
-            .await?;
-        let slots: Vec<String> = slots.iter().map(|row| row.get(0)).collect();
+        let deadline = Instant::now() + RECONNECT_LIMIT;
+        let slots: Vec<String> = loop {
+            let rows = session
+                .query(QUERY_LIMIT, LOGICAL_SLOTS, &[&migrates])
+                .await?;
+            if rows.is_empty() || !migrates || Instant::now() > deadline {
+                break rows.iter().map(|row| row.get(0)).collect();
+            }
+            sleep(RECONNECT_POLL).await;
+        };
         let mut losses = Vec::new();
         if migrates {
             let what = "a logical slot is kept only if its consumer has read all changes; start the \

@@ -4,6 +4,7 @@
 //! unusable until the consumer has advanced. So the original is converted into a copy when the
 //! server starts. Failing that, it is kept for as long as it is up to date.
 
+use crate::model::operations::upgrade::UpgradeStage;
 use crate::model::replication::slots::ObservedSlot;
 use crate::model::settings::{Mode, Role};
 
@@ -17,6 +18,8 @@ pub(super) fn enable_failover(view: &SlotsView) -> Vec<SlotStep> {
         && view.cannot_decode.is_none()
         && view.state.settings.mode != Mode::Async
         && view.state.moving_request().is_none()
+        // `pg_upgrade` refuses a slot whose consumer was disconnected before the shutdown.
+        && view.state.upgrade_in(UpgradeStage::Checking).is_none()
         && view.successors().next().is_some();
     let step = |slot: &ObservedSlot| {
         let (database, _) = slot.logical.clone()?;
