@@ -77,7 +77,8 @@ impl Sampler {
         let mut message = DynamicMessage::new(descriptor.clone());
         for field in descriptor
             .fields()
-            .filter(|field| self.is_set(field, depth, index))
+            // The caller has a role.
+            .filter(|field| field.name() != "restriction" && self.is_set(field, depth, index))
         {
             let value = match field.kind() {
                 Kind::Message(entry) if field.is_map() => {

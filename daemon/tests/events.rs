@@ -18,15 +18,9 @@ use futures_util::StreamExt as _;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
 const LIMIT: Duration = Duration::from_secs(10);
-
-async fn channel(running: &Running) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{}", running.grpc)).expect("an address");
-    endpoint.connect().await.expect("listening")
-}
 
 /// Appends `count` events to the history of `world`, one per log entry.
 fn add_events(world: &World, count: usize) {
@@ -201,7 +195,10 @@ async fn grpc_reports_subscriber_limit() {
 /// Sends a GET request and reads the response until it contains `wanted`.
 async fn read_until(to: SocketAddr, path: &str, header: &str, wanted: &str) -> String {
     let mut stream = TcpStream::connect(to).await.expect("listening");
-    let text = format!("GET {path} HTTP/1.1\r\nHost: x\r\n{header}\r\n");
+    let text = format!(
+        "GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {}\r\n{header}\r\n",
+        viewer_token()
+    );
     stream.write_all(text.as_bytes()).await.expect("sent");
     let mut seen = String::new();
     let mut buffer = [0_u8; 4096];
@@ -257,7 +254,10 @@ async fn server_sent_events_carry_index_and_resume_after_last_id() {
 
 async fn get(running: &Running, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(running.http).await.expect("listening");
-    let text = format!("GET {path} HTTP/1.0\r\nHost: x\r\n\r\n");
+    let text = format!(
+        "GET {path} HTTP/1.0\r\nHost: x\r\nAuthorization: Bearer {}\r\n\r\n",
+        viewer_token()
+    );
     stream.write_all(text.as_bytes()).await.expect("sent");
     let mut seen = String::new();
     let reading = stream.read_to_string(&mut seen);

@@ -20,15 +20,10 @@ use clusterd::peer::messages::{RenewAnswer, RenewRequest};
 use clusterd::status::model::{Joiner, ProposeError};
 use clusterd::sys::secret::ClusterSecret;
 use clusterd::sys::tls::{HttpClientAuth, Tls, TlsFiles};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 
 const LIMIT: Duration = Duration::from_secs(5);
-
-async fn channel(running: &Running) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{}", running.grpc)).expect("an address");
-    endpoint.connect().await.expect("listening")
-}
 
 fn with_token<T>(token: &str, body: T) -> Request<T> {
     let mut request = Request::new(body);
@@ -54,7 +49,7 @@ fn switchover(wait_ms: u32) -> v1::AskRequest {
 }
 
 async fn steps(
-    client: &mut AdminClient<Channel>,
+    client: &mut AdminClient<Reader>,
     ask: v1::AskRequest,
 ) -> Result<Vec<v1::AskProgress>, tonic::Status> {
     let mut stream = client.ask(with_token(TOKEN, ask)).await?.into_inner();

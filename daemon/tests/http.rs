@@ -71,7 +71,17 @@ async fn ask(to: SocketAddr, method: &str, version: &str, path: &str) -> HttpRes
     } else {
         "Host: x\r\nConnection: close\r\n"
     };
-    send(to, &format!("{method} {path} HTTP/{version}\r\n{host}\r\n")).await
+    let token = match method {
+        "GET" | "HEAD" | "OPTIONS" if !path.ends_with(".tar") => {
+            format!("Authorization: Bearer {}\r\n", viewer_token())
+        }
+        _ => String::new(),
+    };
+    send(
+        to,
+        &format!("{method} {path} HTTP/{version}\r\n{host}{token}\r\n"),
+    )
+    .await
 }
 
 async fn get(to: SocketAddr, path: &str) -> HttpResponse {

@@ -9,15 +9,9 @@ use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::planned_client::PlannedClient;
 use clusterd::status::model::Propose as _;
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 
 const FUTURE: &str = "2999-12-31T23:00:00+01:00";
-
-async fn channel(running: &Running) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{}", running.grpc)).expect("an address");
-    endpoint.connect().await.expect("listening")
-}
 
 fn with_token<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);

@@ -349,6 +349,7 @@ async fn grant_to_a(leader: &ClusterStore) {
         )
         .collect();
     let form = Command::Form {
+        requires_tls: false,
         identity: ClusterIdentity {
             id: ClusterId(identity.cluster_id.clone()),
             name: "test".parse().unwrap(),

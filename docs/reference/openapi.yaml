@@ -90,13 +90,15 @@ paths:
   /history:
     get:
       summary: "List timeline switches as `[timeline, LSN, reason, time, new primary]`"
+      security: [{bearer: []}, {basic: []}]
       responses:
         "200":
           description: "The switches, oldest first"
           content: {application/json: {schema: {type: array, items: {}}}}
   /config:
     get:
-      summary: "Show the cluster settings; without credentials, values that may be secrets are `********`"
+      summary: "Show the cluster settings; except for an admin, values that may be secrets are `********`"
+      security: [{bearer: []}, {basic: []}]
       responses:
         "200":
           description: "The settings, with their revision as the ETag"
@@ -145,6 +147,7 @@ paths:
   /site:
     get:
       summary: "Return the site's role, the paired site and the lag between them"
+      security: [{bearer: []}, {basic: []}]
       responses:
         "200":
           description: "The site's status. An unknown lag has null values"
@@ -171,6 +174,7 @@ paths:
   /events:
     get:
       summary: "Stream cluster events"
+      security: [{bearer: []}, {basic: []}]
       parameters:
         - {name: after, in: query, schema: {type: string}, description: "Start after this event index"}
         - {name: limit, in: query, schema: {type: string}, description: "Otherwise start with this many past events (default 50)"}
@@ -203,6 +207,7 @@ paths:
   /drills:
     get:
       summary: "List the drills, oldest first"
+      security: [{bearer: []}, {basic: []}]
       responses:
         "200":
           description: "As `clusterctl dr drill list -o json`"
@@ -243,6 +248,7 @@ paths:
   /handoff:
     get:
       summary: "Show the steps of the handoff"
+      security: [{bearer: []}, {basic: []}]
       responses:
         "200":
           description: "As `clusterctl handoff status -o json`"
@@ -336,6 +342,7 @@ paths:
   /snapshot:
     get:
       summary: "List snapshots, newest first"
+      security: [{bearer: []}, {basic: []}]
       responses:
         "200":
           description: "The snapshots"
@@ -364,6 +371,7 @@ paths:
   /snapshot/{uuid}:
     get:
       summary: "Show one snapshot"
+      security: [{bearer: []}, {basic: []}]
       parameters:
         - {name: uuid, in: path, required: true, schema: {type: string}, description: "The snapshot"}
       responses:

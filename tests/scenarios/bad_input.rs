@@ -245,7 +245,7 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
         let data = fingerprint(&cluster.members[2].data_dir())?;
         Ok((data, std::fs::read_to_string(&member)?))
     };
-    let (before, history) = (files(&cluster)?, cluster.get(primary, "/history")?.body);
+    let (before, history) = (files(&cluster)?, cluster.read(primary, "/history")?.body);
     cluster.members[2].start()?;
     wait_until("both sides log the rejection", WAIT_TIMEOUT, || {
         let silent: Vec<String> = [primary, 2]
@@ -262,7 +262,7 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
     cluster_tests::holds_for("the cluster is unaffected", Duration::from_secs(5), || {
         let is_same = cluster.primaries() == [primary]
             && cluster
-                .get(primary, "/history")
+                .read(primary, "/history")
                 .is_ok_and(|answer| answer.body == history);
         if is_same {
             Ok(())

@@ -135,7 +135,7 @@ fn wait_job(cluster: &Cluster, kind: &str, state: &str) -> Result<Option<u64>> {
     eventually(&format!("the {kind} job is {state}"), || {
         let mut successes = BTreeSet::new();
         for member in 0..cluster.members.len() {
-            let page: Value = serde_json::from_str(&cluster.get(member, "/ui/state")?.body)?;
+            let page: Value = serde_json::from_str(&cluster.read(member, "/ui/state")?.body)?;
             let jobs = page["jobs"].as_array().context("no jobs")?;
             let job = jobs
                 .iter()

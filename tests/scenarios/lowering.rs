@@ -20,7 +20,7 @@ fn shown(cluster: &Cluster, member: usize) -> Result<String, String> {
 fn wait_pending(cluster: &Cluster) -> Result<()> {
     for member in 0..cluster.members.len() {
         wait_until("a restart is pending", WAIT_TIMEOUT, || {
-            let answer = cluster.get(member, "/patroni");
+            let answer = cluster.read(member, "/patroni");
             let answer = answer.map_err(|error| format!("{error:#}"))?.json();
             let values = &answer["pending_restart_reason"]["max_connections"];
             match (&values["old_value"], &values["new_value"]) {

@@ -1,4 +1,4 @@
-//! The `/ui` page in a real browser, and the `/events` stream that it reads.
+//! The `/ui` page in a real browser.
 
 use std::path::PathBuf;
 
@@ -65,7 +65,7 @@ fn address(cluster: &Cluster, member: usize) -> String {
 
 /// The state that a member's page renders.
 fn state(cluster: &Cluster, member: usize) -> Value {
-    let answer = cluster.get(member, "/ui/state");
+    let answer = cluster.read(member, "/ui/state");
     answer.map_or(Value::Null, |answer| answer.json())
 }
 
@@ -99,6 +99,27 @@ fn wait_value(browser: &mut Browser, expression: &str, wanted: &str) -> Result<(
             Ok(seen) if seen == wanted => Ok(()),
             seen => Err(format!("{seen:?}")),
         },
+    )
+}
+
+/// Checks that the page has no details at first, and refuses a wrong token.
+fn sign_in(browser: &mut Browser) -> Result<()> {
+    let submit = |token: &str| {
+        format!(
+            "document.querySelector('#token').value = '{token}'; \
+             document.querySelector('#sign-in-form').requestSubmit(); 0"
+        )
+    };
+    wait_text(browser, "#members", "primary")?;
+    wait_text(browser, "#sign-in", "Sign in")?;
+    wait_value(browser, "document.querySelector('#events').textContent", "")?;
+    browser.evaluate(&submit("wrong"))?;
+    wait_text(browser, "#sign-in-error", "The token is unknown")?;
+    browser.evaluate(&submit(cluster_tests::cluster::config::TOKEN))?;
+    wait_value(
+        browser,
+        "String(document.querySelector('#sign-in').hidden)",
+        "true",
     )
 }
 
@@ -176,6 +197,10 @@ fn page_shows_the_cluster_and_a_failover_without_a_reload(cluster: &mut Cluster)
     let mut browser = Browser::start(cluster)?;
     browser.resize(1100, 900)?;
     browser.open(&address(cluster, watched))?;
+    // A cluster with TLS takes no token over HTTP.
+    wait_text(&mut browser, "#needs-tls", "Sign in over HTTPS")?;
+    browser.open(&address(cluster, watched).replace("http:", "https:"))?;
+    sign_in(&mut browser)?;
     wait_text(&mut browser, "#facts", &format!("Primary: {old_name}"))?;
     check_healthy_page(&mut browser, &old_name)?;
     pictures(&mut browser, "page-calm")?;
@@ -226,6 +251,7 @@ fn page_shows_when_its_member_is_partitioned_or_down() -> Result<()> {
     let name = cluster.members[watched].name.clone();
     let mut browser = Browser::start(&cluster)?;
     browser.open(&address(&cluster, watched))?;
+    sign_in(&mut browser)?;
     wait_text(&mut browser, "#verdict", "Healthy")?;
     wait_text(&mut browser, "#recovery", "no member reports WAL archiving")?;
     ensure!(browser.text("#banner")?.is_empty(), "nothing is wrong yet");

@@ -28,7 +28,7 @@ fn wait_shown(cluster: &Cluster, member: usize, parameter: &str, wanted: &str) -
 
 fn pending(cluster: &Cluster, member: usize) -> Result<Value, String> {
     let answer = cluster
-        .get(member, "/patroni")
+        .read(member, "/patroni")
         .map_err(|error| format!("{error:#}"))?;
     Ok(answer.json()["pending_restart_reason"].clone())
 }

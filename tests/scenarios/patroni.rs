@@ -148,6 +148,8 @@ fn put_files(member: &Member) -> Result<()> {
         let text = match name.to_str() {
             Some("clusterd.toml") => {
                 let state = member.state_dir().display().to_string();
+                // Patroni's clients in this test use plain HTTP.
+                let text = text.replace("[security]\n", "[security]\nbuiltin_tls = false\n");
                 text.replacen(
                     "\nname = ",
                     &format!("\nstate_dir = \"{state}\"\nname = "),

@@ -11,8 +11,19 @@ const UNKNOWN: i32 = 3;
 
 /// Waits until a check against `member` exits with `expected`.
 fn check(cluster: &Cluster, member: usize, arguments: &str, expected: i32) -> Result<()> {
+    check_with(cluster, member, "", arguments, expected)
+}
+
+/// Like [`check`], with `login` before the host in the URL.
+fn check_with(
+    cluster: &Cluster,
+    member: usize,
+    login: &str,
+    arguments: &str,
+    expected: i32,
+) -> Result<()> {
     let program = programs::check_patroni()?;
-    let endpoint = format!("https://{}", cluster.members[member].http());
+    let endpoint = format!("https://{login}{}", cluster.members[member].http());
     let authority = cluster.authority().context("the cluster has no CA")?;
     let what = format!("exit code {expected} from {arguments} on member {member}");
     wait_until(&what, WAIT_TIMEOUT, || {
@@ -124,13 +135,28 @@ fn changes(cluster: &Cluster, primary: usize) -> Result<()> {
 
     let state_file = cluster.members[primary].log().with_extension("hash");
     let changed = format!("cluster_config_has_changed -s {}", state_file.display());
+    check(cluster, primary, &changed, UNKNOWN)?;
+    let token = cluster.ctl(&["token", "create", "nagios", "--role", "viewer"])?;
+    let login = format!(
+        "nagios:{}@",
+        token
+            .split_whitespace()
+            .find(|it| it.starts_with("matriarch_"))
+            .context("no token")?
+    );
     // The first run has no hash to compare with. It saves one.
-    check(cluster, primary, &format!("{changed} --save"), CRITICAL)?;
-    let shown = cluster.get(primary, "/config")?.json();
+    check_with(
+        cluster,
+        primary,
+        &login,
+        &format!("{changed} --save"),
+        CRITICAL,
+    )?;
+    let shown = cluster.read(primary, "/config")?.json();
     send(cluster, primary, "PUT /config", &shown, 200)?;
     let typo = json!({"pause": true, "synchronous_mode": false, "loop_wiat": 5});
     send(cluster, primary, "/config", &typo, 400)?;
-    check(cluster, primary, &changed, OK)?;
+    check_with(cluster, primary, &login, &changed, OK)?;
 
     let usual = json!({
         "loop_wait": 5,
@@ -150,6 +176,6 @@ fn changes(cluster: &Cluster, primary: usize) -> Result<()> {
             other => Err(format!("{:?}", other.err())),
         },
     )?;
-    check(cluster, primary, &changed, CRITICAL)?;
+    check_with(cluster, primary, &login, &changed, CRITICAL)?;
     check(cluster, primary, "node_is_pending_restart", CRITICAL)
 }

@@ -200,7 +200,7 @@ fn settings_are_changed_through_any_member() -> Result<()> {
         for other in 0..3 {
             wait_until("the change everywhere", WAIT_TIMEOUT, || {
                 let shown = cluster
-                    .get(other, "/config")
+                    .read(other, "/config")
                     .map_err(|error| error.to_string())?;
                 let found = shown.json()["k"].clone();
                 if found == wanted {

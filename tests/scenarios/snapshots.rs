@@ -228,7 +228,7 @@ fn snapshot_taken_under_writes_restores_to_three_empty_hosts() -> Result<()> {
     for (index, member) in old.members.iter().enumerate() {
         let open = old.get(index, &tar)?;
         ensure!(open.status == 401, "{}: {}", member.name, open.status);
-        let known = old.get(index, &format!("/snapshot/{uuid}"))?;
+        let known = old.read(index, &format!("/snapshot/{uuid}"))?;
         ensure!(known.json()["status"] == "completed", "{}", known.body);
         let head = old.send(index, "HEAD", &tar, "")?;
         let wanted = if member.name == holder {
@@ -452,7 +452,7 @@ fn snapshot_rejects_bad_requests_and_skips_unreachable_member() -> Result<()> {
     let (code, output) = failing(without)?;
     ensure!(code == Some(6), "{code:?} {output}");
     for path in [format!("/snapshot/{none}"), "/snapshot/nonsense".to_owned()] {
-        ensure!(cluster.get(0, &path)?.status == 404, "{path}");
+        ensure!(cluster.read(0, &path)?.status == 404, "{path}");
         let tar = cluster.send(0, "GET", &format!("{path}.tar"), "")?;
         ensure!(tar.status == 404, "{path}.tar: {}", tar.status);
     }

@@ -51,7 +51,7 @@ pub fn take_snapshot(cluster: &Cluster) -> Result<String> {
         .with_context(|| format!("no uuid in {reply}"))?;
     wait_until("a complete snapshot", 2 * WAIT_TIMEOUT, || {
         match cluster
-            .get(0, &format!("/snapshot/{uuid}"))
+            .read(0, &format!("/snapshot/{uuid}"))
             .map(|answer| answer.json())
         {
             Ok(status) if status["status"] == "completed" => Ok(uuid.to_owned()),

@@ -28,8 +28,8 @@ struct ConfigFile {
     state_dir: Option<PathBuf>,
 }
 
-/// The current members and built-in CA, which the daemon keeps in its state directory.
-#[derive(Clone, Debug, Deserialize)]
+/// The current members, built-in CA and viewer token, which the daemon keeps in its state directory.
+#[derive(Clone, Deserialize)]
 pub struct Published {
     /// The members' gRPC addresses, starting with this host's.
     pub endpoints: Vec<String>,
@@ -38,6 +38,8 @@ pub struct Published {
     /// The members, in the order of `endpoints`. Empty if an earlier release wrote the file.
     #[serde(default)]
     pub members: Vec<PublishedMember>,
+    /// A token with the role `viewer`.
+    pub token: Option<String>,
 }
 
 /// A member, with the keys of its entry in `[[members]]`.
@@ -80,6 +82,8 @@ pub struct ClientConfig {
     pub token: Option<String>,
     /// TLS settings; `None` connects in plain text.
     pub tls: Option<Tls>,
+    /// The state directory of a member on this host, which supplies a missing CA or credential.
+    pub state_dir: Option<PathBuf>,
 }
 
 fn usage(text: impl Into<String>) -> CliError {
@@ -122,6 +126,7 @@ impl ClientConfig {
             None => ConfigFile::default(),
         };
         let published = file.state_dir.as_deref().and_then(Published::read);
+        let state_dir = file.state_dir.unwrap_or_else(|| STATE_DIR.into());
         let mut endpoints = global.endpoints.clone();
         if endpoints.is_empty() {
             let current = published.as_ref().map(|it| it.endpoints.clone());
@@ -141,11 +146,10 @@ impl ClientConfig {
         let token = match (&global.token_file, token, &file.token_file) {
             (Some(path), _, _) => Some(read_token(path)?),
             (None, Some(token), _) => Some(token),
-            // Most reads need no token, so a token file that only root can read is not an error.
-            (None, None, Some(path)) => read_token(path).ok().map(|token| {
-                let state_dir = file.state_dir.as_deref().unwrap_or(Path::new(STATE_DIR));
-                shared_secrets::current(state_dir, Kind::AdminToken, token)
-            }),
+            // Some reads need no token, so a token file that only root can read is not an error.
+            (None, None, Some(path)) => read_token(path)
+                .ok()
+                .map(|token| shared_secrets::current(&state_dir, Kind::AdminToken, token)),
             (None, None, None) => None,
         };
         let authority = match (&global.tls_ca, published, &file.tls_ca) {
@@ -179,7 +183,29 @@ impl ClientConfig {
             endpoints,
             token,
             tls,
+            state_dir: Some(state_dir),
         })
+    }
+
+    /// The settings for a new connection. They are read each time, because a new cluster creates its
+    /// CA only after its start.
+    pub(super) fn completed(&self) -> Self {
+        let mut config = self.clone();
+        let Some(member) = self.state_dir.as_deref().and_then(Published::read) else {
+            return config;
+        };
+        if self.tls.as_ref().is_none_or(|tls| tls.identity.is_none()) {
+            config.token = config.token.or(member.token);
+        }
+        let is_own = |it: &String| it == DEFAULT_ENDPOINT || member.endpoints.contains(it);
+        if self.tls.is_none() && !member.ca.is_empty() && self.endpoints.iter().any(is_own) {
+            config.tls = Some(Tls {
+                authority: member.ca.into_bytes(),
+                identity: None,
+                server_name: None,
+            });
+        }
+        config
     }
 
     /// Restricts the endpoints to the member on this host: the first of `--endpoints`, or
@@ -262,6 +288,25 @@ mod tests {
         let json = r#"{"endpoints": ["a:1", "b:2"], "ca": "new"}"#;
         std::fs::write(state_dir.join("client.json"), json).expect("written");
         assert_eq!(load(), ("a:1,b:2".to_owned(), b"new".to_vec()));
+    }
+
+    #[test]
+    fn a_member_on_this_host_supplies_only_what_is_missing() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let json = r#"{"endpoints": ["a:1"], "ca": "own", "token": "viewer"}"#;
+        std::fs::write(dir.path().join("client.json"), json).expect("written");
+        let completed = |endpoint: &str, token: Option<&str>| {
+            let config = ClientConfig {
+                endpoints: vec![endpoint.to_owned()],
+                token: token.map(str::to_owned),
+                tls: None,
+                state_dir: Some(dir.path().to_owned()),
+            };
+            let config = config.completed();
+            (config.token.unwrap_or_default(), config.tls.is_some())
+        };
+        assert_eq!(completed("a:1", None), ("viewer".to_owned(), true));
+        assert_eq!(completed("b:1", Some("given")), ("given".to_owned(), false));
     }
 
     #[test]

@@ -198,6 +198,7 @@ impl DaemonConfig {
         let tls = self.tls(own.tls)?;
         let clients = self.addresses().into_iter().map(|address| {
             Client::direct(ClientConfig {
+                state_dir: None,
                 endpoints: vec![address],
                 token: token.clone(),
                 tls: tls.clone(),

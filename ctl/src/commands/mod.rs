@@ -144,7 +144,10 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::List(args) => {
             context
                 .show(args.watch, async |context| {
-                    let status = context.status().await?;
+                    let status = match args.extended {
+                        true => context.status().await?,
+                        false => context.client.topology().await?,
+                    };
                     let mut report = if args.extended {
                         members::extended(&status, context.paint)
                     } else {
@@ -161,7 +164,10 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Topology(watch) => {
             context
                 .show(watch, async |context| {
-                    Ok(members::topology(&context.status().await?, context.paint))
+                    Ok(members::topology(
+                        &context.client.topology().await?,
+                        context.paint,
+                    ))
                 })
                 .await
         }
@@ -222,7 +228,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Settings(args) => settings::run(&context, &args.command).await,
         Command::Members(args) => match args.command {
             MembersCommand::List => context.write(&member::membership::list(
-                &context.status().await?,
+                &context.client.topology().await?,
                 context.paint,
             )),
             MembersCommand::Add(args) => member::membership::add(&context, &args).await,

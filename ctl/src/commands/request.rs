@@ -261,10 +261,10 @@ impl Submission<'_> {
         }
     }
 
-    /// Follows the request in the status, which needs no token unless `require_viewer` is set.
+    /// Follows the request in the open part of the status, which needs no token unless `require_viewer` is set.
     async fn read_outcome(&self) -> Result<Option<AskProgress>, CliError> {
         let id = &self.request.request_id;
-        let requests = self.client.status().await.map(|status| status.requests);
+        let requests = self.client.topology().await.map(|status| status.requests);
         let Some(found) = requests.into_iter().flatten().find(|it| it.id == *id) else {
             let text = format!(
                 "request {id} was sent, but this token is no longer accepted; check the outcome with the new one"

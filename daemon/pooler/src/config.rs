@@ -63,6 +63,8 @@ pub enum Clients {
         auth_user: (String, Secret),
         /// The certificate chain and the private key as PEM; `None` if PostgreSQL has no TLS.
         certificate: Option<(String, Secret)>,
+        /// The addresses to listen on, in the syntax of `listen_addresses`.
+        listen: String,
         /// The number of this pooler.
         peer_id: u16,
         /// Every pooler by its number. A load balancer may send a cancel request to any of them.
@@ -104,7 +106,7 @@ impl PoolerConfig {
         profile: Option<&PoolerProfile>,
         hold_seconds: u32,
     ) -> Option<Vec<(&'static str, String)>> {
-        self.generate("*", directory, primary, profile, hold_seconds)
+        self.generate(false, directory, primary, profile, hold_seconds)
     }
 
     /// The files of a passive site. Its pooler refuses connections from other hosts, so that clients
@@ -116,7 +118,7 @@ impl PoolerConfig {
         };
         let mut files = vec![(PASSIVE_FILE, String::new())];
         files.extend(
-            self.generate("127.0.0.1", directory, server, Some(&profile), 0)
+            self.generate(true, directory, server, Some(&profile), 0)
                 .unwrap_or_default(),
         );
         files
@@ -124,7 +126,7 @@ impl PoolerConfig {
 
     fn generate(
         &self,
-        listen: &str,
+        is_passive: bool,
         directory: &Path,
         primary: &Address,
         profile: Option<&PoolerProfile>,
@@ -167,9 +169,11 @@ impl PoolerConfig {
             Clients::Remote {
                 auth_user,
                 certificate,
+                listen,
                 peer_id,
                 peers,
             } => {
+                let listen = if is_passive { "127.0.0.1" } else { listen };
                 let (profile, role) = (profile?, &auth_user.0);
                 let _ = writeln!(
                     main,

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use cluster_core::model::settings::secrets::{may_quote_rows, withheld};
 use tokio::time::sleep;
 
 use crate::session::Text;
@@ -73,8 +74,12 @@ pub struct AnalyzePass {
 impl AnalyzePass {
     fn fail(&mut self, object: &str, error: &Error) {
         self.failed += 1;
-        self.first_error
-            .get_or_insert_with(|| format!("{object}: {}", error.short_message()));
+        // ANALYZE evaluates the user's expressions on rows.
+        let cause = match error.sql_state().map(|state| state.code()) {
+            Some(state) if may_quote_rows(state, true) => withheld(state),
+            Some(_) | None => error.short_message(),
+        };
+        self.first_error.get_or_insert(format!("{object}: {cause}"));
     }
 }
 

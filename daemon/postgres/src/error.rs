@@ -7,6 +7,7 @@ use std::time::Duration;
 use cluster_core::model::{Lsn, TimelineId};
 
 use crate::marker::Marker;
+use crate::sql_error::SqlError;
 use crate::supervisor::{SupervisorError, ToolExit};
 
 /// A failed operation on the server. The variant tells the caller how it can recover.
@@ -76,7 +77,7 @@ pub enum Error {
     Sql {
         /// The cause.
         #[source]
-        source: Box<tokio_postgres::Error>,
+        source: SqlError,
     },
     /// A connection attempt or an SQL statement timed out.
     #[error("the server did not respond within {limit:?}")]
@@ -272,9 +273,7 @@ impl Error {
     /// The server's error message if it sent one, otherwise this error's text.
     pub fn short_message(&self) -> String {
         match self {
-            Error::Sql { source } => source
-                .as_db_error()
-                .map_or_else(|| source.to_string(), |error| error.message().to_owned()),
+            Error::Sql { source } => source.message(),
             other => other.to_string(),
         }
     }

@@ -31,6 +31,7 @@ mod server;
 mod session;
 mod slots;
 mod sql;
+mod sql_error;
 mod sql_refusal;
 mod state_dir;
 mod status;

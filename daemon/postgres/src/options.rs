@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_core::model::backup::origin::Reach;
 use cluster_core::model::cluster::address::Address;
 use cluster_core::model::cluster::view::ConfiguredUpstream;
 use cluster_core::model::replication::standby_cluster;
@@ -192,6 +193,16 @@ pub struct PostgresOptions {
 }
 
 impl PostgresOptions {
+    /// The limits on who can reach this server.
+    pub fn reach(&self) -> Reach {
+        let is_wildcard = |it: &String| ["*", "0.0.0.0", "::"].contains(&it.as_str());
+        Reach {
+            has_listen_list: !self.listen_addresses.iter().any(is_wildcard),
+            socket_mode: Some(self.socket_mode).filter(|mode| *mode != 0o777),
+            socket_group: self.socket_group.clone(),
+        }
+    }
+
     /// Options with the defaults of a new cluster.
     pub fn new(
         member: MemberName,

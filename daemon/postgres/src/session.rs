@@ -392,7 +392,7 @@ fn reply<T>(
 ) -> Result<T, Error> {
     let result = result.map_err(|_| Error::SqlTimedOut { limit })?;
     result.map_err(|source| Error::Sql {
-        source: Box::new(source),
+        source: source.into(),
     })
 }
 

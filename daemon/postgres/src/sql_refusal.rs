@@ -56,13 +56,7 @@ impl Error {
     /// The error as PostgreSQL would log it, with its SQLSTATE.
     pub fn server_message(&self) -> String {
         match self {
-            Error::Sql { source } => source.as_db_error().map_or_else(
-                || source.to_string(),
-                |error| {
-                    let (severity, state) = (error.severity(), error.code().code());
-                    format!("{severity}: {} (SQLSTATE {state})", error.message())
-                },
-            ),
+            Error::Sql { source } => source.server_message(),
             other => other.to_string(),
         }
     }

@@ -19,6 +19,18 @@ use crate::{
     Binaries, Error, PostgresOptions, StateDir, Supervisor, durable_file, limits, lock, version,
 };
 
+/// The programs that run the user's SQL or are the user's. Their output can quote rows and passwords.
+const QUOTING_PROGRAMS: [&str; 8] = [
+    "psql",
+    "pg_dump",
+    "pg_dumpall",
+    "pg_restore",
+    "vacuumdb",
+    "clone_command",
+    "bootstrap.command",
+    "bootstrap.post_command",
+];
+
 /// A cleanly stopped server has nothing to recover; this allows for a slow disk.
 const SINGLE_USER_LIMIT: Duration = Duration::from_secs(300);
 
@@ -193,7 +205,11 @@ impl Tools {
             ToolExit::Code(_) | ToolExit::Signal(_) => Err(Error::ToolFailed {
                 tool: name.to_owned(),
                 exit,
-                output: tail(&log),
+                output: if QUOTING_PROGRAMS.contains(&name) {
+                    format!("its output is in {}", output.display())
+                } else {
+                    tail(&log)
+                },
             }),
         }
     }

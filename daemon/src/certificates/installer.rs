@@ -48,6 +48,8 @@ pub struct CertificateInstaller {
     pub secret: ClusterSecret,
     /// The listeners' certificates.
     pub tls: Tls,
+    /// Whether the config file enables built-in TLS, also in a cluster that was formed without it.
+    pub is_configured: bool,
     /// `None` on a witness.
     pub postgres: Option<Postgres>,
     /// The applied cluster state.
@@ -126,7 +128,7 @@ impl CertificateInstaller {
         let Some(skips_postgres) = Box::pin(installing).await? else {
             return Ok(false);
         };
-        if tls.revision == 0 && self.tls.wants_builtin() {
+        if tls.revision == 0 && (tls.from_formation || self.is_configured) {
             let authority = create_authority(&self.secret, now_unix_ms())?;
             let by = format!("configuration of {}", self.me);
             let is_enabled = self.send(TlsCommand::Enable { authority, by }).await;
@@ -147,6 +149,11 @@ impl CertificateInstaller {
             skips_postgres,
         };
         let is_reported = self.report(state, installed).await?;
+        let mut members = state.members.iter();
+        if tls.is_starting() && members.all(|(name, it)| tls.is_complete_on(name, it.node)) {
+            let (mode, by) = (TlsMode::Require, format!("configuration of {}", self.me));
+            return Ok(self.send(TlsCommand::SetMode { mode, by }).await);
+        }
         // A member that cannot renew still reports, so that the CA can be replaced.
         renewal.map(|()| is_reported)
     }

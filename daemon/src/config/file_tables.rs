@@ -45,8 +45,8 @@ tables! {
         pub tls_mode: String = "require".into(),
         /// Allows health checks over plain HTTP although `tls_mode` is `require`.
         pub plain_http_probes: bool,
-        /// Uses TLS between members from the first start, and enables the built-in CA.
-        pub builtin_tls: bool,
+        /// Enables the built-in CA. Unless it is false, a new cluster also requires TLS.
+        pub builtin_tls: Option<bool>,
         /// Gives the shared secrets to a host that runs `clusterctl join`.
         pub allow_join: bool,
         /// Requires gRPC clients to present a certificate signed by `tls_ca`.

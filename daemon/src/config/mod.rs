@@ -166,11 +166,20 @@ pub struct Security {
     /// The CAs in `standby_cluster.ssl_ca`.
     pub source_cas: SourceCas,
     /// Whether the cluster enables built-in TLS by itself.
-    pub builtin_tls: bool,
+    pub builtin_tls: Option<bool>,
+    /// Whether `tls_mode` is `accept` or `prefer`.
+    pub allows_plain_text: bool,
     /// Whether a host that runs `clusterctl join` may receive the shared secrets.
     pub allow_join: bool,
     /// The networks from which changes are allowed; empty allows all.
     pub write_allowlist: Vec<IpNet>,
+}
+
+impl Security {
+    /// Whether a cluster that this member forms uses built-in TLS.
+    pub fn wants_builtin_tls(&self) -> bool {
+        self.builtin_tls.unwrap_or(!self.allows_plain_text)
+    }
 }
 
 /// How a standby loads the blocks in the primary's shared buffers.

@@ -87,6 +87,12 @@ impl EndpointTasks {
             Some((peer_id(member.node), host(member)?.with_port(endpoint.port)))
         });
         let tls = &state.security.tls;
+        // A VIP cannot be bound before it arrives. Enabling one is refused with a list of addresses.
+        let options = self.postgres.options();
+        let listen = match options.reach().has_listen_list && endpoint.pooler_vip().is_none() {
+            true => options.listen_addresses.join(","),
+            false => "*".to_owned(),
+        };
         Ok(PoolerConfig {
             port: endpoint.port,
             pool_size: endpoint.pool_size,
@@ -94,6 +100,7 @@ impl EndpointTasks {
             clients: Clients::Remote {
                 auth_user: (login.name, login.password),
                 certificate,
+                listen,
                 peer_id: peer_id(status.own.node),
                 peers: peers.collect(),
             },

@@ -22,7 +22,6 @@ struct Configured {
     has_admin_token: bool,
     has_alternate_token: bool,
     has_alternate_secret: bool,
-    allows_anonymous_reads: bool,
     /// This member runs PostgreSQL, and `sslmode` does not verify the upstream server.
     has_unverified_sslmode: bool,
 }
@@ -41,7 +40,6 @@ impl Advisor {
             has_admin_token: security.admin_token.is_some(),
             has_alternate_token: security.alternate_admin_token.is_some(),
             has_alternate_secret: security.alternate_cluster_secret.is_some(),
-            allows_anonymous_reads: !security.require_viewer,
             has_unverified_sslmode: config.postgres.as_ref().is_some_and(|postgres| {
                 let sslmode = postgres.replication_tls.sslmode.as_deref();
                 !matches!(sslmode, Some("verify-ca" | "verify-full"))
@@ -62,11 +60,14 @@ impl Advisor {
                 "find it with `clusterctl settings show`, and change it or put a rule before it that requires a password",
             ));
         }
-        let mut configured = self.configured;
-        if let Some(is_required) = state.settings.security.require_viewer {
-            configured.allows_anonymous_reads = !is_required;
+        if postgres.is_some_and(|it| it.config().admits_plain_text()) {
+            advisories.push(advisory(
+                "plain-text-clients",
+                "an access rule lets other hosts connect to PostgreSQL without TLS",
+                "find it with `clusterctl settings show`, and change `host` to `hostssl` once its clients use TLS",
+            ));
         }
-        advisories.extend(settings(configured, state));
+        advisories.extend(settings(self.configured, state));
         for problem in expiring(&self.tls.expiries(), now_ms) {
             advisories.push(advisory(
                 "certificate-expiry",
@@ -115,12 +116,6 @@ fn settings(configured: Configured, state: &ClusterState) -> Vec<v1::Advisory> {
             "shared-admin-token",
             "the shared admin token is the only credential, so every operator has every right",
             "create a token with a role for each operator: `clusterctl token create`",
-        ),
-        (
-            configured.allows_anonymous_reads,
-            "anonymous-reads",
-            "status, history and settings can be read without credentials",
-            "run `clusterctl settings set security.require_viewer=true`",
         ),
         (
             configured.has_alternate_secret,

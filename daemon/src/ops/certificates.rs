@@ -8,6 +8,8 @@ use cluster_core::change::command::security::access::AccessCommand;
 use cluster_core::change::command::security::tls::TlsCommand;
 use cluster_core::model::security::access::{Binding, IssuedCertificate, Role, check_common_name};
 use cluster_core::model::security::tls::TlsMode;
+use cluster_core::model::settings::access;
+use cluster_core::model::settings::hba_rule::Rule;
 use cluster_core::model::{ClusterState, MemberName};
 use cluster_host::clock::now_unix_ms;
 
@@ -56,11 +58,30 @@ pub(crate) struct TlsOperation<'a> {
     pub dry_run: bool,
 }
 
+/// Refuses to discard the certificates on which the clients of a `hostssl` rule depend.
+fn check_clients_remain(state: &ClusterState) -> Result<(), OpError> {
+    let tls = &state.security.tls;
+    let needs_tls = |line: &str| Rule::parse(line).is_some_and(|it| it.needs_tls());
+    let mut rules = access::rows(&state.settings.access).into_iter();
+    match rules.find(|(_, line)| needs_tls(line)) {
+        Some((key, _)) if tls.signing.is_some() && !tls.has_own_ssl() => {
+            Err(OpError::Refused(format!(
+                "the access rule {key} admits only clients with TLS; change its `hostssl` to `host` \
+                 with `clusterctl settings set` first"
+            )))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 impl TlsOperation<'_> {
     /// Moves to `mode`, and returns the members that have not installed it. From `require` to `off`
     /// it stops at `prefer` if there are any.
     pub(crate) async fn set_mode(&self, mode: TlsMode) -> Result<Vec<MemberName>, OpError> {
         let by = self.by.clone();
+        if mode == TlsMode::Off {
+            check_clients_remain(&self.state())?;
+        }
         match (self.state().security.tls.mode, mode) {
             (TlsMode::Off, TlsMode::Prefer) => {
                 let authority = create_authority(self.secret, now_unix_ms())?;

@@ -173,16 +173,13 @@ fn describe_database(postgres: &PostgresOptions, dry_run: bool) -> v1::Enrollmen
         name: role.name.clone(),
         password: reveal(&postgres.rotated.of(role), dry_run),
     };
-    let app = postgres.app.as_ref();
+    let (app, reach) = (postgres.app.as_ref(), postgres.reach());
     let superuser_password = postgres.superuser_password.as_ref();
     v1::EnrollmentDatabase {
         port: postgres.port.into(),
-        has_listen_list: !postgres
-            .listen_addresses
-            .iter()
-            .any(|it| ["*", "0.0.0.0", "::"].contains(&it.as_str())),
-        socket_mode: Some(postgres.socket_mode).filter(|mode| *mode != 0o777),
-        socket_group: postgres.socket_group.clone(),
+        has_listen_list: reach.has_listen_list,
+        socket_mode: reach.socket_mode,
+        socket_group: reach.socket_group,
         superuser: postgres.superuser.clone(),
         superuser_password: superuser_password.map(|password| {
             let superuser = Role {

@@ -1,5 +1,5 @@
-//! Keeps the members' addresses and the built-in CA in the state directory, so that `clusterctl` on
-//! this host follows changes of both, even while this daemon is stopped. Users who cannot read that
+//! Keeps the members' addresses, the built-in CA and a viewer token in the state directory, so that
+//! `clusterctl` on this host follows their changes, even while this daemon is stopped. Users who cannot read that
 //! directory depend on the files that `init` and `join` have generated, which are updated too.
 
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::raft::AppliedState;
 use crate::sys::root_files;
+use crate::sys::secret::ClusterSecret;
 
 /// `clusterctl` reads the file by this name.
 const FILE: &str = "client.json";
@@ -48,20 +49,25 @@ struct Generated {
 pub(super) async fn run(
     me: MemberName,
     state_dir: PathBuf,
+    secret: ClusterSecret,
     mut state: watch::Receiver<Arc<AppliedState>>,
     mut is_current: watch::Receiver<bool>,
 ) {
     let (mut written, mut has_warned) = (String::new(), false);
     // A state that is still being replayed could name a CA that has been replaced.
     while is_current.wait_for(|is_set| *is_set).await.is_ok() {
-        let text = content(&me, &state.borrow_and_update().state);
+        let text = content(&me, &secret, &state.borrow_and_update().state);
         if text != written {
             let (directory, json) = (state_dir.clone(), text.clone());
             let write = move || {
                 if let Err(error) = update_generated(Path::new(CONFIG_DIR), &directory, &json) {
                     tracing::warn!(%error, "could not update ca.crt and clusterctl.toml in {CONFIG_DIR}");
                 }
-                atomic_file::replace(&directory.join(FILE), json.as_bytes(), Options::default())
+                let private = Options {
+                    mode: 0o600,
+                    ..Options::default()
+                };
+                atomic_file::replace(&directory.join(FILE), json.as_bytes(), private)
             };
             let result = tokio::task::spawn_blocking(write).await;
             if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
@@ -122,7 +128,7 @@ fn update_generated(directory: &Path, state_dir: &Path, json: &str) -> io::Resul
 }
 
 /// This member comes first, because it is the nearest.
-fn content(me: &MemberName, state: &ClusterState) -> String {
+fn content(me: &MemberName, secret: &ClusterSecret, state: &ClusterState) -> String {
     let mut members: Vec<_> = state.members.iter().collect();
     members.sort_by_key(|(name, _)| *name != me);
     let endpoints: Vec<&str> = members
@@ -133,7 +139,8 @@ fn content(me: &MemberName, state: &ClusterState) -> String {
         .iter()
         .map(|(name, it)| json!({ "name": name, "peer": it.addresses.peer, "kind": it.kind }))
         .collect();
-    json!({ "endpoints": endpoints, "members": members, "ca": state.security.tls.bundle() })
+    let (ca, tokens) = (state.security.tls.bundle(), secret.host_tokens());
+    json!({ "endpoints": endpoints, "members": members, "ca": ca, "token": tokens.first() })
         .to_string()
 }
 

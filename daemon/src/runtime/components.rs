@@ -72,7 +72,11 @@ impl<'a> Components<'a> {
             .with_alternate(alternate.map(|secret| secret.expose().trim().as_bytes()));
         let tls = config.security.tls.clone().unwrap_or_default();
         let tls = tls.with_source_cas(config.security.source_cas.clone());
-        let tls = tls.for_member(config.name.as_str(), &secret, config.security.builtin_tls)?;
+        let tls = tls.for_member(
+            config.name.as_str(),
+            &secret,
+            config.security.wants_builtin_tls(),
+        )?;
         tls.set_switches(super::switches::saved(&config.state_dir));
         let status = watch::Sender::new(Arc::new(initial_status(&config, &durable, &prepared)));
         let backup_lock = Arc::new(tokio::sync::Mutex::new(()));

@@ -235,8 +235,9 @@ impl Subsystems<'_> {
             node: self.node(),
             addresses: self.config.advertise.clone(),
             state_dir: self.config.state_dir.clone(),
-            secret,
+            secret: secret.clone(),
             tls,
+            is_configured: self.config.security.builtin_tls == Some(true),
             postgres: server.map(|(postgres, _, _)| postgres.clone()),
             state: self.store.watch(),
             is_current: self.is_current.subscribe(),
@@ -245,20 +246,19 @@ impl Subsystems<'_> {
         let task = auxiliary("certificates", installer, |it| it.run());
         self.io_runtime
             .spawn(run_when_released(hold.release.subscribe(), task));
-        if self.config.security.builtin_tls {
-            self.io_runtime.spawn(auxiliary(
-                "client file",
-                (
-                    self.config.name.clone(),
-                    self.config.state_dir.clone(),
-                    self.store.watch(),
-                    self.is_current.subscribe(),
-                ),
-                |(name, directory, state, is_current)| {
-                    super::client_file::run(name, directory, state, is_current)
-                },
-            ));
-        }
+        self.io_runtime.spawn(auxiliary(
+            "client file",
+            (
+                self.config.name.clone(),
+                self.config.state_dir.clone(),
+                secret,
+                self.store.watch(),
+                self.is_current.subscribe(),
+            ),
+            |(name, directory, secret, state, is_current)| {
+                super::client_file::run(name, directory, secret, state, is_current)
+            },
+        ));
     }
 
     /// Starts the member loop.
@@ -321,6 +321,7 @@ impl Subsystems<'_> {
         let initial_cluster = InitialCluster {
             cluster: self.config.cluster.clone(),
             settings: self.config.settings.clone(),
+            requires_tls: self.config.security.wants_builtin_tls(),
             members: self
                 .config
                 .members

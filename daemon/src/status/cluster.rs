@@ -49,6 +49,8 @@ pub fn build(
     }
     let last_change = state.last_change();
     let mut status = v1::Status {
+        restriction: None,
+        requires_tls: super::dsn::requires_tls(state),
         cluster: identity
             .map(|identity| identity.name.to_string())
             .unwrap_or_default(),

@@ -115,8 +115,15 @@ impl DsnRole {
             None => [own, other],
             Some(_) => [other, own],
         };
-        Some(Dsn::new(active_first.concat(), target))
+        Some(Dsn::new(active_first.concat(), target).with_tls(requires_tls(state)))
     }
+}
+
+/// Whether connection strings demand TLS, which every server in them must then offer. A cluster that
+/// was formed without it keeps its strings.
+pub fn requires_tls(state: &ClusterState) -> bool {
+    let (tls, mut pairing) = (&state.security.tls, state.site.pairing.iter());
+    tls.from_formation && !tls.has_own_ssl() && pairing.all(|it| it.server_cas().is_some())
 }
 
 /// The address of every member's PostgreSQL, in the order of the members' names.

@@ -23,6 +23,7 @@ pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
     let poolers = DsnRole::Endpoint.servers(state.settings.pooler(), database_servers(state));
     let pool_mode = state.settings.pooler().map(|it| &it.pool_mode);
     let mut reply = v1::EndpointStatus {
+        requires_tls: super::dsn::requires_tls(state),
         setting: state.settings.endpoint.as_ref().map(ToString::to_string),
         pool_mode: pool_mode.map(|it| it.name().to_owned()),
         transaction_roles: pool_mode

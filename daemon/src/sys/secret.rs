@@ -113,6 +113,12 @@ impl ClusterSecret {
         self.accepted().map(|keys| keys.derive(purpose)).collect()
     }
 
+    /// The viewer tokens of the members' hosts, the current one first.
+    pub fn host_tokens(&self) -> Vec<String> {
+        let keys = self.derive_all("host-token").into_iter();
+        keys.map(hex::encode).collect()
+    }
+
     /// This process's challenges and counters.
     pub fn replay(&self) -> &ReplayGuard {
         &self.replay

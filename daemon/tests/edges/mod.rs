@@ -36,6 +36,9 @@ use clusterd::status::model::{
 use clusterd::sys::secret::{AdminToken, ClusterSecret};
 use clusterd::sys::tls::Tls;
 use tokio::sync::watch;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
 
 pub const TOKEN: &str = "open sesame";
 pub const SECRET: &[u8] = b"0123456789abcdef";
@@ -106,6 +109,7 @@ pub fn formed_state(primary: &str) -> (ClusterState, u64) {
         &mut state,
         &mut index,
         Command::Form {
+            requires_tls: false,
             identity: identity(),
             members,
             settings,
@@ -686,6 +690,32 @@ pub async fn serve(world: &Arc<World>, token: Option<&str>, tls: Option<Tls>) ->
 }
 
 /// Returns listener options that use free ports.
+/// The token of a member's host, which has the role viewer.
+pub fn viewer_token() -> String {
+    ClusterSecret::new(SECRET).host_tokens().swap_remove(0)
+}
+
+/// A channel that sends [`viewer_token`] with each read that has no other token.
+pub type Reader = InterceptedService<Channel, fn(Request<()>) -> Result<Request<()>, Status>>;
+
+pub async fn channel(running: &Running) -> Reader {
+    let endpoint = Endpoint::from_shared(format!("http://{}", running.grpc)).expect("an address");
+    let channel = endpoint.connect().await.expect("listening");
+    InterceptedService::new(channel, |mut request| {
+        let method = request.extensions().get::<tonic::GrpcMethod>();
+        let verbs = ["Get", "List", "Explain", "Follow", "LocalMayRestart"];
+        let is_read =
+            method.is_some_and(|it| verbs.iter().any(|verb| it.method().starts_with(verb)));
+        if is_read && !request.metadata().contains_key("authorization") {
+            let value = format!("Bearer {}", viewer_token())
+                .parse()
+                .expect("metadata");
+            request.metadata_mut().insert("authorization", value);
+        }
+        Ok(request)
+    })
+}
+
 pub fn options(token: Option<AdminToken>, tls: Option<Tls>) -> Options {
     Options {
         http: "127.0.0.1:0".to_owned(),

@@ -39,18 +39,17 @@ const EXPECTED: &[(&str, &str)] = &[
     ),
     (
         "reader",
-        "Access/WhoAmI Admin/GetStatus Admin/GetHistory Admin/Explain Admin/GetDsn \
-         Admin/GetVersion Admin/GetSettings Admin/LocalMayRestart Admin/ListBackups \
-         Certificates/GetTlsStatus Discovery/Get Discovery/Watch Drills/ListDrills Events/Follow \
-         Handoffs/GetHandoff Poolers/GetEndpoint Restores/Get Scrubs/ListScrubs SiteRoles/GetDemotion \
-         SiteRoles/ListDiverged Snapshots/Get Snapshots/List Upgrades/GetUpgrade ServerReflection/ServerReflectionInfo \
-         GET:/patroni GET:/cluster GET:/config GET:/history GET:/site GET:/dsn GET:/metrics \
-         GET:/failsafe GET:/events GET:/ui GET:/ui/state GET:/snapshot GET:/snapshot/{uuid} \
-         GET:/handoff GET:/drills",
+        "Access/WhoAmI Admin/GetStatus Admin/GetDsn Admin/GetVersion Certificates/GetTlsStatus \
+         Discovery/Get Discovery/Watch ServerReflection/ServerReflectionInfo \
+         GET:/patroni GET:/cluster GET:/dsn GET:/metrics GET:/failsafe GET:/ui GET:/ui/state",
     ),
     (
         "viewer operator backup-operator dr-operator",
-        "Poolers/PollPrimary",
+        "Admin/GetHistory Admin/Explain Admin/GetSettings Admin/LocalMayRestart Admin/ListBackups \
+         Drills/ListDrills Events/Follow Handoffs/GetHandoff Poolers/GetEndpoint Poolers/PollPrimary \
+         Restores/Get Scrubs/ListScrubs SiteRoles/GetDemotion SiteRoles/ListDiverged Snapshots/Get \
+         Snapshots/List Upgrades/GetUpgrade GET:/config GET:/history GET:/site GET:/events \
+         GET:/snapshot GET:/snapshot/{uuid} GET:/handoff GET:/drills",
     ),
     (
         "operator",
@@ -149,6 +148,7 @@ impl Member {
         let mut all = vec![
             (None, None),
             (None, Some("wrong".to_owned())),
+            (Some("viewer"), Some(crate::edges::viewer_token())),
             (Some("admin"), Some(TOKEN.to_owned())),
             (Some("admin"), Some(ALTERNATE.to_owned())),
         ];
@@ -242,7 +242,7 @@ fn routes() -> Vec<(String, String, String)> {
 #[tokio::test]
 async fn every_rpc_admits_exactly_its_roles() {
     // A member's handler also refuses with these codes, but for other reasons.
-    let reasons = ["admin token", "has the role", "require_viewer"];
+    let reasons = ["admin token", "has the role"];
     for require_viewer in [false, true] {
         let member = Member::start(require_viewer).await;
         for (role, token) in member.callers().await {
@@ -369,4 +369,30 @@ async fn member_without_an_admin_token_is_read_only_for_every_role() {
     member.running = serve_with(&member.world, read_only).await;
     assert_eq!(member.code("GET /cluster", Some(&token), "").await, 200);
     assert_eq!(member.code("POST /reload", Some(&token), "").await, 403);
+}
+
+#[tokio::test]
+async fn the_status_has_reasons_only_for_a_caller_with_a_role() {
+    let member = Member::start(false).await;
+    let mut admin = AdminClient::new(member.channel.clone());
+    let pause = v1::PauseRequest {
+        by: "ticket-4711".to_owned(),
+        dry_run: false,
+    };
+    admin.pause(with_token(TOKEN, pause)).await.expect("paused");
+    for (token, has_role) in [("wrong", false), (TOKEN, true)] {
+        let status = admin.get_status(with_token(token, v1::GetStatusRequest {}));
+        let status = status.await.expect("answered").into_inner();
+        assert_eq!(
+            (status.primary(), status.pause.is_some()),
+            (Some("a"), true)
+        );
+        assert_eq!(status.restriction.is_none(), has_role);
+        let mut page = String::new();
+        let mut stream = member.send("GET /ui/state", Some(token), "").await;
+        stream.read_to_string(&mut page).await.expect("read");
+        for text in [format!("{status:?}"), page] {
+            assert_eq!(text.contains("ticket-4711"), has_role, "{text}");
+        }
+    }
 }

@@ -104,7 +104,7 @@ fn wait_complete(cluster: &Cluster) -> Result<usize> {
 /// Waits until a member has this `work_mem` in the cluster settings and in PostgreSQL.
 fn wait_for_setting(cluster: &Cluster, member: usize, value: &str) -> Result<()> {
     wait_until(&format!("work_mem = {value}"), WAIT_TIMEOUT, || {
-        let settings = cluster.get(member, "/config").map_err(observed)?.body;
+        let settings = cluster.read(member, "/config").map_err(observed)?.body;
         let shown = cluster.sql(member, "SHOW work_mem").map_err(observed)?;
         let is_set = settings.contains(value) && shown == [value];
         is_set.then_some(()).ok_or(format!("{shown:?} {settings}"))

@@ -27,7 +27,11 @@ const SOURCES: [(&str, &str); 6] = sources!(
 /// would help a client to recover. PDO accepts no URL.
 const PROGRAMS: [(&str, &str, &str); 6] = [
     ("django", "python3 frameworks/django_app.py", "plain"),
-    ("knex", "node frameworks/knex_app.js", "plain"),
+    (
+        "knex",
+        "PGSSLMODE=require node frameworks/knex_app.js",
+        "plain",
+    ),
     ("pdo", "php frameworks/pdo_app.php", "libpq"),
     ("queue", "python3 frameworks/queue_app.py", "plain"),
     ("rails", "ruby frameworks/rails_app.rb", "plain"),

@@ -24,6 +24,14 @@ const SOURCES: [(&str, &str); 7] = sources!(
     "query.py"
 );
 
+const AUTHORITY: &str = "/srv/ca.crt";
+
+/// Gives node-postgres on `host` the CA of the cluster of `member`, as `clusterctl dsn` advises.
+pub fn trust(host: &Machine, member: &Machine) -> Result<()> {
+    let bundle = crate::debian::admin::ctl(member, "tls ca")?;
+    fs::write(host.root().join(&AUTHORITY[1..]), bundle).context("write the CA")
+}
+
 /// The programs, their logs and the name of their table.
 #[derive(Debug)]
 pub struct Installation {
@@ -104,7 +112,7 @@ impl Installation {
 
     fn login(&self) -> String {
         let password = quote(&self.password);
-        format!("PGUSER=app PGDATABASE=app PGPASSWORD={password}")
+        format!("PGUSER=app PGDATABASE=app PGPASSWORD={password} NODE_EXTRA_CA_CERTS={AUTHORITY}")
     }
 
     /// A file does not exist until its program has started.

@@ -21,7 +21,7 @@ use crate::{WAIT_TIMEOUT, wait_until};
 
 pub use self::attempts::Mark;
 pub use self::frameworks::Frameworks;
-pub use self::installation::quote;
+pub use self::installation::{quote, trust};
 pub use self::prober::Prober;
 pub(crate) use self::steady::{Outage, SteadyLoad, Tail};
 

@@ -59,6 +59,8 @@ impl Browser {
             "--disable-gpu",
             "--disable-dev-shm-usage",
             "--no-first-run",
+            // It does not know the built-in CA of the test's cluster.
+            "--ignore-certificate-errors",
             "--disable-background-networking",
             "--disable-component-update",
             "--disable-extensions",

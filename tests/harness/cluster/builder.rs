@@ -258,10 +258,10 @@ impl ClusterBuilder {
             (None, Some(profile)) => production::adopt(&mut cluster, &profile)?,
             (Some(control), _) => control.bootstrap(&mut cluster)?,
         }
-        let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
         if cluster.builder.is_standard {
-            cluster.require_tls()?;
+            cluster.trust_own_authority()?;
         }
+        let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
         if cluster.members[primary].has_volumes() {
             cluster.create_tablespace(primary)?;
         }

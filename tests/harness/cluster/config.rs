@@ -11,6 +11,9 @@ pub const SECRET: &str = "a-secret-of-the-tests-only-0123456789";
 /// Password of every PostgreSQL role the tests use.
 pub const PASSWORD: &str = "only-for-tests";
 
+/// The line of `[security]` that keeps a new cluster from using TLS.
+pub const PLAIN_TEXT: &str = "builtin_tls = false\n";
+
 /// The socket of the guard's systemd unit.
 pub const GUARD_SOCKET: &str = "/run/clusterd/guard.sock";
 

@@ -3,6 +3,7 @@
 //! `init` itself needs systemd. A test on installed hosts compares its file with this one.
 
 use anyhow::Result;
+use serde_json::Value;
 
 use super::config::PASSWORD;
 use super::{Cluster, WAIT_TIMEOUT};
@@ -23,29 +24,18 @@ pub(super) fn access(clients: &str) -> String {
 }
 
 impl Cluster {
-    /// The last step of `init`. It is refused until every member has its certificate.
-    pub(super) fn require_tls(&mut self) -> Result<()> {
-        let retry = |cluster: &Cluster, arguments: &[&str]| {
-            wait_until(&arguments.join(" "), WAIT_TIMEOUT, || {
-                cluster.ctl(arguments).map_err(|error| format!("{error:#}"))
-            })
-        };
+    /// Waits until a new cluster has its CA, and makes the clients use it.
+    pub fn trust_own_authority(&mut self) -> Result<()> {
+        let file = self.members[0].state_dir().join("client.json");
+        let bundle = wait_until("the cluster's CA", WAIT_TIMEOUT, || {
+            let text = std::fs::read(&file).map_err(|error| error.to_string())?;
+            let published: Value = serde_json::from_slice(&text).unwrap_or_default();
+            let bundle = published["ca"].as_str().filter(|it| !it.is_empty());
+            bundle.map(str::to_owned).ok_or("no CA".to_owned())
+        })?;
         let authority = self.folder.join("ca.crt");
-        std::fs::write(&authority, retry(self, &["tls", "ca"])?)?;
-        self.trust(authority)?;
-        retry(self, &["tls", "require", "--yes"])?;
-        // The standbys now reconnect, one at a time.
-        let verifies = "SELECT NOT pg_is_in_recovery() OR EXISTS (SELECT FROM pg_stat_wal_receiver \
-                        WHERE status = 'streaming' AND conninfo LIKE '%sslmode=verify-ca%')";
-        for member in 0..self.database_count() {
-            wait_until("verified replication", WAIT_TIMEOUT, || {
-                match self.sql(member, verifies) {
-                    Ok(rows) if rows == ["t"] => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
-            })?;
-        }
-        self.wait_replicating(WAIT_TIMEOUT).map(drop)
+        std::fs::write(&authority, bundle)?;
+        self.trust(authority)
     }
 
     /// Runs `clusterctl backup enable`, and waits for the test restore that its schedule starts.

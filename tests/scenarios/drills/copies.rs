@@ -110,7 +110,7 @@ fn site_drill_promotes_a_copy_while_the_site_follows_and_cleans_up_after_crashes
     fail(first, "site", "drill-west").context("on the active site")?;
     let writers = first.start_writers(1)?;
     wait_until("a known lag", WAIT_TIMEOUT, || {
-        let status = second.get(0, "/site").map_err(|error| error.to_string())?;
+        let status = second.read(0, "/site").map_err(|error| error.to_string())?;
         let is_known = status.json()["lag"]["ms"].is_u64();
         is_known.then_some(()).ok_or(status.body)
     })?;

@@ -87,7 +87,7 @@ fn every_fault_is_survived_without_a_lost_row(cluster: &mut Cluster) -> Result<(
         cluster.sql(primary, relations)? == before,
         "a table was left"
     );
-    let listed = cluster.get(primary, "/drills")?.json();
+    let listed = cluster.read(primary, "/drills")?.json();
     ensure!(listed == Value::from(drills(cluster)?), "{listed}");
     Ok(())
 }

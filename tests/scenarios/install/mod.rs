@@ -3,6 +3,7 @@
 mod addresses;
 mod adopt;
 mod ansible;
+mod closed;
 mod endpoint;
 mod everyday;
 mod health;

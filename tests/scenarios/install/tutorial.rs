@@ -87,8 +87,11 @@ fn journeys_are_configured_alike(host: &Machine) -> Result<()> {
     let cluster = ClusterBuilder::standard("alike").make()?;
     let ours = parse(cluster.members[0].config_file())?;
     let mut installed = parse(host.root().join("etc/clusterd/clusterd.toml"))?;
-    // `init` makes the subnet's rule a setting. The journeys have the same rule in their files.
-    let subnet = installed["settings"]["hba"]["9000"].clone();
+    // `init` makes the subnet's rule a setting. The journeys have it in their files, with `host`,
+    // because their clients have no TLS.
+    let subnet = installed["settings"]["hba"]["9000"].as_str();
+    let subnet = subnet.and_then(|it| it.strip_prefix("hostssl"));
+    let subnet = format!("host{}", subnet.context("no hostssl rule")?).into();
     installed["postgres"]["hba"]
         .as_array_mut()
         .context("no rules")?

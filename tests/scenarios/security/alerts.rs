@@ -188,7 +188,7 @@ fn compare_readers(cluster: &Cluster, accepted: &Accepted, count: usize) -> Resu
         "{text}"
     );
     for member in 0..cluster.members.len() {
-        let page = cluster.get(member, "/ui/state")?.json();
+        let page = cluster.read(member, "/ui/state")?.json();
         let metrics = cluster.get(member, "/metrics")?.body;
         let series = ["failover", "restart"]
             .map(|kind| format!("clusterd_primary_changes{{kind=\"{kind}\""));

@@ -1,6 +1,8 @@
 //! The built-in CA on a running cluster.
 
 use anyhow::{Result, ensure};
+use cluster_tests::cluster::config;
+use cluster_tests::cluster::host::Host;
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
 use super::operator::{self, ctl, wait_sql, wait_verified_replication};
@@ -53,5 +55,45 @@ fn builtin_tls_is_enabled_required_and_rotated_without_a_failed_write() -> Resul
 
     operator::end_load(&cluster, primary, writers)?;
     ensure!(cluster.members[primary].postmaster_pid()? == postmaster);
+    cluster.finish()
+}
+
+#[test]
+fn a_cluster_from_hand_written_files_requires_tls_from_its_first_clone() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("default-tls").make()?;
+    for member in 0..cluster.members.len() {
+        cluster.edit_config(member, config::PLAIN_TEXT, "")?;
+    }
+    cluster.start_all()?;
+
+    // As in the guide, clusterctl starts before the CA exists.
+    let directory = cluster.folder.join(".config");
+    std::fs::create_dir(&directory)?;
+    let state_dir = cluster.members[0].state_dir().display().to_string();
+    let text = format!("state_dir = \"{state_dir}\"");
+    std::fs::write(directory.join("clusterctl.toml"), text)?;
+    let on_host = |arguments: &[&str]| {
+        let mut command = cluster.ctl_command(arguments)?;
+        command.env_remove("CLUSTERCTL_TOKEN");
+        command.env("HOME", &cluster.folder);
+        Host::run(command)
+    };
+    on_host(&["wait", "--healthy", "--timeout", "2min"])?;
+    ensure!(on_host(&["history"])?.contains("TLS mode set to require"));
+    ensure!(on_host(&["dsn"])?.contains("sslmode=require"));
+    ensure!(on_host(&["pause", "--yes"]).is_err());
+
+    ensure!(cluster.send(0, "PATCH", "/config", "{}")?.status == 403);
+    for member in &cluster.members {
+        let log = std::fs::read_to_string(member.log())?;
+        ensure!(!log.contains("cloning without verification"), "{log}");
+    }
+    cluster.trust_own_authority()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    wait_verified_replication(&cluster, primary)?;
+
+    cluster.ctl(&["settings", "set", "hba.1=hostssl all all all md5", "--yes"])?;
+    let refusal = cluster.ctl(&["tls", "disable", "--yes"]);
+    ensure!(refusal.is_err_and(|error| format!("{error:#}").contains("hba.1")));
     cluster.finish()
 }

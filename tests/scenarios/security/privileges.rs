@@ -51,18 +51,24 @@ fn output_hides_secrets_and_control_characters_and_doctor_gives_advice() -> Resu
     const SECRET: &str = "made-up-value";
     let cluster = ClusterBuilder::new("shown").members(1, 0).start()?;
     cluster.wait_primary(WAIT_TIMEOUT)?;
-    let anonymous = |arguments: &[&str]| -> Result<String> {
+    // The host's own token has the role viewer.
+    let published = fs::read(cluster.members[0].state_dir().join("client.json"))?;
+    let published: Value = serde_json::from_slice(&published)?;
+    let token = published["token"].as_str().context("no token")?;
+    let viewer = |arguments: &[&str]| -> Result<String> {
         let mut command = cluster.ctl_command(arguments)?;
-        let output = orphans::output(command.env_remove("CLUSTERCTL_TOKEN"))?;
+        let output = orphans::output(command.env("CLUSTERCTL_TOKEN", token))?;
         ensure!(output.status.success(), "{arguments:?}: {output:?}");
         Ok(String::from_utf8(output.stdout)?)
     };
+    let header = format!("Authorization: Bearer {token}\r\n\r\n");
+    let read = |path| anyhow::Ok(cluster.request(0, "GET", path, &header)?.body);
     let require_hidden = || -> Result<()> {
-        let mut shown = cluster.get(0, "/config")?.body + &cluster.get(0, "/ui/state")?.body;
+        let mut shown = read("/config")? + &read("/ui/state")?;
         for command in ["history", "events", "settings show", "settings history"] {
             let mut arguments: Vec<&str> = command.split(' ').collect();
             arguments.extend(["-o", "json"]);
-            shown += &anonymous(&arguments)?;
+            shown += &viewer(&arguments)?;
         }
         shown += &fs::read_to_string(cluster.members[0].log())?;
         ensure!(
@@ -76,7 +82,7 @@ fn output_hides_secrets_and_control_characters_and_doctor_gives_advice() -> Resu
     require_hidden()?;
 
     // The masked document can be sent back.
-    let reply = cluster.send(0, "PUT", "/config", &cluster.get(0, "/config")?.body)?;
+    let reply = cluster.send(0, "PUT", "/config", &read("/config")?)?;
     ensure!(reply.status == 200, "{}", reply.body);
     ensure!(cluster.send(0, "GET", "/config", "")?.body.contains(SECRET));
     ensure!(cluster.ctl(&["settings", "show"])?.contains(SECRET));
@@ -104,7 +110,7 @@ fn output_hides_secrets_and_control_characters_and_doctor_gives_advice() -> Resu
     for name in [
         "no-tls",
         "shared-admin-token",
-        "anonymous-reads",
+        "plain-text-clients",
         "password-free-access",
     ] {
         ensure!(

@@ -54,7 +54,7 @@ fn wait_value(site: &Cluster, query: &str, value: &str) -> Result<()> {
 /// Waits until the site has done every step by itself, and restores a row that is written then.
 fn require_protection(site: &Cluster, row: u32) -> Result<()> {
     wait_until("every step after the promotion", 2 * WAIT_TIMEOUT, || {
-        let reply = site.get(0, "/handoff");
+        let reply = site.read(0, "/handoff");
         let shown = reply.map_err(|error| format!("{error:#}"))?.json();
         let mut steps = shown["steps"].as_array().into_iter().flatten();
         let is_done = steps.all(|step| step["state"] == "done");
@@ -126,7 +126,7 @@ fn a_switch_there_and_back_keeps_the_login_the_backups_and_the_slot() -> Result<
         ensure!(to.sql(0, &unread)? == ["1"], "the change was lost");
     }
 
-    let settings = second.get(0, "/config")?.json().to_string();
+    let settings = second.read(0, "/config")?.json().to_string();
     ensure!(settings.contains("daily 03:00"), "{settings}");
     let calls = fs::read_to_string(hooks.path().join("calls"))?;
     ensure!(calls == "on_handoff keep-b\non_handoff keep-a\n", "{calls}");

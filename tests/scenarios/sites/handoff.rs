@@ -211,7 +211,7 @@ fn every_commit_up_to_the_reported_time_survives_the_seven_steps() -> Result<()>
     run_documented(second, "migrate")?;
     let calls = fs::read_to_string(directory.path().join("calls"))?;
     ensure!(calls == "on_handoff primary\n".repeat(2), "{calls}");
-    let settings = second.get(0, "/config")?.json().to_string();
+    let settings = second.read(0, "/config")?.json().to_string();
     ensure!(settings.contains("daily 03:00"), "{settings}");
 
     let shown = run_documented(second, "protect")?;
@@ -244,7 +244,7 @@ fn the_loss_of_a_participant_restarts_the_handoff() -> Result<()> {
 
     let others: Vec<usize> = (0..3).filter(|member| *member != lost).collect();
     wait_until("the handoff to restart", WAIT_TIMEOUT, || {
-        let reply = second.get(others[0], "/handoff");
+        let reply = second.read(others[0], "/handoff");
         let shown = reply.map_err(|error| format!("{error:#}"))?.json();
         let steps = &shown["steps"];
         let has_restarted = steps[0]["state"] == "pending" && steps[2]["state"] == "failed";

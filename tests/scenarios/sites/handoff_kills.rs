@@ -31,7 +31,7 @@ fn wait_steps(site: &Cluster, states: &str) -> Result<Value> {
 
 fn wait_steps_at(site: &Cluster, member: usize, states: &str) -> Result<Value> {
     wait_until(&format!("the steps: {states}"), 2 * WAIT_TIMEOUT, || {
-        let reply = site.get(member, "/handoff");
+        let reply = site.read(member, "/handoff");
         let steps = reply.map_err(|error| format!("{error:#}"))?.json()["steps"].take();
         let mut wanted = states.split(' ').enumerate();
         if wanted.all(|(index, state)| steps[index]["state"] == state) {

@@ -96,7 +96,7 @@ fn the_runbook_moves_clients_and_schedules_and_adds_a_passive_site() -> Result<(
         psql_at(second, &host, "postgres", insert).map_err(|error| format!("{error:#}"))
     })?;
     drop(pooler);
-    let settings = second.get(0, "/config")?.json().to_string();
+    let settings = second.read(0, "/config")?.json().to_string();
     ensure!(settings.contains("daily 03:00"), "{settings}");
 
     let shown = book.run(second, "clusterctl handoff status", &[])?;

@@ -67,7 +67,7 @@ fn paired_sites_report_their_lag_and_a_cut_link() -> Result<()> {
         ensure!(metric(cluster, "clusterd_site_other_reachable")?.as_deref() == Some("1"));
         ensure!(metric(cluster, "clusterd_site_lag_seconds")?.is_some());
     }
-    let document = sites.second.get(0, "/site")?.json();
+    let document = sites.second.read(0, "/site")?.json();
     ensure!(document["other"]["primary"] == "m1", "{document}");
 
     // No change of the settings locks the other site out when it reconnects below.

@@ -75,7 +75,7 @@ fn the_rows_that_only_the_paired_site_has_are_never_discarded_silently() -> Resu
     ensure!(shown.contains("ahead-second: unknown ("), "{shown}");
     sites.heal_link()?;
     wait_until("a copy of the diverged data", 2 * WAIT_TIMEOUT, || {
-        let status = sites.second.get(0, "/site");
+        let status = sites.second.read(0, "/site");
         let status = status.map_err(|error| format!("{error:#}"))?.json();
         let is_kept = status["diverged_copies"][0].is_object();
         is_kept.then_some(()).ok_or(status.to_string())

@@ -132,7 +132,7 @@ fn a_site_stays_active_when_the_other_is_unreachable() -> Result<()> {
     };
     refuses_put("PUT /config on a paired site")?;
 
-    let mut settings = first.get(0, "/config")?.json();
+    let mut settings = first.read(0, "/config")?.json();
     let slots = settings.as_object_mut().and_then(|all| all.remove("slots"));
     let reply = first.send(0, "PUT", "/config", &settings.to_string())?;
     let keeps_slot = reply.status == 200 && Some(&reply.json()["slots"]) == slots.as_ref();

@@ -22,7 +22,7 @@ enum Stage {
 }
 
 fn site(cluster: &Cluster) -> Result<Value, String> {
-    let reply = cluster.get(0, "/site");
+    let reply = cluster.read(0, "/site");
     Ok(reply.map_err(|error| format!("{error:#}"))?.json())
 }
 

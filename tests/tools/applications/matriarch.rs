@@ -75,9 +75,16 @@ impl<'a> Matriarch<'a> {
             let command = format!("{command} --form {form} --dbname app --user app");
             anyhow::Ok(self.ctl(&command)?.trim().to_owned())
         };
+        cluster_tests::applications::trust(&self.hosts.application, &self.hosts.members[0])?;
+        // node-postgres would otherwise need PGSSLMODE, which a local pooler refuses.
+        let option = if url_form == "plain" {
+            "?sslmode=require"
+        } else {
+            ""
+        };
         Ok(Target {
             libpq: dsn("libpq")?,
-            url: dsn(url_form)?,
+            url: dsn(url_form)? + option,
             jdbc: dsn("jdbc")?,
             password: self.password.clone(),
         })

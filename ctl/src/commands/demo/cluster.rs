@@ -48,6 +48,7 @@ impl Cluster {
         }
         layout.write(&programs, &args.preset)?;
         let client = Client::new(ClientConfig {
+            state_dir: None,
             endpoints: layout.addresses.endpoints(),
             token: Some(layout.admin_token.clone()),
             tls: None,

@@ -189,6 +189,8 @@ http = "{host}:{http_port}"
 [security]
 cluster_secret = "{cluster_secret}"
 admin_token = "{admin_token}"
+# All traffic stays on this host.
+builtin_tls = false
 
 [postgres]
 bin_dir = {bin_dir}

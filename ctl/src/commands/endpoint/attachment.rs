@@ -80,6 +80,7 @@ impl KnownCluster {
 
     pub fn client(&self, token: &str) -> Client {
         Client::new(ClientConfig {
+            state_dir: None,
             endpoints: self.members.values().cloned().collect(),
             token: Some(token.to_owned()),
             tls: Some(Tls {

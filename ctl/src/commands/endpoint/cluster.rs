@@ -316,9 +316,19 @@ fn render(status: &v1::EndpointStatus, paint: Paint) -> Report {
             let _ = write!(
                 text,
                 "\n{}",
-                connection_strings(title, &Dsn::new(servers, target))
+                connection_strings(
+                    title,
+                    &Dsn::new(servers, target).with_tls(status.requires_tls)
+                )
             );
         }
+    }
+    if status.setting.is_some() && status.requires_tls {
+        let _ = writeln!(
+            text,
+            "\nNote: {}.",
+            cluster_core::model::cluster::dsn::CA_NOTE
+        );
     }
     if status.setting.is_some() && !status.other_site_peers.is_empty() {
         text.push_str(

@@ -115,7 +115,7 @@ async fn collect(context: &Context) -> Result<Collection, CliError> {
             Err(failure) => Err(failure.message),
         };
         let (admin, status) = match response {
-            Ok(response) => response,
+            Ok((admin, status)) => (admin, crate::client::whole(status)?),
             Err(error) => {
                 unreached.push(format!("{endpoint}: {error}"));
                 continue;

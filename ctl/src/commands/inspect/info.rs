@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 
-use cluster_core::model::cluster::dsn::{self, LIST_WARNING, Target};
+use cluster_core::model::cluster::dsn::{self, CA_NOTE, LIST_WARNING, Target};
 use cluster_proto::v1;
 
 use crate::cli::{Dsn, DsnForm, DsnRole};
@@ -40,6 +40,7 @@ pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
                 target
             },
         );
+        dsn.requires_tls = response.requires_tls;
         (dsn.database, dsn.user) = (args.dbname.unwrap_or(dsn.database), args.user);
         response.dsn = match args.form {
             DsnForm::Libpq => dsn.libpq(),
@@ -51,6 +52,9 @@ pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
     if response.servers.len() > 1 && args.form != DsnForm::Plain && std::io::stdout().is_terminal()
     {
         eprintln!("clusterctl: note: {LIST_WARNING}");
+    }
+    if response.requires_tls && matches!(args.form, DsnForm::Url | DsnForm::Plain) {
+        eprintln!("clusterctl: note: {CA_NOTE}");
     }
     let mut report = Report::single("dsn", &response.dsn);
     report.data = serde_json::json!(response);
@@ -90,7 +94,9 @@ pub async fn dsn_for_role(context: &Context, role: DsnRole) -> Result<String, Cl
     Ok(if members.is_empty() {
         response.dsn
     } else {
-        dsn::Dsn::new(members, target).libpq()
+        dsn::Dsn::new(members, target)
+            .with_tls(response.requires_tls)
+            .libpq()
     })
 }
 
@@ -127,7 +133,7 @@ pub async fn version(context: &Context) -> Result<(), CliError> {
         own_version.to_owned(),
         String::new(),
     ]];
-    match context.status().await {
+    match context.client.topology().await {
         Ok(status) => cells.extend(status.members.iter().map(|member| {
             let server = member
                 .server_version

@@ -109,7 +109,7 @@ async fn root_login(context: &Context, args: &Query) -> Result<Option<Login>, Cl
     else {
         return Ok(None);
     };
-    let status = context.status().await?;
+    let status = context.client.topology().await?;
     // The endpoints may be those of another cluster, which must not receive this one's password.
     let own = status
         .member(&name)
@@ -181,7 +181,7 @@ fn connection(conninfo: &str, args: &Query) -> String {
 }
 
 async fn member_conninfo(context: &Context, name: &str) -> Result<String, CliError> {
-    let status = context.status().await?;
+    let status = context.client.topology().await?;
     let member = status.member(name);
     let address = member.and_then(|member| member.addresses().postgres.parse::<Address>().ok());
     match address {

@@ -121,7 +121,9 @@ pub(crate) fn open(
             "{error}; expected the absolute path of a directory, or a URL"
         ))
     })?;
-    if url.password().is_some() || url.query().is_some() {
+    // In Azure's URLs, the user name is the container.
+    let has_token = url.scheme().starts_with("http") && !url.username().is_empty();
+    if has_token || url.password().is_some() || url.query().is_some() {
         // Keep the secret out of the error message too.
         return Err(Error::BadLocation {
             location: format!("{}://…", url.scheme()),

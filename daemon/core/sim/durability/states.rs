@@ -141,6 +141,7 @@ impl StateCache {
         });
         let mut done = |command| assert!(commit(&mut state, command), "setup command was rejected");
         done(Command::Form {
+            requires_tls: false,
             identity: Identity {
                 id: ClusterId("search".to_owned()),
                 name: "search".parse().expect("valid name"),

@@ -65,6 +65,7 @@ impl StateCache {
         apply_command(
             &mut state,
             Command::Form {
+                requires_tls: false,
                 identity: Identity {
                     id: ClusterId("search".to_owned()),
                     name: "search".parse().expect("valid name"),

@@ -50,6 +50,7 @@ fn dispatch(
             identity,
             members,
             settings,
+            requires_tls,
         } => {
             if state.identity.is_some() {
                 return Err(Rejected::InvalidState(
@@ -58,6 +59,7 @@ fn dispatch(
             }
             state.identity = Some(identity.clone());
             state.settings = (**settings).clone();
+            state.security.tls.from_formation = *requires_tls;
             state.members = members.iter().map(bootstrap::initial_member).collect();
             record_history(
                 state,

@@ -149,6 +149,7 @@ impl Command {
         match self {
             Command::Grant(grant) if grant.continues => PLAIN_DEFAULTS,
             Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
+            Command::Form { requires_tls, .. } if *requires_tls => PLAIN_DEFAULTS,
             Command::ChangeSettings { change, .. }
                 if names_pool_mode(change)
                     || change

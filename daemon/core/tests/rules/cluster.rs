@@ -144,6 +144,7 @@ pub fn formed(mode: Mode) -> ClusterState {
     must_apply(
         &mut state,
         Command::Form {
+            requires_tls: false,
             identity: Identity {
                 id: ClusterId("x".to_owned()),
                 name: "x".parse().expect("valid name"),

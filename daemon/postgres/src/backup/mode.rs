@@ -109,7 +109,7 @@ impl BackupMode {
         let named = |row: &Row| (row.get(0), row.get::<_, Text>(1).0);
         let text = |column: &str| {
             stopped.try_get(column).map_err(|source| Error::Sql {
-                source: Box::new(source),
+                source: source.into(),
             })
         };
         Ok(Stopped {

@@ -177,7 +177,13 @@ impl Sessions {
                     continue;
                 };
                 if let Err(error) = session.query(limit, sql::CHECK_REGEX, &[&pattern]).await {
-                    found.push((Some(key.clone()), error.short_message()));
+                    // This statement reads no rows, so its message is safe to show.
+                    let cause = match &error {
+                        Error::Sql { source } => source.as_db_error().map(|it| it.message()),
+                        _ => None,
+                    };
+                    let cause = cause.map_or_else(|| error.short_message(), str::to_owned);
+                    found.push((Some(key.clone()), cause));
                 }
             }
         }

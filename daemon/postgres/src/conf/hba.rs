@@ -26,6 +26,13 @@ const RESOLVED: &str = "member-addresses.json";
 
 type Resolved = BTreeMap<String, BTreeSet<IpAddr>>;
 
+/// The weaknesses of the rules that last admitted clients.
+#[derive(Debug, Default)]
+pub(crate) struct Exposure {
+    trusts_other_hosts: bool,
+    admits_plain_text: bool,
+}
+
 impl ConfigFiles {
     /// Records what host names resolve to. Returns whether `pg_hba.conf` must be written again.
     ///
@@ -98,14 +105,25 @@ impl ConfigFiles {
                         .methods_in(&rules)
                         .any(|it| it == Some(&rule.method[..]))
             };
-            *lock(&self.trusts_other_hosts) = rules.iter().any(is_open);
+            let clients =
+                self.client_hba_lines(self.operator_hba_lines(&self.access_lines(inputs)));
+            let mut clients = clients.iter().filter_map(|line| Rule::parse(line));
+            *lock(&self.exposure) = Exposure {
+                trusts_other_hosts: rules.iter().any(is_open),
+                admits_plain_text: clients.any(|it| it.admits_plain_text(&rules)),
+            };
         }
         text
     }
 
     /// Whether a rule lets other hosts log in without a password. This reads no file.
     pub fn trusts_other_hosts(&self) -> bool {
-        *lock(&self.trusts_other_hosts)
+        lock(&self.exposure).trusts_other_hosts
+    }
+
+    /// Whether a rule lets clients on other hosts connect without TLS. This reads no file.
+    pub fn admits_plain_text(&self) -> bool {
+        lock(&self.exposure).admits_plain_text
     }
 
     /// The text of `pg_hba.conf` with `lines` instead of the access rules in `inputs`. The daemon's
@@ -137,7 +155,12 @@ impl ConfigFiles {
             if !hosts.is_empty() {
                 let _ = writeln!(text, "host all +{ENDPOINT_GROUP} all reject");
             }
-            for line in pooler_hba::admit_poolers(self.client_hba_lines(lines), &hosts) {
+            let poolers = pooler_hba::Poolers {
+                hosts: &hosts,
+                superuser: &conninfo::quote_identifier(&self.options.superuser),
+                use_tls: !hosts.is_empty() && !self.builtin_ssl_parameters(inputs).is_empty(),
+            };
+            for line in pooler_hba::admit_poolers(self.client_hba_lines(lines), &poolers) {
                 let _ = writeln!(text, "{line}");
             }
         }

@@ -41,7 +41,7 @@ pub struct ConfigFiles {
     /// Which access rules the server accepted and rejected.
     access: Arc<Mutex<access_rules::AccessValidation>>,
     /// Whether the last `pg_hba.conf` for clients had a rule that trusts other hosts.
-    trusts_other_hosts: Arc<Mutex<bool>>,
+    exposure: Arc<Mutex<hba::Exposure>>,
 }
 
 impl ConfigFiles {
@@ -65,7 +65,7 @@ impl ConfigFiles {
             inputs: Arc::new(Mutex::new(state_dir.read_json(config_files::INPUTS))),
             trials: Arc::new(Mutex::new(state_dir.read_json(start_trials::FILE))),
             access: Arc::new(Mutex::new(state_dir.read_json(access_rules::FILE))),
-            trusts_other_hosts: Arc::default(),
+            exposure: Arc::default(),
         }
     }
 

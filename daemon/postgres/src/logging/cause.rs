@@ -1,6 +1,6 @@
 //! Finds the error that ended a server among those that only ended a session.
 
-use cluster_core::model::settings::secrets::mask_message;
+use cluster_core::model::settings::secrets::{mask_line, mask_message};
 
 use super::entry::{Entry, Format};
 
@@ -87,13 +87,16 @@ pub(super) fn find(entries: &[Entry]) -> Option<String> {
     let Some(at) = fatal_position(entries) else {
         // Early checks and the dynamic linker write plain text and exit.
         let last = entries.last().filter(|entry| entry.severity.is_empty())?;
-        return Some(last.message.clone());
+        return Some(mask_line(&last.message).to_owned());
     };
     let fatal = &entries[at];
     let cause = format!("{}:  {}", fatal.severity, fatal.message);
     let mut detail = &fatal.detail;
+    // A `hostssl` rule on a server without TLS is logged, but is no error.
+    let is_reason =
+        |entry: &&Entry| entry.severity == "LOG" && !entry.message.contains("cannot match because");
     if SUMMARIES.iter().any(|part| fatal.message.contains(part))
-        && let Some(reason) = entries[..at].iter().rfind(|entry| entry.severity == "LOG")
+        && let Some(reason) = entries[..at].iter().rfind(is_reason)
     {
         detail = &reason.message;
     }

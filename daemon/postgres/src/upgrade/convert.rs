@@ -6,6 +6,7 @@ use std::path::Path;
 use cluster_backup::wal::wal_reader::{self, Segments};
 use cluster_core::model::backup::tablespace::work_dir;
 use cluster_core::model::operations::upgrade::Converted;
+use cluster_core::model::settings::secrets::mask_message;
 use cluster_host::pid_file::PID_FILE;
 use cluster_host::{files, shell};
 use walkdir::WalkDir;
@@ -151,7 +152,7 @@ fn details_in(directory: &Path) -> Vec<String> {
             let content = files::read_lossy(entry.path()).unwrap_or_default();
             let is_error = |line: &&str| line.contains("ERROR: ") || line.contains("FATAL: ");
             let lines = content.lines().filter(|line| is_list || is_error(line));
-            found.extend(lines.take(4).map(|line| line.trim().to_owned()));
+            found.extend(lines.take(4).map(|line| mask_message(line.trim())));
         }
     }
     found

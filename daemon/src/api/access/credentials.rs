@@ -13,7 +13,7 @@ use crate::sys::tls::{ClientCertificate, Issuer};
 /// A valid credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Credential {
-    /// `token:NAME` or `certificate:CN`; `None` for the admin token, which is shared.
+    /// `token:NAME`, `certificate:CN` or `member-host`; `None` for the admin token, which is shared.
     pub(super) name: Option<String>,
     pub(super) role: Role,
     pub(super) expires_unix_ms: Option<u64>,
@@ -58,7 +58,7 @@ impl PresentedToken {
 
     pub(super) fn verify(
         &self,
-        admin_tokens: &[AdminToken],
+        [admin_tokens, host_tokens]: [&[AdminToken]; 2],
         access: &AccessState,
         unix_ms: u64,
     ) -> Result<Credential, TokenProblem> {
@@ -67,6 +67,13 @@ impl PresentedToken {
             return Ok(Credential {
                 name: None,
                 role: Role::Admin,
+                expires_unix_ms: None,
+            });
+        }
+        if host_tokens.iter().any(|token| token.matches(text)) {
+            return Ok(Credential {
+                name: Some("member-host".to_owned()),
+                role: Role::Viewer,
                 expires_unix_ms: None,
             });
         }

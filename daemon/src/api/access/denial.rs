@@ -17,7 +17,7 @@ pub(super) enum Denial {
     NoTokenConfigured,
     AddressNotAllowed,
     Token(TokenProblem),
-    /// A read without credentials under `require_viewer`.
+    /// A read without credentials.
     NoViewer,
     /// The message names the caller's role and the required ones.
     WrongRole(String),
@@ -35,7 +35,10 @@ impl Denial {
 
     pub(super) fn message(&self) -> String {
         let text = match self {
-            Denial::PlainText => "this member requires TLS (use https, or see --tls-ca)",
+            Denial::PlainText => {
+                "this member requires TLS (use https, or give --tls-ca the output of `clusterctl tls \
+                 ca` on a member)"
+            }
             Denial::NoCertificate => "client certificate required",
             Denial::NoTokenConfigured => {
                 "this member does not accept changes because no admin token is configured (set \
@@ -55,8 +58,8 @@ impl Denial {
             Denial::Token(TokenProblem::Unknown) => "the token is unknown or has been revoked",
             Denial::Token(TokenProblem::Expired) => "the token has expired",
             Denial::NoViewer => {
-                "this member requires a token or a client certificate with a role for reads (see \
-                 --token-file and `security.require_viewer`)"
+                "this command requires the admin token, a named token or a client certificate (see \
+                 --token-file); on a member's host, root and PostgreSQL's user can read without one"
             }
             Denial::WrongRole(text) => text.as_str(),
             Denial::CrossSite => "a web page of another site cannot request changes",

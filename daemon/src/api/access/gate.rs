@@ -35,6 +35,7 @@ struct Rules {
     cluster: ClusterHandle,
     tls: Tls,
     admin_tokens: Vec<AdminToken>,
+    host_tokens: Vec<AdminToken>,
     require_viewer: bool,
     write_allowlist: Vec<IpNet>,
     headers: HeaderMap,
@@ -45,6 +46,8 @@ struct Rules {
 struct Verdict {
     denial: Option<Denial>,
     hides_body: bool,
+    /// Why the caller may not read details.
+    restriction: Option<Denial>,
 }
 
 /// What the decision about a request depends on.
@@ -61,6 +64,18 @@ struct Evidence {
     is_anonymous_monitoring: bool,
 }
 
+impl Evidence {
+    /// Every role may read, and so may whoever can open the admin socket.
+    fn may_read(&self) -> Result<(), Denial> {
+        match self.role {
+            Ok(_) => Ok(()),
+            Err(_) if self.connection.is_local_socket => Ok(()),
+            Err(TokenProblem::Missing) => Err(Denial::NoViewer),
+            Err(problem) => Err(Denial::Token(problem)),
+        }
+    }
+}
+
 impl Gate {
     pub(in crate::api) fn new(
         options: &Options,
@@ -69,11 +84,13 @@ impl Gate {
     ) -> Gate {
         let policy = &options.access;
         let admin_tokens = options.token.iter().chain(&policy.alternate_token);
+        let host_tokens = options.secret.host_tokens();
         Gate(Arc::new(Rules {
             protocol,
             cluster: cluster.clone(),
             tls: options.tls.clone(),
             admin_tokens: admin_tokens.cloned().collect(),
+            host_tokens: host_tokens.iter().map(|it| AdminToken::new(it)).collect(),
             require_viewer: policy.require_viewer,
             write_allowlist: policy.write_allowlist.clone(),
             headers: options.headers.clone(),
@@ -92,6 +109,7 @@ pub(in crate::api) async fn authenticate(
     let verdict = Verdict {
         denial: rules.check(&caller, &evidence, request.headers()).err(),
         hides_body: rules.hides_probe_body(&evidence),
+        restriction: evidence.may_read().err(),
     };
     request.extensions_mut().insert(Origin {
         address: evidence.connection.address.map(|it| it.ip().to_canonical()),
@@ -109,21 +127,29 @@ pub(in crate::api) fn is_allowed(extensions: &Extensions) -> bool {
     verdict.is_some_and(|verdict| verdict.denial.is_none())
 }
 
+/// Why the caller may learn only where the servers are and whether they work; `None` with a role.
+pub(in crate::api) fn restriction(extensions: &Extensions) -> Option<String> {
+    let denial = match extensions.get::<Verdict>() {
+        Some(verdict) => verdict.restriction.as_ref(),
+        None => Some(&Denial::NoViewer),
+    };
+    denial.map(Denial::message)
+}
+
 /// Passes a request on only if the permission table allows it.
 pub(in crate::api) async fn authorize(
     State(Gate(rules)): State<Gate>,
     request: Request,
     next: Next,
 ) -> Response {
-    let Some(Verdict { denial, hides_body }) = request.extensions().get::<Verdict>().cloned()
-    else {
+    let Some(verdict) = request.extensions().get::<Verdict>().cloned() else {
         return rules.deny(&Denial::Token(TokenProblem::Missing));
     };
-    if let Some(denial) = denial {
+    if let Some(denial) = verdict.denial {
         return rules.deny(&denial);
     }
     let mut response = next.run(request).await;
-    if hides_body {
+    if verdict.hides_body {
         response.headers_mut().remove(header::CONTENT_LENGTH);
         *response.body_mut() = Body::empty();
     }
@@ -141,7 +167,8 @@ impl Rules {
 
         let presented = PresentedToken::read(request.headers(), self.protocol);
         let is_basic = presented.as_ref().is_ok_and(|token| token.is_basic);
-        let token = presented.and_then(|token| token.verify(&self.admin_tokens, access, now));
+        let shared = [&self.admin_tokens[..], &self.host_tokens];
+        let token = presented.and_then(|token| token.verify(shared, access, now));
         let certificate = connection.certificate.as_ref();
         let certified =
             certificate.and_then(|found| credentials::of_certificate(found, access, now));
@@ -152,11 +179,7 @@ impl Rules {
             Issuer::BuiltIn => certified.is_some(),
             Issuer::Member => false,
         });
-        let is_ambient = match &token {
-            // A browser is asked for the admin token only under `require_viewer`.
-            Ok(token) => is_basic && (token.name.is_some() || self.requires_viewer()),
-            Err(_) => true,
-        };
+        let is_ambient = is_basic || token.is_err();
         let credential = token.or_else(|problem| certified.ok_or(problem));
 
         let valid = credential.as_ref().ok();
@@ -179,7 +202,7 @@ impl Rules {
             role: credential.map(|valid| valid.role),
             has_certificate,
             is_ambient,
-            is_anonymous_monitoring: rule == Rule::Read
+            is_anonymous_monitoring: rule == Rule::Discover
                 && table::is_monitoring(request.uri().path())
                 && !request.headers().contains_key(header::AUTHORIZATION),
         };
@@ -212,14 +235,8 @@ impl Rules {
             Rule::NotFound(path) => return Err(Denial::NotFound(path)),
             Rule::Unsupported => return Err(Denial::Unsupported),
             Rule::Probe | Rule::Member | Rule::PairedSite => return Ok(()),
-            Rule::Read if is_local || !self.requires_viewer() => return Ok(()),
-            Rule::Read | Rule::AnyRole => {
-                return match evidence.role {
-                    Ok(_) => Ok(()),
-                    Err(TokenProblem::Missing) => Err(Denial::NoViewer),
-                    Err(problem) => Err(Denial::Token(problem)),
-                };
-            }
+            Rule::Discover if !self.requires_viewer() => return Ok(()),
+            Rule::Discover | Rule::Read => return evidence.may_read(),
             Rule::LocalChange if is_local => return Ok(()),
             Rule::LocalChange => table::OPERATORS,
             Rule::SensitiveRead(roles) | Rule::Change(roles) => roles,

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 
 use crate::sys::secret::AdminToken;
 
-pub(in crate::api) use gate::{Gate, authenticate, authorize, is_allowed};
+pub(in crate::api) use gate::{Gate, authenticate, authorize, is_allowed, restriction};
 pub(in crate::api) use origin::Origin;
 
 /// This member's access settings, apart from the admin token and TLS.
@@ -57,7 +57,7 @@ pub enum Kind {
 /// Request extension: who sent the request, and what it asks for.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// `token:NAME`, `certificate:CN`, `admin-token`, `local-socket` or `anonymous`.
+    /// `token:NAME`, `certificate:CN`, `admin-token`, `member-host`, `local-socket` or `anonymous`.
     pub actor: String,
     /// The RPC or route, such as `Admin/Pause` or `PATCH /config`. Printable and bounded.
     pub operation: String,

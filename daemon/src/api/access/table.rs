@@ -12,10 +12,11 @@ use super::Kind;
 pub(super) enum Rule {
     /// A health check, open to all.
     Probe,
-    /// Open to all, or to every role with `require_viewer`.
+    /// Where the servers are and whether they work. Open to all, or to every role with
+    /// `require_viewer`. A handler adds details only if there is no [`super::restriction`].
+    Discover,
+    /// Open to every role, and on the admin socket.
     Read,
-    /// Open to every role, and too frequent for the audit log.
-    AnyRole,
     /// Returns data, logs or credentials to these roles and to admin.
     SensitiveRead(&'static [Role]),
     /// Changes something, for these roles and for admin.
@@ -36,7 +37,7 @@ impl Rule {
     pub(super) fn kind(self) -> Kind {
         match self {
             Rule::Probe => Kind::Probe,
-            Rule::Read | Rule::AnyRole => Kind::Read,
+            Rule::Discover | Rule::Read => Kind::Read,
             Rule::SensitiveRead(_) => Kind::SensitiveRead,
             Rule::Change(_) | Rule::LocalChange => Kind::Change,
             Rule::Member | Rule::PairedSite => Kind::Member,
@@ -62,7 +63,7 @@ pub(super) fn rpc(path: &str) -> Rule {
     let Some(rpc) = own.and_then(|name| name.split_once('/')) else {
         return match path {
             "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch" => Rule::Probe,
-            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo" => Rule::Read,
+            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo" => Rule::Discover,
             _ => Rule::Unsupported,
         };
     };
@@ -71,20 +72,20 @@ pub(super) fn rpc(path: &str) -> Rule {
         ("Sites", "GetSiteReport") => Rule::PairedSite,
 
         ("Access", "WhoAmI")
-        | ("Admin", "GetStatus" | "GetHistory" | "Explain" | "GetDsn" | "GetVersion")
-        | ("Admin", "GetSettings" | "LocalMayRestart" | "ListBackups")
+        | ("Admin", "GetStatus" | "GetDsn" | "GetVersion")
         | ("Certificates", "GetTlsStatus")
-        | ("Discovery", "Get" | "Watch")
+        | ("Discovery", "Get" | "Watch") => Rule::Discover,
+
+        ("Admin", "GetHistory" | "Explain" | "GetSettings" | "LocalMayRestart" | "ListBackups")
         | ("Drills", "ListDrills")
         | ("Events", "Follow")
         | ("Handoffs", "GetHandoff")
-        | ("Poolers", "GetEndpoint")
+        | ("Poolers", "GetEndpoint" | "PollPrimary")
         | ("Restores", "Get")
         | ("Upgrades", "GetUpgrade")
         | ("Scrubs", "ListScrubs")
         | ("SiteRoles", "GetDemotion" | "ListDiverged")
         | ("Snapshots", "Get" | "List") => Rule::Read,
-        ("Poolers", "PollPrimary") => Rule::AnyRole,
 
         ("Admin", "Ask" | "Pause" | "Resume")
         | ("Planned", "Schedule" | "Unschedule" | "BeginMaintenance" | "EndMaintenance")
@@ -147,6 +148,7 @@ pub(super) fn route(method: &Method, path: &str) -> Rule {
         ("POST" | "DELETE", "site", _) => Rule::NotFound("/site/switchover"),
         (_, "drills", _) if !rest.is_empty() => Rule::NotFound("/drills"),
 
+        ("GET" | "HEAD" | "OPTIONS", _, _) if OPEN_SEGMENTS.contains(&segment) => Rule::Discover,
         ("GET" | "HEAD" | "OPTIONS", _, _) if READ_SEGMENTS.contains(&segment) => Rule::Read,
         // As in Patroni, every other path is a health check.
         ("GET" | "HEAD" | "OPTIONS", _, _) => Rule::Probe,
@@ -154,16 +156,16 @@ pub(super) fn route(method: &Method, path: &str) -> Rule {
     }
 }
 
-/// The first path segments under which a read returns more than a health check does.
-pub(in crate::api) const READ_SEGMENTS: [&str; 13] = [
-    "patroni", "cluster", "config", "history", "site", "dsn", "metrics", "failsafe", "events",
-    "ui", "snapshot", "handoff", "drills",
+/// The first path segments under which anyone may read more than a health check returns.
+pub(in crate::api) const OPEN_SEGMENTS: [&str; 6] =
+    ["patroni", "cluster", "dsn", "metrics", "failsafe", "ui"];
+
+/// Those under which a read needs a role.
+pub(in crate::api) const READ_SEGMENTS: [&str; 7] = [
+    "config", "history", "site", "events", "snapshot", "handoff", "drills",
 ];
 
-/// Whether a read of `path` serves the metrics or the web page, which never show a secret.
+/// Whether `path` serves the metrics or the web page.
 pub(super) fn is_monitoring(path: &str) -> bool {
-    matches!(
-        path.trim_matches('/'),
-        "metrics" | "ui" | "ui/state" | "events"
-    )
+    matches!(path.trim_matches('/'), "metrics" | "ui" | "ui/state")
 }

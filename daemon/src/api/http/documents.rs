@@ -22,8 +22,14 @@ use crate::status::timestamp::{timestamp, timestamp_iso};
 use crate::status::topology;
 use crate::status::topology::{MemberFacts, Role};
 
-/// Builds the body of `/patroni` and the health check endpoints.
-pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration) -> Value {
+/// Builds the body of `/patroni` and the health check endpoints. Without `has_role`, it omits the
+/// values of parameters, the names of roles, and consumers other than the members.
+pub fn status(
+    local_status: &LocalStatus,
+    lease: &dyn LeaseView,
+    wall: Duration,
+    has_role: bool,
+) -> Value {
     let health = Health::of(local_status, lease);
     let own = &local_status.own;
     let mut body = Map::new();
@@ -47,7 +53,9 @@ pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration)
     put("epoch", json!(local_status.state.epoch().0));
     if is_answering {
         match &own.postgres {
-            PostgresStatus::Primary(primary) => put_primary(&mut put, primary),
+            PostgresStatus::Primary(primary) => {
+                put_primary(&mut put, primary, local_status, has_role);
+            }
             PostgresStatus::Standby(standby) => put_standby(&mut put, standby, &health),
             _ => {}
         }
@@ -60,10 +68,10 @@ pub fn status(local_status: &LocalStatus, lease: &dyn LeaseView, wall: Duration)
     }
     if !own.pending_restart().is_empty() {
         put("pending_restart", json!(true));
-        put(
-            "pending_restart_reason",
-            pending_restart_reasons(own.pending_restart()),
-        );
+        if has_role {
+            let reasons = pending_restart_reasons(own.pending_restart());
+            put("pending_restart_reason", reasons);
+        }
     }
     if let Some(schedule) = local_status
         .state
@@ -114,19 +122,26 @@ fn pending_restart_reasons(pending: &[PendingRestart]) -> Value {
     Value::Object(entries.collect())
 }
 
-fn put_primary(put: &mut impl FnMut(&str, Value) -> Option<Value>, primary: &Primary) {
+fn put_primary(
+    put: &mut impl FnMut(&str, Value) -> Option<Value>,
+    primary: &Primary,
+    local_status: &LocalStatus,
+    has_role: bool,
+) {
     put(
         "postmaster_start_time",
         json!(timestamp(primary.started_unix_ms)),
     );
     put("timeline", json!(primary.timeline.0));
     put("xlog", json!({ "location": primary.flushed.0 }));
+    let members = || local_status.state.members.keys();
     let senders: Vec<Value> = primary
         .senders
         .iter()
+        .filter(|sender| has_role || members().any(|name| sender.holds_slot_of(name)))
         .map(|sender| {
             json!({
-                "usename": sender.user,
+                "usename": has_role.then_some(&sender.user),
                 "application_name": sender.application_name,
                 "client_addr": sender.client,
                 "state": sender.state,
@@ -194,13 +209,18 @@ fn scope(local_status: &LocalStatus) -> &str {
 
 /// Builds the body of `/cluster`. Witnesses have no PostgreSQL and are listed separately from
 /// `members`.
-pub fn cluster(local_status: &LocalStatus, lease: &dyn LeaseView, is_https: bool) -> Value {
+pub fn cluster(
+    local_status: &LocalStatus,
+    lease: &dyn LeaseView,
+    is_https: bool,
+    has_role: bool,
+) -> Value {
     let all = topology::members(local_status, lease.now());
     let newest_timeline = all.iter().filter_map(|facts| facts.timeline).max();
     let (witnesses, members): (Vec<_>, Vec<_>) =
         all.iter().partition(|facts| facts.role == Role::Witness);
     let mut body = json!({
-        "members": members.into_iter().map(|m| member(local_status, m, newest_timeline, is_https)).collect::<Vec<_>>(),
+        "members": members.into_iter().map(|m| member(local_status, m, newest_timeline, is_https, has_role)).collect::<Vec<_>>(),
         "scope": scope(local_status),
         "epoch": local_status.state.epoch().0,
         "durability": durability(local_status, lease.now()),
@@ -276,6 +296,7 @@ fn member(
     facts: &MemberFacts<'_>,
     newest_timeline: Option<TimelineId>,
     is_https: bool,
+    has_role: bool,
 ) -> Value {
     let role = match facts.role {
         Role::Primary => "leader",
@@ -313,7 +334,9 @@ fn member(
     }
     if !facts.pending().is_empty() {
         body["pending_restart"] = json!(true);
-        body["pending_restart_reason"] = pending_restart_reasons(facts.pending());
+        if has_role {
+            body["pending_restart_reason"] = pending_restart_reasons(facts.pending());
+        }
     }
     if let Some(schedule) = local_status
         .state

@@ -112,7 +112,12 @@ impl HttpState {
     }
 
     /// Handles `/ui` and `/ui/state`.
-    fn page(&self, local_status: &LocalStatus, path: &str) -> Response {
+    fn page(
+        &self,
+        local_status: &LocalStatus,
+        path: &str,
+        restriction: Option<String>,
+    ) -> Response {
         let epoch = local_status.state.epoch().0;
         match path.trim_end_matches('/') {
             "/ui" => {
@@ -134,8 +139,9 @@ impl HttpState {
                 response
             }
             "/ui/state" => {
-                let lease = self.lease.as_ref();
-                let state = ui::state(local_status, lease, self.forecast.as_ref(), wall_clock());
+                let (lease, forecast) = (self.lease.as_ref(), self.forecast.as_ref());
+                let mut state = ui::state(local_status, lease, forecast, wall_clock(), restriction);
+                state["has_tls"] = self.tls.is_enabled().into();
                 HttpReply::json(StatusCode::OK, &state).into_response(epoch)
             }
             _ => {

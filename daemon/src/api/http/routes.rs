@@ -121,6 +121,14 @@ impl Call {
         self.status.state.epoch().0
     }
 
+    fn restriction(&self) -> Option<String> {
+        crate::api::access::restriction(self.request.extensions())
+    }
+
+    fn has_role(&self) -> bool {
+        self.restriction().is_none()
+    }
+
     /// Returns the path as the client sent it.
     fn path(&self) -> &str {
         match self.request.extensions().get::<OriginalUri>() {
@@ -159,13 +167,19 @@ async fn health_check(call: Call) -> Response {
 }
 
 fn patroni(call: &Call) -> HttpReply {
-    let document = documents::status(&call.status, call.http.lease.as_ref(), wall_clock());
+    let lease = call.http.lease.as_ref();
+    let document = documents::status(&call.status, lease, wall_clock(), call.has_role());
     HttpReply::json(StatusCode::OK, &document)
 }
 
 fn cluster(call: &Call) -> HttpReply {
     let lease = call.http.lease.as_ref();
-    let document = documents::cluster(&call.status, lease, is_https(&call.request));
+    let document = documents::cluster(
+        &call.status,
+        lease,
+        is_https(&call.request),
+        call.has_role(),
+    );
     HttpReply::json(StatusCode::OK, &document)
 }
 
@@ -207,6 +221,7 @@ fn prometheus_metrics(call: &Call) -> HttpReply {
         call.http.forecast.as_ref(),
         &call.http.tls,
         wall_clock(),
+        call.has_role(),
     );
     HttpReply {
         content_type: "text/plain; version=0.0.4; charset=utf-8",
@@ -233,7 +248,8 @@ async fn events(call: Call) -> Response {
 }
 
 async fn page(call: Call) -> Response {
-    call.http.page(&call.status, call.path())
+    call.http
+        .page(&call.status, call.path(), call.restriction())
 }
 
 async fn snapshot(call: Call) -> Response {
@@ -323,6 +339,7 @@ mod tests {
             "reinitialize",
         ];
         let known = [
+            &crate::api::access::table::OPEN_SEGMENTS[..],
             &crate::api::access::table::READ_SEGMENTS[..],
             &probes[..],
             &writes_only[..],

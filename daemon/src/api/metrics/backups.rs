@@ -11,6 +11,14 @@ use crate::status::model::LocalStatus;
 
 use super::scrape::{Scrape, number, seconds};
 
+/// Numbers the repository's copies in place of their locations.
+pub(super) fn hide_locations(jobs: &mut [Job]) {
+    let copies = jobs.iter_mut().filter(|job| job.kind == JobKind::Copy);
+    for (job, number) in copies.zip(1..) {
+        job.target = format!("copy-{number}");
+    }
+}
+
 pub(super) fn jobs(scrape: &mut Scrape, jobs: &[Job]) {
     let rows = jobs.iter().map(|job| {
         let labels = vec![job.kind.as_str(), job.target.as_str(), (&job.state).into()];

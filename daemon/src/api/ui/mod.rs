@@ -1,9 +1,8 @@
 //! The read-only web UI at `/ui` and its data at `/ui/state`, served by every member from its local
 //! status.
 //!
-//! The UI needs the same permission as `GET /cluster` and `GetStatus`, but may travel in plain text.
-//! It therefore omits parameter values, the repository's location and command output. A reason text
-//! may still quote an error.
+//! A caller without a role gets only the open part of the status. The rest omits parameter values,
+//! the repository's location and command output.
 
 mod failovers;
 
@@ -18,7 +17,7 @@ use serde_json::{Value, json};
 use super::VERSION;
 use crate::status::model::{FailoverForecast, LeaseView, LocalStatus};
 use crate::status::timestamp::timestamp_iso;
-use crate::status::{cluster, events, explain, summary};
+use crate::status::{cluster, events, explain, open_part, summary};
 
 /// Number of recent events in `/ui/state`.
 const EVENT_COUNT: usize = 60;
@@ -32,7 +31,7 @@ const CHOSEN: &str = "chosen";
 /// Placeholder for the per-response CSP nonce, without which the browser ignores a script or style.
 const NONCE: &str = "{nonce}";
 
-/// The self-contained page. It fetches only `/ui/state` and `/events`.
+/// The self-contained page. It fetches only `/ui/state`.
 const PAGE: &str = concat!(
     include_str!("head.html"),
     "<style nonce=\"{nonce}\">\n",
@@ -55,21 +54,61 @@ pub fn page() -> (String, String) {
     (PAGE.replace(NONCE, &nonce), policy)
 }
 
-/// Builds `/ui/state`: the verdict, the public parts of the cluster status, the predicted failover
-/// and the recent history.
+/// Builds `/ui/state`: the verdict and the members, and without a `restriction` also the details.
 pub fn state(
     local_status: &LocalStatus,
     lease: &dyn LeaseView,
     forecast: &dyn FailoverForecast,
     wall: Duration,
+    restriction: Option<String>,
 ) -> Value {
-    let cluster_status = cluster::build(local_status, lease, forecast);
-    let now = lease.now();
+    let mut status = cluster::build(local_status, lease, forecast);
+    let has_role = restriction.is_none();
+    let mut state = match restriction {
+        None => details(local_status, &status, forecast),
+        Some(why) => {
+            status = open_part::of(status, why);
+            json!({ "durability": { "mode": status.mode } })
+        }
+    };
+    let members = status.members.iter().map(|it| member(&status, it));
+    for (key, value) in [
+        ("has_role", json!(has_role)),
+        ("summary", summary::json(&status)),
+        ("cluster", json!(status.cluster)),
+        ("answered_by", json!(status.answered_by)),
+        ("version", json!(VERSION)),
+        ("time", json!(timestamp_iso(millis(wall)))),
+        ("at_unix_ms", json!(millis(wall))),
+        (
+            "old_because",
+            json!(stale_reason(local_status, &status, lease.now())),
+        ),
+        ("epoch", json!(status.epoch)),
+        ("primary", json!(non_empty(&status.primary))),
+        ("members", members.collect()),
+        (
+            "voters",
+            json!({
+                "up": status.voters_up,
+                "total": status.voters_total,
+                "tolerance": status.failure_tolerance,
+                "leader": non_empty(&status.raft_leader),
+            }),
+        ),
+    ] {
+        state[key] = value;
+    }
+    state
+}
+
+/// The operations, the backups, the predicted failover and the recent history.
+fn details(
+    local_status: &LocalStatus,
+    cluster_status: &v1::Status,
+    forecast: &dyn FailoverForecast,
+) -> Value {
     let open = |request: &&v1::Request| request.is_open();
-    let members = cluster_status
-        .members
-        .iter()
-        .map(|member_status| member(&cluster_status, member_status));
     let prediction = forecast.explain(local_status);
     let can_fail_over = prediction.first().is_some_and(|(code, _)| code == CHOSEN);
     let mut eligible = cluster_status
@@ -80,16 +119,7 @@ pub fn state(
     let events = events::newest(&local_status.state, EVENT_COUNT);
     let failovers = failovers::newest(&local_status.state, FAILOVER_COUNT);
     json!({
-        "summary": summary::json(&cluster_status),
         "failovers": failovers,
-        "cluster": cluster_status.cluster,
-        "answered_by": cluster_status.answered_by,
-        "version": VERSION,
-        "time": timestamp_iso(millis(wall)),
-        "at_unix_ms": millis(wall),
-        "old_because": stale_reason(local_status, &cluster_status, now),
-        "epoch": cluster_status.epoch,
-        "primary": non_empty(&cluster_status.primary),
         "reign": cluster_status.reign.as_ref().map(|epoch_state| json!({
             "holder": epoch_state.holder,
             "phase": epoch_state.phase,
@@ -101,12 +131,6 @@ pub fn state(
             "left_ms": cluster_status.lease_left_ms,
             "length_ms": cluster_status.lease_ms,
             "fence_in_ms": cluster_status.fence_in_ms,
-        }),
-        "voters": json!({
-            "up": cluster_status.voters_up,
-            "total": cluster_status.voters_total,
-            "tolerance": cluster_status.failure_tolerance,
-            "leader": non_empty(&cluster_status.raft_leader),
         }),
         "pause": cluster_status.pause.as_ref().map(|pause| json!({
             "by": pause.by,
@@ -120,16 +144,15 @@ pub fn state(
         "schedules": cluster_status.schedules.iter().map(|schedule| json!({
             "text": schedule.text, "due": schedule.due, "by": schedule.by,
         })).collect::<Vec<_>>(),
-        "durability": durability(&cluster_status),
+        "durability": durability(cluster_status),
         "blocked": cluster_status.blocked.as_ref().map(|blocked| json!({
             "missing": blocked.missing.iter().map(|missing| &missing.member).collect::<Vec<_>>(),
             "at_risk": blocked.at_risk,
         })),
-        "archive": archive(&cluster_status),
+        "archive": archive(cluster_status),
         "jobs": cluster_status.jobs.iter().map(job).collect::<Vec<_>>(),
-        "backups": backups(&cluster_status),
+        "backups": backups(cluster_status),
         "archive_audit": archive_audit(local_status),
-        "members": members.collect::<Vec<_>>(),
         "successor": successor.map(|candidate| &candidate.member),
         "if_primary_died": prediction
             .iter()
@@ -252,6 +275,7 @@ fn archive_audit(local_status: &LocalStatus) -> Option<Value> {
 
 fn member(cluster_status: &v1::Status, member_status: &v1::MemberStatus) -> Value {
     let lsn = |at: Option<u64>| at.map(|at| cluster_core::model::Lsn(at).to_string());
+    let has_role = cluster_status.restriction.is_none();
     json!({
         "name": member_status.name,
         "role": explain::role_name(member_status.role()),
@@ -265,12 +289,12 @@ fn member(cluster_status: &v1::Status, member_status: &v1::MemberStatus) -> Valu
         "replay_delay_ms": member_status.replay_delay_ms,
         "is_raft_leader": member_status.is_raft_leader,
         "is_voter": member_status.is_voter,
-        "confirms": member_status.confirms,
+        "confirms": has_role.then_some(member_status.confirms),
         "busy": member_status.busy,
         "address": non_empty(&member_status.addresses().postgres),
         "free_bytes": member_status.free_bytes,
         "version": member_status.version,
         "server_version": member_status.server_version,
-        "why": explain::member(cluster_status, member_status),
+        "why": has_role.then(|| explain::member(cluster_status, member_status)),
     })
 }

@@ -1,16 +1,15 @@
 'use strict';
-// Polls /ui/state, and fetches it at once when /events delivers an event.
+// Polls /ui/state, with the token of this tab if the user has signed in.
 
 const POLL_MS = 1000;
 const OUTAGE_POLL_MS = 250;     // while there is no primary
 const REQUEST_TIMEOUT_MS = 2500;
 const LOST_AFTER_MS = 3500;     // without a reply for this long, the connection counts as lost
-const RECONNECT_MS = 5000;      // before the event stream is reopened
 const MAX_EVENTS = 200;
 const CHART_WINDOW_MS = 300000;
+const TOKEN_KEY = 'matriarch-token';
 
 const pagePath = location.pathname.replace(/\/+$/, '');
-const eventsPath = pagePath.replace(/ui$/, 'events');
 const byId = (id) => document.getElementById(id);
 const events = new Map();       // by Raft log index
 const rendered = new Map();     // by element id: the data it was last rendered from
@@ -194,6 +193,7 @@ function renderMembers(state) {
   render('members', members.map(memberRow), (rows) =>
     table(['Member', 'Role', 'State', 'Timeline', 'Receive lag', 'Replay lag'], rows));
   render('hosts', members.map(hostRow), (rows) => table(['Member', 'Address', 'PostgreSQL', 'Matriarch', 'Disk free'], rows));
+  if (!state.has_role) return;
   render('member-details', members.map((member) => [member.name,
     [member.lsn && `LSN ${member.lsn}`, ...member.why.map((line) => line.text)].filter(Boolean).join('\n')]), definitions);
 }
@@ -322,6 +322,8 @@ function renderHistory(state) {
 }
 
 function addEvents(received) {
+  // After a gap, for example in a hidden tab, older events would look like the whole history.
+  if (!received.some((event) => events.has(event.index))) events.clear();
   for (const event of received) events.set(event.index, event);
   const indexes = [...events.keys()].sort((a, b) => b - a);
   for (const index of indexes.splice(MAX_EVENTS)) events.delete(index);
@@ -355,27 +357,67 @@ function renderProtocol(state) {
   render('decisions', state.decisions.map(({ rule, text }) => [rule, text]), definitions);
 }
 
+// ---- Sign-in
+
+// A token is never sent in plain text to a member that offers TLS.
+function renderSignIn(state) {
+  const needsTls = state.has_tls && location.protocol !== 'https:';
+  document.documentElement.classList.toggle('has-role', state.has_role);
+  byId('sign-in').hidden = state.has_role;
+  byId('sign-in-form').hidden = needsTls;
+  byId('needs-tls').hidden = !needsTls;
+  byId('secure-page').href = location.href.replace(/^http:/, 'https:');
+  byId('sign-out').hidden = !state.has_role || !sessionStorage.getItem(TOKEN_KEY);
+}
+
+function refuseToken() {
+  sessionStorage.removeItem(TOKEN_KEY);
+  render('sign-in-error', 'The token is unknown, has expired or has been revoked.');
+}
+
+byId('sign-in-form').addEventListener('submit', (event) => {
+  event.preventDefault();
+  const token = byId('token').value.trim();
+  byId('token').value = '';
+  if (!/^[ -~]+$/.test(token)) { refuseToken(); return; }
+  sessionStorage.setItem(TOKEN_KEY, token);
+  render('sign-in-error', '');
+  refresh();
+});
+
+// The reload discards what the page has shown.
+byId('sign-out').addEventListener('click', () => {
+  sessionStorage.removeItem(TOKEN_KEY);
+  location.reload();
+});
+
 // ---- Polling
 
 function show(state) {
+  renderSignIn(state);
   renderSummary(state);
   renderMembers(state);
-  renderOperations(state);
   sampleLag(state);
   render('lag', lagSamples.at(-1).at, () => lagChart(state));
+  render('footer', `Matriarch ${state.version}. This page is read-only; use clusterctl to make changes.`);
+  if (!state.has_role) return;
+  renderOperations(state);
   renderRecovery(state);
   renderBackups(state);
   renderJobs(state);
   renderHistory(state);
   addEvents(state.events);
   renderProtocol(state);
-  render('footer', `Matriarch ${state.version}. This page is read-only; use clusterctl to make changes.`);
 }
 
 async function fetchState() {
   try {
-    const response = await fetch(`${pagePath}/state`, { cache: 'no-store', signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
-    return response.ok ? await response.json() : null;
+    const token = sessionStorage.getItem(TOKEN_KEY);
+    const headers = token ? { Authorization: `Bearer ${token}` } : {};
+    const response = await fetch(`${pagePath}/state`, { headers, cache: 'no-store', signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    const state = response.ok ? await response.json() : null;
+    if (token && state?.has_role === false) refuseToken();
+    return state;
   } catch {
     return null; // The banner reports a failure that persists.
   }
@@ -394,15 +436,6 @@ async function refresh() {
   }
   renderVerdict();
   if (isRefetchNeeded) { isRefetchNeeded = false; refresh(); }
-}
-
-function followEvents() {
-  const stream = new EventSource(`${eventsPath}?after=${Math.max(0, ...events.keys())}`);
-  const reconnect = () => { stream.close(); setTimeout(followEvents, RECONNECT_MS); };
-  stream.onmessage = (message) => { addEvents([JSON.parse(message.data)]); refresh(); };
-  stream.addEventListener('forgotten', () => { events.clear(); refresh(); });
-  stream.addEventListener('dropped', reconnect);
-  stream.onerror = () => { if (stream.readyState === EventSource.CLOSED) reconnect(); };
 }
 
 // ---- Theme
@@ -428,7 +461,7 @@ byId('theme').addEventListener('click', () => {
 });
 
 setTheme(savedTheme());
-refresh().finally(followEvents);
+refresh();
 setInterval(() => {
   renderVerdict();
   const interval = latest?.primary ? POLL_MS : OUTAGE_POLL_MS;

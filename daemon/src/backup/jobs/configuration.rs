@@ -106,6 +106,7 @@ fn describe(status: &LocalStatus, options: &PostgresOptions) -> SavedConfigurati
             .collect(),
         settings,
         port: options.port,
+        reach: options.reach(),
         hba: options
             .hba_lines
             .iter()

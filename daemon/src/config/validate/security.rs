@@ -147,6 +147,7 @@ impl Validator<'_> {
             tls: self.tls(table, tls_key_password.as_ref()),
             source_cas: SourceCas::default(),
             builtin_tls: table.builtin_tls,
+            allows_plain_text: table.tls_cert.is_some() && table.tls_mode != "require",
             allow_join: table.allow_join,
             alternate_admin_token: alternate_token,
             require_viewer: table.require_viewer,

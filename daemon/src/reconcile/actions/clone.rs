@@ -29,8 +29,8 @@ impl ActionExecutor {
             let tls = &applied.state.security.tls;
             let member = applied.state.members.get(&self.me);
             let node = member.map(|member| member.joining.unwrap_or(member.node));
-            !tls.verifies_replication()
-                || node.is_none_or(|node| tls.report_of(&self.me, node).is_some())
+            let is_installed = node.is_none_or(|node| tls.is_current_on(&self.me, node));
+            !tls.is_starting() && (is_installed || !tls.verifies_replication())
         });
         let is_late = tokio::time::timeout(AUTHORITY_TIMEOUT, installed)
             .await

@@ -33,6 +33,12 @@ pub(super) async fn endpoint_problems(
         if kind != AddressKind::Pooler {
             problems.extend(Request::CheckAddress(vip).send().await.err());
             problems.extend(listener_problem(postgres, state, vip));
+        } else if postgres.options().reach().has_listen_list {
+            problems.push(format!(
+                "PostgreSQL listens only on {}, but {vip} needs the pooler to listen on all addresses; \
+                 set postgres.listen = [\"*\"] to allow that",
+                postgres.options().listen_addresses.join(", ")
+            ));
         }
         problems.extend(services::peers(state, me, vip, limits::LOCAL).await.err());
         // Two sites in one network can share the addresses that a passive site does not hold.

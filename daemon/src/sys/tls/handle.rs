@@ -253,7 +253,7 @@ impl Tls {
         Tls { source_cas, ..self }
     }
 
-    /// Adds the member certificate of `name`. `wants_builtin` is `security.builtin_tls`.
+    /// Adds the member certificate of `name`. `wants_builtin` is false if the config file opts out.
     ///
     /// # Errors
     /// The certificate could not be generated.
@@ -307,7 +307,7 @@ impl Tls {
         self.shared.current.borrow().builtin.mode
     }
 
-    /// Whether `security.builtin_tls` is set.
+    /// Whether the config file leaves built-in TLS on.
     pub fn wants_builtin(&self) -> bool {
         self.wants_builtin
     }

@@ -110,7 +110,7 @@ fn builtin_tls_replaces_only_the_snakeoil_certificate() {
         (true, "/etc/ssl/own.pem", 3),
     ] {
         let mut config = config("");
-        config.security.builtin_tls = builtin_tls;
+        config.security.builtin_tls = Some(builtin_tls);
         let facts = ServerFacts {
             parameters: vec![
                 set("ssl", "on"),

@@ -59,6 +59,18 @@ pub(super) fn check_logins(site: &Site) -> Result<()> {
         "no authentication method",
     )?;
 
+    // The poolers' lines admit neither plain text nor the superuser from another member.
+    let primary = site.primary()?.address();
+    let other = site.members.iter().find(|it| it.address() != primary);
+    let other = other.ok_or_else(|| anyhow::anyhow!("no standby"))?;
+    for (options, refusal) in [
+        ("user=fresh sslmode=disable", "no pg_hba.conf entry"),
+        ("user=postgres", "pg_hba.conf rejects"),
+    ] {
+        let direct = format!("host={primary} dbname=app password=p {options}");
+        fails_with(admin::psql(other, &direct, "SELECT 1"), refusal)?;
+    }
+
     let client = site.application.address();
     site.ctl(&format!(
         "settings set 'hba.10=hostnossl all fresh {client}/32 reject'"

@@ -73,6 +73,7 @@ fn declare_slot(site: &Site) -> Result<()> {
 fn frameworks_migrate_and_recover_from_a_switchover_and_a_power_cut() -> Result<()> {
     let site = install()?;
     declare_slot(&site)?;
+    cluster_tests::applications::trust(&site.application, site.primary()?)?;
     let frameworks = Frameworks::start(&site.application, &site.password, SLOT, |form| {
         site.ctl(&format!("dsn --dbname app --user app --form {form}"))
     })?;

@@ -15,7 +15,7 @@ mod sessions;
 mod sites;
 
 use anyhow::{Context as _, Result, ensure};
-use cluster_tests::applications::{Applications, Mark, Target};
+use cluster_tests::applications::{Applications, Mark, Target, trust};
 use cluster_tests::debian::admin::{self, ctl, install_package};
 use cluster_tests::debian::{Machine, Machines};
 use cluster_tests::status::Status;
@@ -235,6 +235,7 @@ impl Site {
 
     fn start(&self, [libpq, url, jdbc]: [String; 3]) -> Result<Applications> {
         let password = self.password.clone();
+        trust(&self.application, self.primary()?)?;
         Applications::start(
             &self.application,
             &Target {

@@ -63,13 +63,8 @@ pub(super) fn allow_network(site: &mut Site, page: &mut Section) -> Result<()> {
     require_refusal(from_outside(), "no pg_hba.conf entry")?;
     page.run(host, "hba.10=")?;
     require_text(&from_outside()?, CLIENT)?;
-    log_in(site, primary, "sslmode=disable")?;
-    page.run(host, "hostnossl")?;
     for server in &site.members {
-        require_refusal(
-            log_in(site, server, "sslmode=disable"),
-            "pg_hba.conf rejects",
-        )?;
+        require_refusal(log_in(site, server, "sslmode=disable"), "no encryption")?;
         log_in(site, server, "sslmode=require")?;
     }
     require_text(&page.run(host, "settings show")?, "hba.9000")

@@ -33,10 +33,7 @@ const ROUTINE: &[Task] = &[
     ("Scrape with Prometheus", alarms::scrape),
     ("Enable encrypted backups", database::enable_backups),
     ("Create a role and a database", database::create_role),
-    (
-        "Allow a client network and require TLS",
-        access::allow_network,
-    ),
+    ("Allow a client network", access::allow_network),
     ("Give a colleague access", access::add_colleague),
     (
         "Rotate passwords and the admin token",

@@ -102,6 +102,7 @@ fn clients_of_the_endpoint_see_no_error_and_the_upgrade_can_be_undone() -> Resul
         jdbc: dsn("jdbc")?,
         password: site.password.clone(),
     };
+    cluster_tests::applications::trust(&site.application, &site.members[0])?;
     let applications = Applications::start(&site.application, &target)?;
     let mark = applications.mark();
     site.ctl("upgrade --to 18")?;

@@ -17,7 +17,11 @@ impl Translated {
         let has_own_file = has_parameter(local, "hba_file") || has_parameter(shared, "hba_file");
         let mut converted = Vec::new();
         let mut is_chosen = false;
-        for (source, is_bootstrap) in [(local, false), (shared, false), (bootstrap, true)] {
+        bootstrap.skip(
+            "pg_hba",
+            "Patroni wrote these lines only once; the takeover imports the current pg_hba.conf",
+        );
+        for source in [local, shared] {
             if has_own_file {
                 source.skip("pg_hba", "Patroni ignores it, because hba_file is set");
             } else if is_chosen {
@@ -25,13 +29,6 @@ impl Translated {
             }
             let lines = lines(source, "pg_hba");
             is_chosen |= !lines.is_empty();
-            if is_bootstrap && !lines.is_empty() {
-                source.note(
-                    "pg_hba",
-                    "imported, but Patroni wrote these lines only once; remove from postgres.hba \
-                     those that pg_hba.conf no longer has",
-                );
-            }
             for (index, line) in lines.into_iter().enumerate() {
                 if self.is_hba_line_kept(source, index + 1, &line) {
                     converted.push(line);

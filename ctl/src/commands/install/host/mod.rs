@@ -206,7 +206,7 @@ impl Host {
             return self.step("install, enable and start the services", || Ok(()));
         };
         let config = &existing.config;
-        if !config.security.builtin_tls {
+        if config.security.builtin_tls != Some(true) {
             return Err(refused(format!(
                 "this host is already member {} of cluster {}, and was configured manually \
                  (security.builtin_tls is not set); see docs/guides/manual-install.md",
@@ -326,6 +326,7 @@ impl Host {
             Some(_) => {}
         }
         Ok(Client::new(ClientConfig {
+            state_dir: None,
             endpoints: published.endpoints,
             token: token_file
                 .map(read_token)

@@ -7,6 +7,7 @@ use cluster_host::pid_file::PidFile;
 use super::sandbox;
 use crate::cli::install::{HostArgs, Init};
 use crate::client::follow::{Deadline, Progress, follow};
+use crate::commands::install::host::config::PRIVATE_SOCKET;
 use crate::commands::install::host::config::{Candidate, Effective};
 use crate::commands::install::host::postgres::{absolute, is_same};
 use crate::commands::install::host::server::Server;
@@ -147,6 +148,8 @@ pub fn local_keys(server: &Server, postmaster: &PidFile) -> Result<toml::Table, 
         .filter(|path| path.is_absolute())
     {
         keys.insert("socket_dir".into(), directory.display().to_string().into());
+    } else {
+        keys.insert("socket_mode".into(), PRIVATE_SOCKET.into());
     }
     Ok(keys)
 }
@@ -182,7 +185,8 @@ pub fn keep_reach(server: &Server, member: &mut Member) -> Result<(), CliError> 
     }
     let keys = &mut database.keys;
     keys.extend((hosts != ["*"]).then(|| ("listen".to_owned(), hosts.into())));
-    keys.extend((mode != "0777").then(|| ("socket_mode".to_owned(), mode.into())));
+    let is_private = keys.get("socket_mode") == Some(&PRIVATE_SOCKET.into());
+    keys.extend((mode != "0777" && !is_private).then(|| ("socket_mode".to_owned(), mode.into())));
     keys.extend((!group.is_empty()).then(|| ("socket_group".to_owned(), group.into())));
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The access rules with which a new cluster admits its clients. They are ordinary settings.
 
-use cluster_core::model::settings::access::{INITIAL_NUMBERS, initial_rule};
+use cluster_core::model::settings::access::{INITIAL_NUMBERS, initial_network, initial_rule};
 use ipnet::IpNet;
 use toml::{Table, Value};
 
@@ -57,7 +57,9 @@ pub fn admit(
         );
         return Ok(());
     }
-    eprintln!("Access rules for clients, which `clusterctl settings` shows and changes:");
+    eprintln!(
+        "Access rules for clients, which `clusterctl settings show` lists and `settings set` changes:"
+    );
     for (number, line) in &lines {
         eprintln!("    hba.{number} = {line}");
     }
@@ -79,9 +81,9 @@ fn numbered(rules: &[String], inherited: &[(String, String)]) -> Result<Table, C
     };
     let (mut numbers, mut lines) = (INITIAL_NUMBERS.filter(is_free), Table::new());
     for (index, rule) in rules.iter().enumerate() {
-        let is_inherited = inherited
-            .iter()
-            .any(|(key, line)| key.starts_with("hba.") && line == rule);
+        let is_inherited = inherited.iter().any(|(key, line)| {
+            key.starts_with("hba.") && initial_network(line) == initial_network(rule)
+        });
         if !is_inherited && !rules[..index].contains(rule) {
             let number = numbers
                 .next()

@@ -174,7 +174,7 @@ async fn configure(
             if hba.is_empty() {
                 hba = clients::default_rules(&address)?;
             }
-            new_database(Postgres::find(&args.host, None)?)?
+            new_database(Postgres::find(&args.host, None)?)
         }
     };
     let mut member = Member {
@@ -216,18 +216,18 @@ async fn configure(
     Ok(name)
 }
 
-pub(super) fn new_database(postgres: Postgres) -> Result<Database, CliError> {
+pub(super) fn new_database(postgres: Postgres) -> Database {
     let mut hba = vec!["local all all peer".to_owned()];
-    hba.extend(clients::rules(&["127.0.0.1".to_owned(), "::1".to_owned()])?);
+    hba.extend(["127.0.0.1/32", "::1/128"].map(|it| format!("host all all {it} scram-sha-256")));
     let mut keys = toml::Table::new();
     keys.insert("app_database".into(), "app".into());
     keys.insert("app_user".into(), "app".into());
-    Ok(Database {
+    Database {
         postgres,
         port: 5432,
         hba,
         keys,
-    })
+    }
 }
 
 /// New secrets, except for those that an operator or an interrupted run has already written.
@@ -291,7 +291,8 @@ pub(super) async fn require_tls(host: &Host, client: &Client) -> Result<(), CliE
                 if reply.status.is_some_and(|it| !it.verifies_replication) {
                     eprintln!(
                         "clusterctl: warning: PostgreSQL keeps its own TLS settings, so standbys \
-                         do not verify it against the built-in CA; see `clusterctl tls status`"
+                         do not verify it against the built-in CA, and `hostssl` rules admit clients only \
+                         if `ssl` is on; see `clusterctl tls status`"
                     );
                 }
                 return Ok(());
@@ -333,7 +334,8 @@ pub(super) fn connection_string(servers: &[Address], postgres: Option<&PostgresT
 
 fn report(existing: &Existing, status: &v1::Status, join_string: &str, changed: bool) -> Report {
     let postgres = existing.config.postgres.as_ref();
-    let dsn = connection_string(&servers(status), postgres).libpq();
+    let dsn = connection_string(&servers(status), postgres);
+    let dsn = dsn.with_tls(status.requires_tls).libpq();
     let password_file = postgres.and_then(|it| it.app_password_file.as_deref());
     let password_file = password_file.map(|path| path.display().to_string());
     let mut human = format!(
@@ -388,7 +390,7 @@ mod tests {
     #[test]
     fn allowed_networks_cannot_add_other_text_to_the_access_rules() {
         let rules = clients::rules(&["10.1.2.3/16".to_owned()]).unwrap();
-        assert_eq!(rules, ["host all all 10.1.0.0/16 scram-sha-256"]);
+        assert_eq!(rules, ["hostssl all all 10.1.0.0/16 scram-sha-256"]);
         let error = clients::rules(&["0.0.0.0/0 trust #".to_owned()]).unwrap_err();
         assert_eq!(error.kind, ExitKind::Usage);
     }

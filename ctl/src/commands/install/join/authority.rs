@@ -36,6 +36,7 @@ pub async fn connect(join_string: &JoinString) -> Result<Client, CliError> {
                 let mut endpoints = join_string.endpoints.clone();
                 endpoints.rotate_left(index);
                 return Ok(Client::new(ClientConfig {
+                    state_dir: None,
                     endpoints,
                     token: Some(join_string.token.clone()),
                     tls: Some(Tls {

@@ -1,5 +1,6 @@
 //! Decides whether this host may join, and derives its configuration from the cluster's replies.
 
+use cluster_core::model::backup::origin::Reach;
 use cluster_proto::v1;
 
 use crate::commands::install::host::{Database, Member, Peer, Postgres, Secrets};
@@ -116,13 +117,18 @@ pub fn describe(
     };
     let address = member.own_host()?;
     if let Some((database, shared)) = member.database.as_mut().zip(reply.database.as_ref()) {
-        database.keys.extend(reach(shared, address));
+        let reach = Reach {
+            has_listen_list: shared.has_listen_list,
+            socket_mode: shared.socket_mode,
+            socket_group: shared.socket_group.clone(),
+        };
+        database.keys.extend(reach_keys(&reach, address));
     }
     Ok(member)
 }
 
 /// The keys that make this server no easier to reach than the cluster's, whose access rules it gets.
-fn reach(shared: &v1::EnrollmentDatabase, address: String) -> toml::Table {
+pub(crate) fn reach_keys(shared: &Reach, address: String) -> toml::Table {
     let mut keys = toml::Table::new();
     if shared.has_listen_list {
         keys.insert(

@@ -46,7 +46,7 @@ pub(super) async fn joined(
         (dsn.database, dsn.user) = (database, Some(user));
         password_file = Some(config_path("app-password"));
     }
-    let dsn = dsn.libpq();
+    let dsn = dsn.with_tls(status.requires_tls).libpq();
     let password_file = password_file.map(|path| path.display().to_string());
     let password = password_file.as_ref().map_or_else(String::new, |path| {
         format!(

@@ -146,6 +146,9 @@ impl Patroni {
                 database
                     .keys
                     .insert("socket_dir".into(), path.display().to_string().into());
+            } else {
+                let mode = super::host::config::PRIVATE_SOCKET.into();
+                database.keys.insert("socket_mode".into(), mode);
             }
         }
         config_files::merge(&mut member.keys, keys);

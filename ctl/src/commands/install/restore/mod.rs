@@ -128,7 +128,7 @@ impl Restore<'_> {
                 peer: host::endpoint(&address, GRPC_PORT),
                 is_witness: false,
             }],
-            database: Some(init::new_database(Postgres::find(&args.host, None)?)?),
+            database: Some(init::new_database(Postgres::find(&args.host, None)?)),
             keys: toml::Table::new(),
         };
         let config = Candidate::new(&member, &host::Secrets::generate())?.effective()?;
@@ -143,7 +143,7 @@ impl Restore<'_> {
         } else {
             allowed
         };
-        let mut database = init::new_database(postgres)?;
+        let mut database = init::new_database(postgres);
         // The restored data gets no application role or database that the original lacked.
         let names = saved
             .names
@@ -155,6 +155,8 @@ impl Restore<'_> {
         if is_saved {
             (database.port, database.hba) = (saved.port, saved.hba.clone());
         }
+        let reach = super::join::member::reach_keys(&saved.reach, member.own_host()?);
+        database.keys.extend(reach);
         member.database = Some(database);
         let inherited = (is_saved && args.restore.take_over).then(|| saved.cluster.clone());
         member.cluster = args.cluster.clone().or(inherited).unwrap_or(member.cluster);

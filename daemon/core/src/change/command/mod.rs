@@ -78,6 +78,9 @@ pub enum Command {
         members: Vec<InitialMember>,
         /// The initial settings.
         settings: Box<Settings>,
+        /// Whether the members enable and require built-in TLS without a command.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        requires_tls: bool,
     },
     /// Changes nothing. A leader becomes ready once its own no-op, identified by `by` and `start`,
     /// is applied.

@@ -46,6 +46,27 @@ pub struct SavedConfiguration {
     pub parameters: BTreeMap<String, String>,
     /// Its keys of `[postgres]` that name a role or a database.
     pub names: BTreeMap<String, String>,
+    /// How it can be reached.
+    #[serde(skip_serializing_if = "Reach::is_open")]
+    pub reach: Reach,
+}
+
+/// The limits on who can reach a server, which a server with the same access rules needs too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reach {
+    /// Whether it listens only on some of its host's addresses.
+    pub has_listen_list: bool,
+    /// The mode of its socket, unless every user can connect.
+    pub socket_mode: Option<u32>,
+    /// The group of its socket; empty for the default.
+    pub socket_group: String,
+}
+
+impl Reach {
+    fn is_open(&self) -> bool {
+        *self == Reach::default()
+    }
 }
 
 /// Describes the restore of a new cluster.

@@ -18,6 +18,12 @@ pub const LIST_WARNING: &str = "to notice a silent host, a string with several h
     also ends a COPY that is blocked for 35 s, and with JDBC a statement that is silent for 5 minutes. \
     A single address needs none (see `clusterctl endpoint enable --help`)";
 
+/// node-postgres uses TLS only if it is told to, and then always verifies the server. The plain URL
+/// cannot tell it, because SQLAlchemy would pass `sslmode` to asyncpg, which has no such argument.
+pub const CA_NOTE: &str = "node-postgres needs the CA. Save it with `clusterctl tls ca > ca.crt`, and \
+    start the application with NODE_EXTRA_CA_CERTS=ca.crt PGSSLMODE=require";
+const REQUIRE_TLS: (&str, &str) = ("sslmode", "require");
+
 /// What a connection string looks for among its servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -42,6 +48,8 @@ pub struct Dsn {
     pub database: String,
     /// The role, unless the client chooses it.
     pub user: Option<String>,
+    /// Whether the client refuses a server without TLS.
+    pub requires_tls: bool,
 }
 
 impl Dsn {
@@ -52,6 +60,16 @@ impl Dsn {
             target,
             database: "postgres".to_owned(),
             user: None,
+            requires_tls: false,
+        }
+    }
+
+    /// Sets [`Dsn::requires_tls`].
+    #[must_use]
+    pub fn with_tls(self, requires_tls: bool) -> Dsn {
+        Dsn {
+            requires_tls,
+            ..self
         }
     }
 
@@ -75,6 +93,7 @@ impl Dsn {
             Target::Standby => vec![("target_session_attrs", "standby")],
             Target::First | Target::Pooler => Vec::new(),
         };
+        options.extend(self.requires_tls.then_some(REQUIRE_TLS));
         options.push(("connect_timeout", self.connect_timeout()));
         options.extend(KEEPALIVES);
         options.extend(self.is_list().then_some(USER_TIMEOUT));
@@ -125,6 +144,7 @@ impl Dsn {
             Target::Standby => options.push(("targetServerType", "secondary")),
             Target::First | Target::Pooler => {}
         }
+        options.extend(self.requires_tls.then_some(REQUIRE_TLS));
         if self.is_list() {
             options.extend([("connectTimeout", "3"), SOCKET_TIMEOUT]);
         }
@@ -184,6 +204,17 @@ mod tests {
             Some("postgresql://db:5432/postgres")
         );
         assert!(!dsn.libpq().contains(USER_TIMEOUT.0) && !dsn.jdbc().contains(SOCKET_TIMEOUT.0));
+    }
+
+    #[test]
+    fn every_form_with_options_can_require_tls() {
+        let dsn = Dsn::new(vec!["db:5432".parse().expect("valid")], Target::First);
+        for requires_tls in [false, true] {
+            let dsn = dsn.clone().with_tls(requires_tls);
+            for text in [dsn.libpq(), dsn.url(), dsn.jdbc()] {
+                assert_eq!(text.contains("sslmode=require"), requires_tls, "{text}");
+            }
+        }
     }
 
     #[test]

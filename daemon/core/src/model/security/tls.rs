@@ -90,9 +90,17 @@ pub struct TlsState {
     pub previous: Option<Authority>,
     /// The latest report of each member.
     pub installed: BTreeMap<MemberName, Installed>,
+    /// The cluster was formed to require TLS, and its CA has not been discarded since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub from_formation: bool,
 }
 
 impl TlsState {
+    /// Whether the members of a new cluster have yet to enable TLS (revision 1) and to require it.
+    pub fn is_starting(&self) -> bool {
+        self.from_formation && self.revision < 2
+    }
+
     /// The trusted CAs.
     pub fn authorities(&self) -> impl Iterator<Item = &Authority> {
         self.signing.iter().chain(&self.next).chain(&self.previous)

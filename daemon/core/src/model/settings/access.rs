@@ -317,7 +317,14 @@ impl AccessChange {
 
 /// The rule with which `init` admits the clients in `network`.
 pub fn initial_rule(network: &str) -> String {
-    format!("host all all {network} scram-sha-256")
+    format!("hostssl all all {network} scram-sha-256")
+}
+
+/// The network of an [`initial_rule`], also of one with `host`, which 0.4.0 created.
+pub fn initial_network(line: &str) -> Option<&str> {
+    let (kind, rest) = line.split_once(" all all ")?;
+    let network = rest.strip_suffix(" scram-sha-256")?;
+    (["hostssl", "host"].contains(&kind) && !network.contains(' ')).then_some(network)
 }
 
 /// Whether a setting has the number and the form of a rule that `init` creates.
@@ -326,9 +333,7 @@ pub fn is_initial(key: &str, line: &str) -> bool {
         .strip_prefix("hba.")
         .and_then(|it| it.parse::<u32>().ok());
     number.is_some_and(|number| INITIAL_NUMBERS.contains(&number))
-        && words(line)
-            .get(3)
-            .is_some_and(|network| initial_rule(network) == line)
+        && initial_network(line).is_some()
 }
 
 /// All lines as settings keys and values, in order.

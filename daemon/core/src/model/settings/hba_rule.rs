@@ -135,6 +135,11 @@ impl Rule {
         self.transports == [Transport::Local]
     }
 
+    /// Whether it admits clients, and only with TLS.
+    pub fn needs_tls(&self) -> bool {
+        self.transports == [Transport::Ssl] && !self.rejects()
+    }
+
     /// Whether its method is `reject`.
     pub fn rejects(&self) -> bool {
         self.method[0] == "reject"
@@ -149,6 +154,17 @@ impl Rule {
         self.for_loopback().is_some()
             && !has_certificate
             && ["trust", "ident"].contains(&self.method[0].as_str())
+    }
+
+    /// Whether it lets another host connect without encryption, unless one of `rules` comes first.
+    pub fn admits_plain_text(&self, rules: &[Rule]) -> bool {
+        let plain = Rule {
+            transports: &[Transport::Plain],
+            ..self.clone()
+        };
+        self.transports.contains(&Transport::Plain)
+            && self.for_loopback().is_some()
+            && plain.methods_in(rules).any(|method| method.is_some())
     }
 
     /// The lines that do on any server what this one does on a server that listens only on loopback.

@@ -151,12 +151,24 @@ pub fn translate(lines: &[String]) -> Translation {
     result
 }
 
-/// Adds lines for the poolers' own connections from `hosts`, for the databases and roles that they
-/// admit. These come as late as possible, so that direct clients keep their rules: before the next
-/// `reject`, or at the end.
-pub fn admit_poolers(lines: Vec<String>, hosts: &[String]) -> Vec<String> {
+/// The poolers, as a server sees them.
+pub struct Poolers<'a> {
+    /// Their networks.
+    pub hosts: &'a [String],
+    /// The server's superuser, quoted. No pooler logs in as it.
+    pub superuser: &'a str,
+    /// Whether the server is known to offer TLS, which a pooler then uses for every client.
+    pub use_tls: bool,
+}
+
+/// Adds lines for the poolers' own connections, for the databases and roles that they admit. These
+/// come as late as possible, so that direct clients keep their rules: before the next `reject`, or at
+/// the end. Other programs on the poolers' hosts match them too, so they admit as little as they can.
+pub fn admit_poolers(lines: Vec<String>, poolers: &Poolers) -> Vec<String> {
+    let admits = |line: &String| Rule::parse(line).is_some_and(|rule| !rule.rejects());
+    let last_admitting = lines.iter().rposition(admits);
     let (mut result, mut pending) = (Vec::new(), Vec::new());
-    for line in lines {
+    for (index, line) in lines.into_iter().enumerate() {
         let rule = Rule::parse(&line);
         if rule.as_ref().is_some_and(Rule::rejects) {
             result.append(&mut pending);
@@ -164,14 +176,23 @@ pub fn admit_poolers(lines: Vec<String>, hosts: &[String]) -> Vec<String> {
         let pooled = rule.as_ref().and_then(PoolerRule::of);
         if let Some(pooled) = pooled.filter(PoolerRule::admits) {
             let [databases, users, _] = &pooled.fields;
-            for host in hosts {
-                let copy = format!("host {} {} {host} {METHOD}", databases.text, users.text);
+            let kind = match poolers.use_tls || pooled.kind == "hostssl" {
+                true => "hostssl",
+                false => "host",
+            };
+            for host in poolers.hosts {
+                let copy = format!("{kind} {} {} {host} {METHOD}", databases.text, users.text);
                 if !pending.contains(&copy) {
                     pending.push(copy);
                 }
             }
         }
         result.push(line);
+        // Before this line, a rejection could hide a rule that admits the superuser.
+        if Some(index) == last_admitting && !pending.is_empty() {
+            let reject = |host| format!("host all {} {host} reject", poolers.superuser);
+            result.extend(poolers.hosts.iter().map(reject));
+        }
     }
     result.append(&mut pending);
     result
@@ -244,10 +265,19 @@ mod tests {
     fn poolers_are_admitted_after_the_rules_of_direct_clients_and_before_a_later_reject() {
         let rules =
             "host all a all reject; hostssl b all 10.1.0.0/16 md5; host all all 10.0.0.0/24 trust";
-        let poolers =
-            r#"host "b" all 10.0.0.1/32 scram-sha-256; host all all 10.0.0.1/32 scram-sha-256"#;
         let last = "host all all all reject";
-        let found = admit_poolers(lines(&format!("{rules}; {last}")), &lines("10.0.0.1/32"));
-        assert_eq!(found, lines(&format!("{rules}; {poolers}; {last}")));
+        for (use_tls, kind) in [(false, "host"), (true, "hostssl")] {
+            let added = format!(
+                r#"host all boss 10.0.0.1/32 reject; hostssl "b" all 10.0.0.1/32 scram-sha-256;
+                   {kind} all all 10.0.0.1/32 scram-sha-256"#
+            );
+            let poolers = Poolers {
+                hosts: &lines("10.0.0.1/32"),
+                superuser: "boss",
+                use_tls,
+            };
+            let found = admit_poolers(lines(&format!("{rules}; {last}")), &poolers);
+            assert_eq!(found, lines(&format!("{rules}; {added}; {last}")));
+        }
     }
 }

@@ -170,10 +170,38 @@ pub fn mask_message(text: &str) -> String {
             (!is_masked && mask_value(name, value) == MASK).then_some(at + sign.len())
         })
     });
-    match quoted.into_iter().chain(listed).min() {
+    // PostgreSQL's messages about a command, or about an option of an access rule.
+    let options = [
+        "command was: ",
+        "secret list ",
+        "name=value format: ",
+        "LDAP URL ",
+    ];
+    let options = options
+        .iter()
+        .filter_map(|it| Some(text.find(it)? + it.len()));
+    match quoted.into_iter().chain(listed).chain(options).min() {
         Some(end) => format!("{}{MASK}", &text[..end]),
         None => text.to_owned(),
     }
+}
+
+/// Whether an error with this SQLSTATE can quote rows. `is_from_function` says whether it has a
+/// context, as any error has that a user's function raises.
+pub fn may_quote_rows(state: &str, is_from_function: bool) -> bool {
+    match state.get(..2).unwrap_or(state) {
+        // Resources, operator intervention, the system, configuration files and corruption.
+        "53" | "57" | "58" | "F0" => false,
+        "XX" if state != "XX000" => false,
+        // 22023 is also the error about a parameter's value.
+        "21" | "22" | "23" | "27" | "2F" | "38" | "39" | "44" | "P0" if state != "22023" => true,
+        _ => is_from_function,
+    }
+}
+
+/// Stands for an error message that may quote rows.
+pub fn withheld(state: &str) -> String {
+    format!("SQLSTATE {state}; the message may quote data and is only in PostgreSQL's log")
 }
 
 /// Whether the value is a Boolean or a single digit, which cannot be a secret.
@@ -211,6 +239,23 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_errors_that_cannot_quote_rows_keep_their_message() {
+        for (state, is_from_function, expected) in [
+            ("22P02", false, true),
+            ("P0001", true, true),
+            ("42704", true, true),
+            ("XX000", true, true),
+            ("42704", false, false),
+            ("22023", false, false),
+            ("XX001", true, false),
+            ("53100", true, false),
+        ] {
+            assert_eq!(may_quote_rows(state, is_from_function), expected, "{state}");
+        }
+        assert!(!mask_message("The failed archive command was: KEY=k put").contains("KEY"));
+    }
 
     #[test]
     fn secrets_are_recognized_by_name_and_by_value() {

@@ -117,7 +117,7 @@ impl Switches {
             ),
             (
                 opens(self.require_viewer, next.require_viewer, false),
-                "require_viewer: the status and the settings can be read without credentials",
+                "require_viewer: the topology and the metrics can be read without credentials",
             ),
             (is_wider, "write_allowlist: more addresses may make changes"),
             (

@@ -37,6 +37,7 @@ pub(super) fn dsn(
     })?;
     Ok(Response::new(v1::Dsn {
         dsn: dsn.libpq(),
+        requires_tls: dsn.requires_tls,
         servers: dsn.servers.iter().map(ToString::to_string).collect(),
         epoch: status.state.epoch().0,
         address: role.own_address(&status.state).map(|it| it.to_string()),

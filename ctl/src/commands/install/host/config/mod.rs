@@ -16,6 +16,8 @@ use crate::cli::install::HostArgs;
 use crate::client::config::read_token;
 use crate::exit::CliError;
 
+/// The `socket_mode` of an adopted server that had no socket, or had it in its private data directory.
+pub const PRIVATE_SOCKET: &str = "0700";
 /// The name of the daemon's configuration file.
 pub const FILE: &str = "clusterd.toml";
 /// The name of the directory of its drop-ins.
@@ -270,7 +272,7 @@ pub struct Guard {
 #[derive(Clone, Debug, Deserialize)]
 #[allow(missing_docs)]
 pub struct Security {
-    pub builtin_tls: bool,
+    pub builtin_tls: Option<bool>,
     pub cluster_secret_file: Option<PathBuf>,
     pub admin_token_file: Option<PathBuf>,
 }

@@ -186,7 +186,7 @@ fn warn_about_access(config: &DaemonConfig, settings: &[v1::SettingsRow], old: &
     if let Some(network) = plan::network_left(Some(&Value::Array(rules)), old, new) {
         warn(&format!(
             "pg_hba.conf admits {network}, which this host leaves. If clients move too, admit them \
-             with `clusterctl settings set \"hba.50=host all all NETWORK scram-sha-256\"`"
+             with `clusterctl settings set \"hba.50=hostssl all all NETWORK scram-sha-256\"`"
         ));
     }
     let shared = values("security.write_allowlist");

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use cluster_core::model::Lsn;
+use cluster_core::model::settings::secrets::mask_message;
 use tokio::time::Instant;
 
 /// The number of error lines that a failure repeats.
@@ -16,6 +17,7 @@ pub struct Log {
     reader: Option<BufReader<File>>,
     partial: Vec<u8>,
     errors: Vec<String>,
+    follows_error: bool,
     /// The start of the record after which recovery stopped.
     pub stopped_after: Option<Lsn>,
     /// The last segment fetched from the archive.
@@ -64,8 +66,11 @@ impl Log {
             "invalid value",
             "unrecognized configuration",
         ];
-        if is_error.iter().any(|marker| line.contains(marker)) {
-            self.errors.push(line.to_owned());
+        // The detail of a statement's error can quote a row.
+        let is_detail = std::mem::replace(&mut self.follows_error, line.contains("ERROR:"))
+            && line.contains("DETAIL:");
+        if !is_detail && is_error.iter().any(|marker| line.contains(marker)) {
+            self.errors.push(mask_message(line));
             self.errors
                 .drain(..self.errors.len().saturating_sub(ERROR_LINES));
         }

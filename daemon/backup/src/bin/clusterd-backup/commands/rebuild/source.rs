@@ -201,7 +201,9 @@ fn adapt_to_host(saved: &mut SavedConfiguration) -> Vec<String> {
             let is_path = ["file", "_dir", "_directory"]
                 .iter()
                 .any(|end| name.ends_with(end));
-            let problem = if is_path && is_missing(value) || lacks_tls_file && name == "ssl" {
+            // Any one of these would keep the built-in certificate from being used.
+            let is_identity = ["ssl", "ssl_cert_file", "ssl_key_file"].contains(&name.as_str());
+            let problem = if is_path && is_missing(value) || lacks_tls_file && is_identity {
                 Some("needs a file that this host lacks".to_owned())
             } else if value == MASK {
                 Some("may be a secret".to_owned())

@@ -5,6 +5,7 @@ use std::fmt;
 use std::process::Output;
 
 use anyhow::{Result, bail};
+use cluster_core::model::settings::secrets::may_quote_rows;
 
 /// The exit code after all relations were checked, with at least one finding.
 const HAS_FINDINGS: i32 = 2;
@@ -75,13 +76,31 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let message = self.lines.first().map_or("", String::as_str);
-        write!(out, "{} {message}", self.heading)
+        // The check evaluates index expressions on rows.
+        let state = message.split_once(":  ").and_then(|(_, it)| it.get(..5));
+        let is_raised = self.lines.iter().any(|it| it.starts_with("CONTEXT:"));
+        match state.filter(|it| may_quote_rows(it, is_raised || it.starts_with("22"))) {
+            Some(state) => write!(out, "{} SQLSTATE {state}", self.heading),
+            None => write!(out, "{} {message}", self.heading),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::Finding;
+
+    #[test]
+    fn an_error_of_an_index_expression_is_shown_without_its_message() {
+        for (lines, is_shown) in [
+            ("XX002: text", true),
+            ("22P02: text", false),
+            ("42P01: text\n    CONTEXT:  SQL function", false),
+        ] {
+            let found = Finding::parse(&format!("btree index \"a.b.c\":\n    ERROR:  {lines}\n"));
+            assert_eq!(found[0].to_string().contains("text"), is_shown, "{lines}");
+        }
+    }
 
     #[test]
     fn only_errors_about_the_data_are_corruption() {

@@ -182,7 +182,12 @@ async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<TableDigests> {
                 "SELECT count(*), coalesce(sum(hashtextextended(t::text, 0)::numeric), 0)::text FROM ONLY {name} t"
             );
             let counted = session.query_one(&sql, &[]).await;
+            // The server's message can quote a row.
             let counted = counted
+                .map_err(|error| match error.code() {
+                    Some(state) => anyhow::anyhow!("SQLSTATE {}", state.code()),
+                    None => error.into(),
+                })
                 .with_context(|| format!("could not count table {name} in database {database}"))?;
             let (rows, hash) = (counted.get(0), counted.get(1));
             tables.insert(format!("{database}: {name}"), Table { rows, hash });
