@@ -174,7 +174,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Status(args) => {
             context
                 .show(args.watch, async |context| {
-                    inspect::status::report(context, args.verbose).await
+                    Box::pin(inspect::status::report(context, args.verbose)).await
                 })
                 .await
         }

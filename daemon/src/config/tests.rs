@@ -690,10 +690,19 @@ fn the_ca_of_the_source_needs_no_repository() {
 /// The output of `clusterctl import-patroni` is a valid configuration.
 #[test]
 fn a_config_made_from_a_patroni_file_loads() {
-    for generated in [
-        include_str!("../../../ctl/tests/golden/import_patroni.toml"),
-        include_str!("../../../ctl/tests/golden/import_patroni_dynamic.toml"),
-        include_str!("../../../ctl/tests/golden/import_patroni_defaults.toml"),
+    for (generated, rules) in [
+        (
+            include_str!("../../../ctl/tests/golden/import_patroni.toml"),
+            2,
+        ),
+        (
+            include_str!("../../../ctl/tests/golden/import_patroni_dynamic.toml"),
+            2,
+        ),
+        (
+            include_str!("../../../ctl/tests/golden/import_patroni_defaults.toml"),
+            0,
+        ),
     ] {
         let fixture = Fixture::new();
         for secret in ["replication", "rewind", "superuser"] {
@@ -712,7 +721,7 @@ fn a_config_made_from_a_patroni_file_loads() {
             .expect("valid configuration");
         assert_eq!(config.name.as_str(), "pg-1");
         let postgres = config.postgres.as_ref().expect("one");
-        assert_eq!((postgres.port, postgres.hba_lines.len()), (5433, 2));
+        assert_eq!((postgres.port, postgres.hba_lines.len()), (5433, rules));
         assert_eq!(
             postgres.parameters["shared_preload_libraries"],
             "pg_stat_statements"

@@ -34,6 +34,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::addresses::", &[Debian13Image]),
     ("install::adopt::", &[Image]),
     ("install::ansible::", &[Image, Ansible]),
+    ("install::closed::", &[Debian13Image]),
     ("install::endpoint::", &[Debian13Image]),
     ("install::endpoint::access::an_old", &[Image]),
     ("install::endpoint::access::the_ansible", &[Ansible]),
