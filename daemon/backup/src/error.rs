@@ -332,7 +332,7 @@ impl Error {
                 source: PermissionDenied { .. } | Unauthenticated { .. },
                 ..
             } => true,
-            // The library does not classify the errors of a listing.
+            // The library does not classify the errors of a listing or a deletion.
             Error::Store { source, .. } => source.to_string().contains("403 Forbidden"),
             _ => false,
         }

@@ -26,6 +26,18 @@ const BLOB_EXISTS: [&str; 3] = [
     "BlobImmutableDueToPolicy",
 ];
 
+/// S3's error codes that ask for a retry, also with the status 400 or inside a successful reply.
+const TRANSIENT_CODES: [&str; 8] = [
+    "BadDigest",
+    "IncompleteBody",
+    "InternalError",
+    "PriorRequestNotComplete",
+    "RequestTimeout",
+    "ServiceUnavailable",
+    "SlowDown",
+    "Throttling",
+];
+
 /// A request extension that records whether a failed attempt may have taken effect.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InDoubt(Arc<AtomicBool>);
@@ -126,6 +138,8 @@ impl Service {
     /// only one of the library's request errors that callers can recognize.
     async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let in_doubt = request.extensions().get::<InDoubt>().cloned();
+        let is_deletion =
+            request.method() == Method::POST && request.uri().query() == Some("delete");
         let response = self.send(request).await;
         if let Some(in_doubt) = in_doubt
             && response
@@ -134,7 +148,7 @@ impl Service {
         {
             in_doubt.0.store(true, Ordering::Relaxed);
         }
-        let (head, body) = response?.into_parts();
+        let (mut head, body) = response?.into_parts();
         // The library takes every 409 for "already exists". S3 and GCS use 412 for that, and 409 for a
         // request that has stored nothing.
         let code = head.headers.get("x-ms-error-code");
@@ -148,10 +162,32 @@ impl Service {
             StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => HttpErrorKind::Request,
             status if status.is_server_error() => HttpErrorKind::Request,
             // The library resumes an object that is cut short, but not a listing.
-            _ if head.headers.contains_key(ETAG) || head.headers.contains_key(LAST_MODIFIED) => {
+            status
+                if status.is_success()
+                    && !is_deletion
+                    && (head.headers.contains_key(ETAG)
+                        || head.headers.contains_key(LAST_MODIFIED)) =>
+            {
                 return Ok(HttpResponse::from_parts(head, body));
             }
-            _ => return Ok(HttpResponse::from_parts(head, body.bytes().await?.into())),
+            status => {
+                let body = body.bytes().await?;
+                // DeleteObjects answers 200 even if it has deleted nothing.
+                if is_deletion || status == StatusCode::BAD_REQUEST {
+                    let body = String::from_utf8_lossy(&body).into_owned();
+                    let has = |code: &&str| body.contains(&format!("<Code>{code}</Code>"));
+                    if TRANSIENT_CODES.iter().any(has) {
+                        return Err(HttpError::new(
+                            HttpErrorKind::Request,
+                            Refusal { status, body },
+                        ));
+                    }
+                    if has(&"AccessDenied") {
+                        head.status = StatusCode::FORBIDDEN;
+                    }
+                }
+                return Ok(HttpResponse::from_parts(head, body.into()));
+            }
         };
         let body = body.bytes().await.unwrap_or_default();
         let body = String::from_utf8_lossy(&body).into_owned();

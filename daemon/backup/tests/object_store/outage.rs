@@ -1,6 +1,6 @@
 //! Which failures long work waits out, against a server that follows a script.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -24,7 +24,14 @@ fn scripted(replies: Vec<String>, retry_for: Duration) -> Repository {
     std::thread::spawn(move || {
         for (reply, mut client) in replies.iter().zip(listener.incoming().flatten()) {
             let mut request = BufReader::new(&client);
-            while request.read_line(&mut String::new()).expect("read") > 2 {}
+            let (mut line, mut length) = (String::new(), 0);
+            while request.read_line(&mut line).expect("read") > 2 {
+                if let Some(value) = line.strip_prefix("content-length: ") {
+                    length = value.trim().parse().expect("a number");
+                }
+                line.clear();
+            }
+            request.read_exact(&mut vec![0; length]).expect("read");
             client.write_all(reply.as_bytes()).expect("written");
         }
     });
@@ -92,4 +99,28 @@ async fn a_lasting_outage_is_an_error_and_not_a_missing_object() {
                 .is_outage()
         );
     }
+}
+
+fn error(code: &str) -> String {
+    format!("<Error><Key>some/prefix/x</Key><Code>{code}</Code><Message>m</Message></Error>")
+}
+
+#[tokio::test]
+async fn error_codes_count_even_if_the_status_hides_them() {
+    let stored = reply(200, OBJECT, "");
+    let timed_out = reply(400, "", &error("RequestTimeout"));
+    let repository = scripted(vec![timed_out, stored.clone(), stored], Duration::ZERO);
+    let put = repository.put_new("x", "".into()).await;
+    assert_eq!(put.unwrap(), Put::Stored);
+
+    let result = |inner: &str| reply(200, "", &format!("<DeleteResult>{inner}</DeleteResult>"));
+    let deleted = result("<Deleted><Key>some/prefix/x</Key></Deleted>");
+    let replies = vec![
+        result(&error("InternalError")),
+        deleted,
+        result(&error("AccessDenied")),
+    ];
+    let repository = scripted(replies, Duration::ZERO);
+    repository.delete("x").await.unwrap();
+    assert!(repository.delete("x").await.unwrap_err().is_denied());
 }
