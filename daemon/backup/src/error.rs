@@ -314,6 +314,17 @@ impl Error {
         causes(self).any(|cause| cause.is::<object_store::client::HttpError>())
     }
 
+    /// Whether the object is in a storage class from which it must be restored before it can be read.
+    pub fn is_in_cold_storage(&self) -> bool {
+        // The codes of S3 and Azure. The library keeps only the text.
+        causes(self).any(|cause| {
+            let text = cause.to_string();
+            ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"]
+                .iter()
+                .any(|code| text.contains(code))
+        })
+    }
+
     /// Whether the object does not exist.
     pub fn is_missing(&self) -> bool {
         causes(self).any(|cause| {

@@ -288,8 +288,10 @@ fn reasons<'a>(
         )));
     };
     let at_least = policy.at_least.max(1);
-    // The second pass keeps marked backups too, which may be the only ones after a gap.
-    for counted in [&clean, &usable] {
+    // Later passes also keep marked backups, which may be the only ones after a gap, and those that can
+    // be brought back from cold storage.
+    let undamaged = newest_first(|it| !matches!(it, Condition::Damaged(_)));
+    for counted in [&clean, &usable, &undamaged] {
         for timeline in &timelines.in_use {
             let base = counted.iter().find(|backup| {
                 backup.ended_unix_ms <= since && reaches(inventory, backup, *timeline)

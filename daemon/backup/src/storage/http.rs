@@ -20,9 +20,10 @@ use crate::storage::outage::Outage;
 const METADATA_HOSTS: [&str; 2] = ["169.254.169.254", "metadata.google.internal"];
 
 /// Azure's error codes for a 409 that does mean that the blob exists.
-const BLOB_EXISTS: [&str; 3] = [
+const BLOB_EXISTS: [&str; 4] = [
     "BlobAlreadyExists",
     "BlobArchived",
+    "BlobBeingRehydrated",
     "BlobImmutableDueToPolicy",
 ];
 

@@ -1,14 +1,15 @@
 //! The definition of a usable backup, for choosing a parent, pruning, auditing and restoring.
 //!
 //! A backup is usable if its manifest is readable, its data key and all of its objects (which
-//! include the WAL that makes it consistent) are present with their sizes, no record of damage
-//! stands, and the same holds for its ancestors. [`survey`] gathers the evidence, and
-//! [`Evidence::judge`] decides.
+//! include the WAL that makes it consistent) are present with their sizes and not in cold storage, no
+//! record of damage stands, and the same holds for its ancestors. [`survey`] gathers the evidence,
+//! and [`Evidence::judge`] decides.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectStoreExt as _;
 
 use crate::format::manifest::{Manifest, parse};
 use crate::format::names;
@@ -24,7 +25,7 @@ pub enum Condition {
     Clean,
     /// It restores, but the database in it has integrity findings.
     Marked(String),
-    /// This version cannot tell.
+    /// It cannot be read now, because of its format or its storage class.
     Unknown(String),
     /// It does not restore.
     Damaged(String),
@@ -251,7 +252,12 @@ async fn inspect(repository: &Repository, database: u64, id: String) -> Result<F
         Ok(manifest) if repository.stanza().is_some() => folder.manifest = Some(manifest),
         Ok(manifest) => {
             match check_objects(repository, &manifest).await? {
-                Ok(leftovers) => folder.leftovers = leftovers,
+                Ok(leftovers) => {
+                    folder.leftovers = leftovers;
+                    folder.fault = cold_object(repository, &manifest)
+                        .await?
+                        .map(|object| Condition::Unknown(format!("{object} is in cold storage")));
+                }
                 // A concurrent prune deletes the manifest first.
                 Err(_) if repository.size(&name).await?.is_none() => return Ok(folder),
                 Err(why) => folder.fault = Some(Condition::Damaged(why)),
@@ -265,6 +271,26 @@ async fn inspect(repository: &Repository, database: u64, id: String) -> Result<F
         Err(error) => folder.fault = Some(Condition::Damaged(error.to_string())),
     }
     Ok(folder)
+}
+
+/// Tries to read the backup's largest object. Lifecycle rules skip small ones, and a listing shows
+/// the same storage class after an object has been restored from cold storage.
+async fn cold_object(repository: &Repository, backup: &Manifest) -> Result<Option<String>, Error> {
+    let objects = backup.stored_objects().into_iter();
+    let largest = objects.max_by_key(|(_, bytes)| *bytes);
+    let Some((object, _)) = largest.filter(|_| !repository.is_directory()) else {
+        return Ok(None);
+    };
+    let read = repository
+        .store()
+        .get_range(&repository.path(&object), 0..1)
+        .await;
+    match read.map_err(Error::store("read", &object)) {
+        Err(error) if error.is_in_cold_storage() => Ok(Some(object)),
+        Err(error) if error.is_outage() => Err(error),
+        // A concurrent prune, or a web server without ranges.
+        Ok(_) | Err(_) => Ok(None),
+    }
 }
 
 /// Returns the objects that the backup does not need, or else what it lacks.

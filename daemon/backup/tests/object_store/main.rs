@@ -2,6 +2,7 @@
 
 mod ahead;
 mod careless;
+mod cold;
 mod conditional;
 mod locked;
 mod outage;

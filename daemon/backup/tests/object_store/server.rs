@@ -153,6 +153,13 @@ impl Server {
         );
     }
 
+    /// Changes the storage class of an object, as a lifecycle rule would.
+    pub fn move_to_glacier(&self, path: &str) {
+        let headers = format!("x-amz-copy-source: {path}\r\nx-amz-storage-class: GLACIER\r\n");
+        let copied = self.send("PUT", path, "s3", &headers, "");
+        assert!(copied.contains(" 200 "), "{copied}");
+    }
+
     /// Returns the XML listing of all object versions.
     pub fn versions(&self, bucket: &str) -> String {
         self.ask("GET", &format!("/{bucket}?versions"), "s3", "")
