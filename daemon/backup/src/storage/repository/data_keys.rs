@@ -7,21 +7,41 @@ use crate::codec::keys::{Identities, Recipient, key_file_text};
 use crate::format::names;
 use crate::{Error, Put, Repository};
 
-/// Generates a data key, stores its private half for each reader, and returns only the public half.
-///
-/// # Errors
-/// Fails on a store error.
-pub(super) async fn create(
-    repository: &Repository,
-    database: u64,
-    readers: &[Recipient],
-) -> Result<Recipient, Error> {
-    let identity = x25519::Identity::generate();
-    let data_key = Recipient::of(&identity);
-    for reader in readers {
-        wrap(repository, database, &identity, reader).await?;
+/// A new data key. Its private half exists only in encrypted form.
+#[derive(Clone)]
+pub(super) struct DataKey {
+    pub public: Recipient,
+    /// The name and content of one object for each reader.
+    pub objects: Vec<(String, Bytes)>,
+}
+
+impl DataKey {
+    pub fn generate(database: u64, readers: &[Recipient]) -> Result<DataKey, Error> {
+        let identity = x25519::Identity::generate();
+        let objects = readers
+            .iter()
+            .map(|reader| wrapped(database, &identity, reader));
+        Ok(DataKey {
+            public: Recipient::of(&identity),
+            objects: objects.collect::<Result<_, _>>()?,
+        })
     }
-    Ok(data_key)
+}
+
+/// The object that holds the private half of a data key for one reader.
+fn wrapped(
+    database: u64,
+    data_key: &x25519::Identity,
+    reader: &Recipient,
+) -> Result<(String, Bytes), Error> {
+    let name = names::wrapped_key(database, Recipient::of(data_key).as_str(), reader.as_str());
+    match age::encrypt(reader.key(), &key_file_text(data_key)) {
+        Ok(content) => Ok((name, content.into())),
+        Err(error) => Err(Error::BadKey {
+            name,
+            reason: error.to_string(),
+        }),
+    }
 }
 
 /// Stores the private half of a data key, encrypted for one reader. Idempotent.
@@ -31,13 +51,8 @@ pub(crate) async fn wrap(
     data_key: &x25519::Identity,
     reader: &Recipient,
 ) -> Result<Put, Error> {
-    let name = names::wrapped_key(database, Recipient::of(data_key).as_str(), reader.as_str());
-    let wrapped =
-        age::encrypt(reader.key(), &key_file_text(data_key)).map_err(|error| Error::BadKey {
-            name: name.clone(),
-            reason: error.to_string(),
-        })?;
-    repository.put_new(&name, Bytes::from(wrapped)).await
+    let (name, content) = wrapped(database, data_key, reader)?;
+    repository.put_new(&name, content).await
 }
 
 /// Decrypts the private half of a data key.

@@ -1,18 +1,23 @@
 //! The encryption keys of an open repository.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
-use super::data_keys;
+use cluster_host::clock::now_unix_ms;
+
+use super::data_keys::{self, DataKey};
 use crate::codec::keys::{Identities, Recipient};
 use crate::format::names;
 use crate::{Error, Repository};
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// The configured keys, and a cache of the data keys in use.
 pub(super) struct Keyring {
     recipients: Vec<Recipient>,
     identities: Identities,
-    /// The system identifier and data key for the WAL that this process archives.
-    wal_key: tokio::sync::Mutex<Option<(u64, Recipient)>>,
+    /// The data key for the WAL that this process archives, with its system identifier and day.
+    wal_key: tokio::sync::Mutex<Option<((u64, u64), DataKey)>>,
     opened: tokio::sync::Mutex<BTreeMap<String, age::x25519::Identity>>,
 }
 
@@ -57,24 +62,43 @@ impl Repository {
 
     /// Creates a data key. Returns `None` if encryption is disabled.
     pub(crate) async fn new_data_key(&self, database: u64) -> Result<Option<Recipient>, Error> {
-        match self.keyring.recipients.as_slice() {
-            [] => Ok(None),
-            readers => data_keys::create(self, database, readers).await.map(Some),
+        if self.recipients().is_empty() {
+            return Ok(None);
         }
+        let key = DataKey::generate(database, self.recipients())?;
+        for (name, content) in key.objects {
+            self.put_new(&name, content).await?;
+        }
+        Ok(Some(key.public))
     }
 
-    /// The data key for the WAL that this process archives, created on first use. Its private half
-    /// is stored before any object that needs it.
+    /// The data key for the next WAL object. Its private half is in the repository on return, even if
+    /// the repository has been replaced since the last call.
     pub(crate) async fn data_key_of_wal(&self, database: u64) -> Result<Option<Recipient>, Error> {
-        let mut cached = self.keyring.wal_key.lock().await;
-        match &*cached {
-            Some((key_database, key)) if *key_database == database => Ok(Some(key.clone())),
-            Some(_) | None => {
-                let key = self.new_data_key(database).await?;
-                *cached = key.clone().map(|key| (database, key));
-                Ok(key)
+        if self.recipients().is_empty() {
+            return Ok(None);
+        }
+        // S3 expires the objects of one UTC day together, so the key is never deleted before its WAL.
+        let scope = (database, now_unix_ms() / DAY_MS);
+        let key = match &mut *self.keyring.wal_key.lock().await {
+            Some((known, key)) if *known == scope => key.clone(),
+            cached => {
+                let key = DataKey::generate(database, self.recipients())?;
+                cached.insert((scope, key)).1.clone()
+            }
+        };
+        for (name, content) in key.objects {
+            let found = match self.can_read.load(Ordering::Relaxed) {
+                true => self.size(&name).await,
+                false => Ok(None),
+            };
+            match found {
+                Ok(Some(_)) => {}
+                Err(error) if !error.is_denied() => return Err(error),
+                Ok(None) | Err(_) => drop(self.put_new(&name, content).await?),
             }
         }
+        Ok(Some(key.public))
     }
 
     /// The key that decrypts an object, or `None` if the object is not encrypted.
