@@ -35,7 +35,7 @@ const LSN: &str = r#"serialize_with = "crate::json::lsn""#;
 const FIELDS: &[(&str, &str, &str)] = &[
     ("Archive", NULLABLE, "failure"),
     ("ArchiveAudit", NULLABLE, "failure first_backup"),
-    ("Backup", OPTIONAL, "findings"),
+    ("Backup", OPTIONAL, "findings stored_bytes"),
     ("Backup", SKIP, "progress"),
     ("Backup", NULLABLE, "condition condition_reason"),
     ("BackupRun", NULLABLE, "id failure"),

@@ -90,6 +90,8 @@ pub struct ListedBackups {
     pub backups: Vec<CataloguedBackup>,
     /// Their conditions, if the repository could be read.
     pub conditions: cluster_backup::storage::usability::Conditions,
+    /// The stored sizes, if they are known.
+    pub sizes: Option<cluster_backup::storage::sizes::StoredSizes>,
     /// Set if the repository could not be read; `backups` then comes from the replicated catalog.
     pub read_error: Option<String>,
 }

@@ -233,7 +233,7 @@ impl Auditor {
         {
             return Ok((!known.is_empty()).then(Vec::new));
         }
-        let (mut found, conditions) = self
+        let (mut found, conditions, _) = self
             .verifier
             .catalog(&self.cli.binary, Some(database))
             .await?;

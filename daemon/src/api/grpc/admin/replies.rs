@@ -6,6 +6,7 @@ use cluster_core::model::{CataloguedBackup, RequestId, RequestKind};
 use cluster_proto::v1;
 use tonic::{Response, Status};
 
+use crate::backup::control::ListedBackups;
 use crate::ops::handle::{ClusterHandle, RequestProgress};
 use crate::peer::wire;
 use crate::status::dsn::DsnRole;
@@ -47,6 +48,29 @@ pub(super) fn dsn(
             .map(ToString::to_string)
             .collect(),
     }))
+}
+
+pub(super) fn backups(listing: ListedBackups) -> v1::ListBackupsReply {
+    let sizes = listing.sizes.as_ref();
+    let entries = listing.backups.iter().map(|entry| {
+        let condition = listing.conditions.get(&entry.id);
+        v1::Backup {
+            condition: condition.map_or("unknown", |it| it.as_str()).to_owned(),
+            condition_reason: condition
+                .and_then(|it| it.reason())
+                .unwrap_or_default()
+                .to_owned(),
+            stored_bytes: sizes.and_then(|it| it.backups.get(&entry.id).copied()),
+            ..backup(entry)
+        }
+    });
+    v1::ListBackupsReply {
+        backups: entries.collect(),
+        stored_wal_bytes: sizes.map(|it| it.wal),
+        stored_bytes: sizes.map(|it| it.total),
+        repository: listing.repository,
+        not_read: listing.read_error,
+    }
 }
 
 pub(super) fn backup(backup: &CataloguedBackup) -> v1::Backup {

@@ -364,7 +364,8 @@ impl BackupControl for Backups {
         let read = read.unwrap_or_else(|error| Err(error.into()));
         let repository = self.verifier.location().to_owned();
         match read {
-            Ok((backups, conditions)) => Listed {
+            Ok((backups, conditions, sizes)) => Listed {
+                sizes,
                 repository,
                 backups,
                 conditions,
@@ -374,6 +375,7 @@ impl BackupControl for Backups {
                 repository,
                 backups: self.status.borrow().state.catalogue.clone(),
                 conditions: Default::default(),
+                sizes: None,
                 read_error: Some(error_chain(&*error)),
             },
         }

@@ -2,6 +2,7 @@
 
 use cluster_backup::format::manifest::Manifest;
 use cluster_backup::format::time::format_time;
+use cluster_backup::storage::sizes::StoredSizes;
 use cluster_backup::storage::usability::{Survey, survey};
 
 use crate::{IdentityArgs, RepositoryArgs};
@@ -19,17 +20,19 @@ pub async fn run(args: &RepositoryArgs, json: bool) -> anyhow::Result<()> {
     print(&listed, &args.repository, json)
 }
 
-/// Prints the catalog entries and the conditions, which unlike the manifests stay small.
+/// Prints the catalog entries and the conditions, which unlike the manifests stay small. The sizes are
+/// included only for a whole repository.
 pub async fn catalog(args: &RepositoryArgs, database: Option<u64>) -> anyhow::Result<()> {
-    let listed = survey(
-        &args.open_unchecked(&IdentityArgs { identity: None })?,
-        database,
-    )
-    .await?;
+    let repository = args.open_unchecked(&IdentityArgs { identity: None })?;
+    let listed = survey(&repository, database).await?;
+    let sizes = match database {
+        Some(_) => None,
+        None => StoredSizes::of(&repository).await?,
+    };
     let entries: Vec<_> = listed.backups.iter().map(Manifest::entry).collect();
     Ok(serde_json::to_writer(
         std::io::stdout(),
-        &(entries, listed.conditions),
+        &(entries, listed.conditions, sizes),
     )?)
 }
 
