@@ -128,6 +128,21 @@ fn a_restore_continues_and_replaces_only_what_it_may() -> Result<()> {
     grep.args(["-rq", "last_words"])
         .arg(copy.join("clusterd-unarchived-wal"));
     ensure!(grep.status()?.success(), "the unarchived WAL is lost");
+
+    // The copy survives if no backup can replace it.
+    site.in_copy("postgres", "INSERT INTO kept VALUES (4)")?;
+    site.pg_ctl(&copy, "stop")?;
+    for object in list(backups.iter().min().context("no backup")?)? {
+        if object
+            .file_name()
+            .is_some_and(|it| it.as_encoded_bytes().starts_with(b"pack."))
+        {
+            fs::write(&object, vec![7; usize::try_from(object.metadata()?.len())?])?;
+        }
+    }
+    refusal(site.restore_copy(&["--delta", "--yes"]), "is unchanged")?;
+    site.pg_ctl(&copy, "start")?;
+    assert_eq!(site.in_copy("postgres", ROWS)?, "1,2,3,4");
     site.pg_ctl(&copy, "stop")?;
     site.0.finish_with(&["archive-audit"])
 }

@@ -19,7 +19,7 @@ use super::{CONTROL, LABEL, LISTING, failed, legacy};
 use crate::format::manifest::OWN_WAL;
 use crate::format::packed::{Database, Digest, FILE_LIST, FileEntry, FileList, SUMMARY, Summary};
 use crate::progress::Meter;
-use crate::storage::pipeline::{corrupt, read_document};
+use crate::storage::pipeline::{corrupt, read_document, read_file};
 use crate::storage::tasks::{Queue, Workers, blocking};
 use crate::unpack::tablespaces::MAP;
 use crate::unpack::unpack;
@@ -85,6 +85,45 @@ pub async fn restore(
     .await?;
     blocking(move || after.sync()).await?;
     Ok(Transferred { fetched, reused: 0 })
+}
+
+/// Fetches and verifies what [`restore`] would fetch from a chain of format 3, and writes nothing.
+pub(crate) async fn rehearse(
+    repository: &Repository,
+    chain: &[&Manifest],
+    backup: &Manifest,
+    placement: Placement,
+    meter: &Meter,
+) -> Result<(), Error> {
+    let placement = Placement {
+        donor: Some(placement.into.clone()),
+        is_rehearsal: true,
+        ..placement
+    };
+    let (_, FileList { mut files, .. }, merge) = tokio::try_join!(
+        read_document::<Summary>(repository, backup, SUMMARY),
+        read_document::<FileList>(repository, backup, FILE_LIST),
+        Merge::open(repository, chain, None),
+    )?;
+    files.retain(|file| !placement.is_omitted(file));
+    meter.set_total(files.iter().map(|file| file.size).sum());
+    let writer = Arc::new(Writer {
+        placement,
+        files,
+        existing: Default::default(),
+        meter: meter.clone(),
+    });
+    let workers = Workers::new(repository.jobs());
+    let fetched = write_blocks(repository, backup, merge, &writer, &workers).await;
+    workers.close().await;
+    fetched?;
+    let name = backup.piece_object(OWN_WAL, None);
+    read_file(repository, backup, backup.file(OWN_WAL)?, move |content| {
+        io::copy(content, &mut io::sink())
+            .map(drop)
+            .map_err(|error| corrupt(&name, error))
+    })
+    .await
 }
 
 async fn restore_layers(

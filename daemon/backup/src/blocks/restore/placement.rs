@@ -32,6 +32,8 @@ pub struct Placement {
     pub donor: Option<PathBuf>,
     /// The databases whose relation files become sparse files of zeros.
     pub omitted: BTreeSet<u32>,
+    /// Whether writes are discarded. `into` is then the donor.
+    pub is_rehearsal: bool,
 }
 
 impl Placement {
@@ -46,7 +48,10 @@ impl Placement {
         file: &FileEntry,
         work: impl FnOnce(&File) -> io::Result<T>,
     ) -> Result<T, Error> {
-        let path = self.path(&file.path)?;
+        let path = match self.is_rehearsal {
+            true => PathBuf::from("/dev/null"),
+            false => self.path(&file.path)?,
+        };
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false);
         options
@@ -64,6 +69,17 @@ impl Placement {
 
     pub(super) fn open_donor(&self, file: &FileEntry) -> Option<File> {
         let path = within(self.donor.as_ref()?, &decode_path(&file.path)).ok()?;
+        // A restore would not keep a file that is shared with another directory.
+        let is_own = || {
+            let is_inside = path
+                .canonicalize()
+                .ok()?
+                .starts_with(self.into.canonicalize().ok()?);
+            Some(is_inside && path.metadata().ok()?.nlink() == 1)
+        };
+        if self.is_rehearsal && !is_own()? {
+            return None;
+        }
         // Opening a FIFO would block.
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
         File::options()

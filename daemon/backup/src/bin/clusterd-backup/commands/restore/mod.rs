@@ -14,6 +14,7 @@ use cluster_backup::local::layout::{Layout, nested_path};
 use cluster_backup::progress::Meter;
 use cluster_backup::restore::{self, Plan, Target, Transferred};
 use cluster_backup::storage::{damage, identity};
+use cluster_backup::verify::files::verify_files;
 use cluster_backup::{Error, Repository};
 use cluster_core::model::Lsn;
 
@@ -49,7 +50,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
             }
         }
     }
-    let plan = flags.plan(&repository, target, damaged).await?;
+    let mut plan = flags.plan(&repository, target, damaged).await?;
     let backup = &plan.route.backup;
     if let Some(found) = content.system().filter(|found| *found != backup.database) {
         bail!(
@@ -58,17 +59,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
             backup.database
         );
     }
-    let limit = if flags.unpack_only {
-        backup.end
-    } else {
-        match plan.route.limit(&repository, flags.stop_at_gap).await {
-            Err(Error::NotArchived(reason)) if flags.dry_run => {
-                println!("Not possible yet: {reason}.");
-                backup.end
-            }
-            limit => limit?,
-        }
-    };
+    let mut limit = end_of_replay(flags, &repository, &plan).await?;
     if let Some(bin_dir) = flags
         .bin_dir
         .as_deref()
@@ -77,6 +68,11 @@ pub async fn run(flags: &Flags) -> Result<()> {
         recovery::require_startable(bin_dir, backup.major, &flags.into).await?;
     }
     if let Content::Data(_) = content {
+        while let Err(error) = check_backup(&repository, &plan).await {
+            let next = fall_back(flags, &repository, &plan, error).await;
+            plan = next.with_context(|| format!("{} is unchanged", flags.into.display()))?;
+            limit = end_of_replay(flags, &repository, &plan).await?;
+        }
         let meter = Meter::default();
         let checking = Box::pin(plan.route.scan(&repository, limit, None, &meter));
         crate::with_progress("Checking WAL", &meter, checking).await?;
@@ -106,6 +102,32 @@ pub async fn run(flags: &Flags) -> Result<()> {
         );
     }
     outcome
+}
+
+async fn end_of_replay(flags: &Flags, repository: &Repository, plan: &Plan) -> Result<Lsn> {
+    if flags.unpack_only {
+        return Ok(plan.route.backup.end);
+    }
+    match plan.route.limit(repository, flags.stop_at_gap).await {
+        Err(Error::NotArchived(reason)) if flags.dry_run => {
+            println!("Not possible yet: {reason}.");
+            Ok(plan.route.backup.end)
+        }
+        limit => Ok(limit?),
+    }
+}
+
+async fn check_backup(repository: &Repository, plan: &Plan) -> Result<(), Error> {
+    let meter = Meter::default();
+    let checking = Box::pin(restore::rehearse(repository, plan, &meter));
+    if crate::with_progress("Checking the backup", &meter, checking).await? {
+        return Ok(());
+    }
+    let verified = Box::pin(verify_files(repository, &plan.route.backup)).await;
+    match verified.findings.problems.as_slice() {
+        [] => Ok(()),
+        problems => Err(Error::Refused(problems.join("; "))),
+    }
 }
 
 fn confirm_replacement(flags: &Flags, plan: &Plan) -> Result<()> {
