@@ -33,8 +33,8 @@ pub enum Deletion {
     },
     /// pgBackRest expired its backups; it does not report how many.
     Expired {
-        /// The retention period given to pgBackRest.
-        older_than_days: u64,
+        /// The retention period given to pgBackRest, unless it has its own.
+        older_than_days: Option<u64>,
     },
 }
 
@@ -44,10 +44,10 @@ impl fmt::Display for Deletion {
             Deletion::Objects { database, count } => {
                 write!(f, "Deleted {count} objects of database {database}.")
             }
-            Deletion::Expired { older_than_days } => write!(
-                f,
-                "Deleted by pgBackRest: backups older than {older_than_days} days."
-            ),
+            Deletion::Expired { older_than_days } => match older_than_days {
+                Some(days) => write!(f, "Deleted by pgBackRest: backups older than {days} days."),
+                None => f.write_str("Deleted by pgBackRest: backups beyond its own retention."),
+            },
         }
     }
 }

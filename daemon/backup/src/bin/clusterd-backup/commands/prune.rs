@@ -185,8 +185,12 @@ async fn expire(flags: &Flags, stanza: &Stanza, report: impl FnOnce(Deletion)) -
         "--pin is not supported with pgBackRest"
     );
     let days = flags.keep_window.as_secs().div_ceil(24 * 3600);
+    let days = (!stanza.has_retention().await?).then_some(days);
     if !flags.yes {
-        let text = format!("pgBackRest would expire backups older than {days} days.\n");
+        let text = match days {
+            Some(days) => format!("pgBackRest would expire backups older than {days} days.\n"),
+            None => "pgBackRest would apply its own repo1-retention-full instead.\n".to_owned(),
+        };
         let expired = Vec::new();
         return print_plan(flags, &PrunePlan { expired, text });
     }
