@@ -70,6 +70,8 @@ pub async fn run(context: &Context, args: &Query) -> Result<(), CliError> {
             }
         }
     }
+    // Otherwise a script exits with 0 after a statement has failed.
+    psql.arg("--set=ON_ERROR_STOP=1");
     match context.global.output {
         Format::Table => {}
         Format::Tsv => drop(psql.args(["--no-align", "--field-separator=\t"])),
