@@ -1,5 +1,6 @@
 //! Operating system users.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
@@ -29,6 +30,23 @@ pub fn current_name() -> Option<String> {
 /// The current user, for records of who did something.
 pub fn describe_current() -> String {
     current_name().unwrap_or_else(|| format!("uid {}", geteuid()))
+}
+
+/// The environment for an operator's own command: `base`, with the user's home directory and the
+/// host's defaults in place of the values that make PostgreSQL's tools predictable.
+pub fn command_environment(
+    uid: u32,
+    base: impl IntoIterator<Item = (String, String)>,
+) -> Vec<(String, String)> {
+    const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+    let mut all: BTreeMap<String, String> = base.into_iter().collect();
+    all.retain(|name, _| !["LC_ALL", "TZ"].contains(&name.as_str()));
+    all.insert("PATH".to_owned(), PATH.to_owned());
+    if let Ok(Some(user)) = User::from_uid(Uid::from_raw(uid)) {
+        all.insert("HOME".to_owned(), user.dir.display().to_string());
+        all.extend(["USER", "LOGNAME"].map(|name| (name.to_owned(), user.name.clone())));
+    }
+    all.into_iter().collect()
 }
 
 /// The operating system user that owns PostgreSQL's files.

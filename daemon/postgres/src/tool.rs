@@ -19,13 +19,11 @@ use crate::{
     Binaries, Error, PostgresOptions, StateDir, Supervisor, durable_file, limits, lock, version,
 };
 
-/// The programs that run the user's SQL or are the user's. Their output can quote rows and passwords.
-const QUOTING_PROGRAMS: [&str; 8] = [
-    "psql",
-    "pg_dump",
-    "pg_dumpall",
-    "pg_restore",
-    "vacuumdb",
+/// The programs that run the user's SQL. Their output can quote rows and passwords.
+const QUOTING_PROGRAMS: [&str; 5] = ["psql", "pg_dump", "pg_dumpall", "pg_restore", "vacuumdb"];
+
+/// The operator's own programs, whose output can quote anything.
+const OWN_COMMANDS: [&str; 3] = [
     "clone_command",
     "bootstrap.command",
     "bootstrap.post_command",
@@ -187,6 +185,8 @@ impl Tools {
         if name == "initdb" {
             // initdb chooses the cluster's time zone, which should be the host's.
             env.retain(|(key, _)| key != "TZ");
+        } else if OWN_COMMANDS.contains(&name) {
+            env = cluster_host::user::command_environment(self.owner.uid, env);
         }
         let program = Program {
             program,
@@ -205,7 +205,7 @@ impl Tools {
             ToolExit::Code(_) | ToolExit::Signal(_) => Err(Error::ToolFailed {
                 tool: name.to_owned(),
                 exit,
-                output: if QUOTING_PROGRAMS.contains(&name) {
+                output: if QUOTING_PROGRAMS.contains(&name) || OWN_COMMANDS.contains(&name) {
                     format!("its output is in {}", output.display())
                 } else {
                     tail(&log)

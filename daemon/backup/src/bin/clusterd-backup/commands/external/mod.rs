@@ -164,7 +164,13 @@ fn shell(template: &str, name: &str, path: &str) -> Result<bool> {
         .map(expand)
         .collect::<Vec<_>>()
         .join("%");
+    let uid = rustix::process::geteuid().as_raw();
     Ok(Command::new("/bin/sh")
+        .env_clear()
+        .envs(cluster_host::user::command_environment(
+            uid,
+            std::env::vars(),
+        ))
         .args(["-c", &command])
         .status()
         .context("could not run /bin/sh")?
