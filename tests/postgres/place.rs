@@ -331,7 +331,7 @@ impl Server {
         limit: Duration,
     ) -> Result<Promotion> {
         let (epoch, timeline) = (Epoch(epoch), TimelineId(timeline));
-        let promotion = self.postgres.promote(epoch, timeline, limit).await?;
+        let promotion = self.postgres.promote(epoch, timeline, None, limit).await?;
         self.postgres.end_standby_sessions().await?;
         Ok(promotion)
     }

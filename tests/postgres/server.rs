@@ -133,7 +133,7 @@ fn a_promotion_needs_an_armed_lease_of_its_epoch() {
         a.start().await?;
         let error = a
             .postgres
-            .promote(cluster_core::model::Epoch(1), TimelineId(2), LIMIT)
+            .promote(cluster_core::model::Epoch(1), TimelineId(2), None, LIMIT)
             .await
             .expect_err("nothing is armed");
         assert!(matches!(error, Error::Supervisor(_)), "{error}");

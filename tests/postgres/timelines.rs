@@ -122,7 +122,10 @@ fn used_or_older_timeline_id_is_refused_before_any_change() {
         a.arm(2).await?;
         for taken in [1, 2] {
             let epoch = cluster_core::model::Epoch(2);
-            let error = a.postgres.promote(epoch, TimelineId(taken), LIMIT).await;
+            let error = a
+                .postgres
+                .promote(epoch, TimelineId(taken), None, LIMIT)
+                .await;
             assert!(
                 matches!(error, Err(Error::TimelineTaken { .. })),
                 "{error:?}"

@@ -159,8 +159,6 @@ pub struct PostgresOptions {
     pub replication_tls: ReplicationTls,
     /// `archive_command` in every role; `None` disables archiving.
     pub archive_command: Option<String>,
-    /// Whether a promoted server submits its complete segments to the archiver again.
-    pub resubmits_wal: bool,
     /// The prefix of a `restore_command` that wraps the operator's own command.
     pub external_restore_command: Option<String>,
     /// The prefix of a `restore_command` that fetches archived WAL; `None` if there is no readable
@@ -234,7 +232,6 @@ impl PostgresOptions {
             app: None,
             replication_tls: ReplicationTls::default(),
             archive_command: None,
-            resubmits_wal: true,
             external_restore_command: None,
             fetch_command: None,
             upstream_fetch_command: None,

@@ -596,7 +596,12 @@ fn age_objectives_are_breached_when_never_met_or_exceeded() {
     }
     cluster.begins();
     cluster.is_stored();
-    cluster.now += 2 * HOUR;
+    cluster.now -= HOUR;
+    assert_eq!(
+        cluster.objective("backup-age", None).verdict,
+        ObjectiveStatus::NotMeasured
+    );
+    cluster.now += 3 * HOUR;
     assert_eq!(
         cluster.objective("backup-age", None).verdict,
         ObjectiveStatus::Ok

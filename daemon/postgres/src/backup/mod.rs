@@ -10,6 +10,7 @@ use std::path::Path;
 
 use cluster_backup::format::manifest::OWN_WAL;
 use cluster_backup::wal::database_copies;
+use cluster_core::model::backup::archive_position::ArchivePosition;
 use cluster_core::model::backup::origin::SOURCE_FILE;
 use cluster_core::model::backup::snapshot::RESTORED_NOTE;
 use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
@@ -148,9 +149,9 @@ impl DataDir {
 }
 
 impl WalDir {
-    /// Marks every complete WAL segment as ready for archiving again, because the previous primary
-    /// may have failed before archiving it. Must run before the promotion, whose checkpoint
-    /// recycles old segments. The repository stores a second copy of those that it has.
+    /// Marks the complete WAL segments from `archived` on as ready for archiving, because the previous
+    /// primary may have failed before archiving them. Must run before the promotion, whose checkpoint
+    /// recycles old segments.
     ///
     /// `newest` is the timeline of the WAL, which ends at `end`. The existing status files cannot
     /// be trusted: a standby also marks the incomplete last segment of a timeline it has left as
@@ -160,10 +161,14 @@ impl WalDir {
         newest: TimelineId,
         end: Lsn,
         segment: u64,
+        archived: Option<ArchivePosition>,
     ) -> Result<(), Error> {
         if segment == 0 {
             return Ok(());
         }
+        // The position on another timeline says nothing about this one's ancestors.
+        let first = archived.filter(|it| it.timeline == newest);
+        let first = first.map(|it| SegmentName::at(it.timeline, it.start, segment).to_string());
         let wal = self.path();
         let history = durable_file::read(&wal.join(newest.history_file()))?;
         let lines = history.and_then(|text| parse_history(&text));
@@ -198,6 +203,10 @@ impl WalDir {
             if is_orphan(&name) && !done.exists() {
                 durable_file::write(&done, b"", self.owner)?;
                 durable_file::remove(&ready)?;
+            }
+            // Names sort in the order in which PostgreSQL archives them.
+            if first.as_ref().is_some_and(|first| name < *first) && done.exists() {
+                continue;
             }
             let is_complete = is_whole(&name, &ends, segment);
             let is_history = name.ends_with(".history") && done.exists();

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use cluster_core::model::backup::archive_position::ArchivePosition;
 use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
 use cluster_host::files;
 use cluster_host::wal::{SegmentName, timeline_of};
@@ -60,7 +61,7 @@ struct SealedStandby {
 
 impl Postgres {
     /// Promotes a sealed standby (one detached from all WAL sources) onto `timeline`. The guard
-    /// must hold an armed lease for `epoch`.
+    /// must hold an armed lease for `epoch`. `archived` is how far the previous primary has archived.
     ///
     /// The server is closed to new clients first. On success, `standby.signal` has been recreated
     /// under the running primary, and the caller must call [`Postgres::end_standby_sessions`].
@@ -70,6 +71,7 @@ impl Postgres {
         &self,
         epoch: Epoch,
         timeline: TimelineId,
+        archived: Option<ArchivePosition>,
         limit: Duration,
     ) -> Result<Promotion, Error> {
         let begin = Instant::now();
@@ -95,10 +97,9 @@ impl Postgres {
             .write_placeholders(timeline, sealed.checkpointed)?;
         // A gap in the WAL archive is better than a cluster without a primary.
         if self.options().archive_command.is_some()
-            && self.options().resubmits_wal
             && let Err(error) =
                 self.wal()
-                    .resubmit_for_archiving(newest, sealed.end, sealed.segment)
+                    .resubmit_for_archiving(newest, sealed.end, sealed.segment, archived)
         {
             tracing::error!(%error, "could not resubmit WAL for archiving before the promotion; the archive may have \
              a gap");

@@ -2,20 +2,26 @@
 
 use std::time::Duration;
 
+use cluster_core::model::backup::archive_position::ArchivePosition;
+use cluster_host::wal::segment_of;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::session::unsigned;
 use crate::{Error, Sessions, limits};
 
 /// At the start of a segment, `pg_walfile_name` depends on the version.
 const SWITCH: &str = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
 
+/// The flush position is read before the listing, so every segment before it has a status file.
 const STATUS: &str = "\
 SELECT (extract(epoch FROM last_archived_time) * 1000)::int8, \
 (last_failed_time > greatest(last_archived_time, pg_postmaster_start_time())) IS TRUE, \
-(SELECT left(min(name), -6) FROM pg_ls_dir('pg_wal/archive_status') name WHERE name LIKE '%.ready'), \
-(SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'archiver') \
-FROM pg_stat_archiver";
+(SELECT left(min(name COLLATE \"C\"), -6) FROM pg_ls_dir('pg_wal/archive_status') name WHERE name LIKE '%.ready'), \
+(SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'archiver'), \
+pg_walfile_name(flushed + 1), pg_size_bytes(current_setting('wal_segment_size')), \
+extract(epoch FROM current_setting('archive_timeout')::interval)::int8, pg_current_snapshot()::text \
+FROM pg_stat_archiver, pg_current_wal_flush_lsn() flushed";
 
 /// What PostgreSQL knows about its calls of `archive_command`.
 #[derive(Clone, Debug)]
@@ -28,9 +34,29 @@ pub struct ArchiverStatus {
     pub waiting: Option<String>,
     /// The archiver process, if it is running.
     pub pid: Option<i32>,
+    /// The segment that is being written.
+    pub current: String,
+    /// `wal_segment_size`.
+    pub segment_bytes: u64,
+    /// `archive_timeout`; zero if it is off.
+    pub timeout: Duration,
+    /// A text that changes whenever a transaction ends.
+    pub snapshot: String,
 }
 
 impl ArchiverStatus {
+    /// `None` while a history file is waiting. `earlier` is the segment that was being written at the
+    /// previous check.
+    pub fn position(&self, earlier: &str) -> Option<ArchivePosition> {
+        let waiting = self.waiting.as_deref().unwrap_or(&self.current);
+        let first = segment_of(waiting.min(self.current.as_str()))?;
+        Some(ArchivePosition {
+            timeline: first.timeline,
+            start: first.start(self.segment_bytes)?,
+            is_late: waiting < earlier,
+        })
+    }
+
     /// Makes the archiver retry now. After three failures it would sleep for a minute.
     pub fn wake(&self) {
         if let Some(pid) = self.pid {
@@ -64,7 +90,7 @@ impl Sessions {
     /// The state of the archiver.
     ///
     /// # Errors
-    /// The server does not respond.
+    /// The server is not a primary, or does not respond.
     pub async fn archiver(&self) -> Result<ArchiverStatus, Error> {
         let row = self.query_one(limits::STATEMENT, STATUS, &[]).await?;
         Ok(ArchiverStatus {
@@ -72,6 +98,10 @@ impl Sessions {
             has_failed: row.get(1),
             waiting: row.get(2),
             pid: row.get(3),
+            current: row.get(4),
+            segment_bytes: unsigned(row.get(5)),
+            timeout: Duration::from_secs(unsigned(row.get(6))),
+            snapshot: row.get(7),
         })
     }
 }

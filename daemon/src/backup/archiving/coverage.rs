@@ -60,6 +60,14 @@ impl Coverage {
         }
     }
 
+    /// Follows a clock that was set back, so that the recorded times keep their age.
+    pub fn set_back(&mut self, by_ms: u64) {
+        let samples = self.samples.iter_mut().map(|(at_ms, _)| at_ms);
+        for at_ms in samples.chain(&mut self.recoverable) {
+            *at_ms = at_ms.saturating_sub(by_ms);
+        }
+    }
+
     /// The time before which every commit is in the repository, if known.
     pub fn recoverable(&self) -> Option<u64> {
         self.recoverable
@@ -115,6 +123,18 @@ mod tests {
         assert_eq!(coverage.recoverable(), Some(3000));
         coverage.record_flush(ONE, 4000, Lsn(201));
         assert_eq!(coverage.recoverable(), Some(3000));
+    }
+
+    #[test]
+    fn times_follow_a_clock_that_is_set_back() {
+        let mut coverage = Coverage::default();
+        coverage.record_flush(ONE, 8000, Lsn(50));
+        coverage.record_flush(ONE, 9000, Lsn(150));
+        coverage.archived(ONE, Lsn(100));
+        coverage.set_back(7000);
+        assert_eq!(coverage.recoverable(), Some(1000));
+        coverage.archived(ONE, Lsn(200));
+        assert_eq!(coverage.recoverable(), Some(2000));
     }
 
     #[test]

@@ -19,6 +19,8 @@ use crate::sys::carry_over;
 use super::coverage::Coverage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A smaller change between the wall clock and the boot clock may be a delay between reading them.
+const CLOCK_STEP_MS: u64 = 1000;
 
 /// Tracks and publishes archiving progress.
 pub struct ArchiveProgress {
@@ -125,8 +127,13 @@ impl ArchiveProgress {
     pub async fn run(&self) {
         // Times of PostgreSQL's last two answers, newest first.
         let mut answers = [None, None];
+        let mut booted_ms = self.wall_ms(BootTime::default());
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
+            let before = std::mem::replace(&mut booted_ms, self.wall_ms(BootTime::default()));
+            if before > booted_ms + CLOCK_STEP_MS {
+                self.state().coverage.set_back(before - booted_ms);
+            }
             let status = Arc::clone(&self.status.borrow());
             let PostgresStatus::Primary(primary) = &status.own.postgres else {
                 answers = [None, None];

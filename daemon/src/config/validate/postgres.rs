@@ -175,8 +175,6 @@ impl Validator<'_> {
             app,
             replication_tls: self.replication_tls(table),
             archive_command: archives.archive_command(state_dir),
-            // Without a way to compare, an archiver that refuses existing files would fail forever.
-            resubmits_wal: archives.backup.is_some() || archives.external_restore.is_some(),
             external_restore_command: archives.external_restore_command(),
             fetch_command: readable.map(|backup| archives.fetch_command(&backup.read)),
             upstream_fetch_command: upstream.map(|from| archives.fetch_command(from)),

@@ -101,9 +101,14 @@ impl ActionExecutor {
             let reason = "this cluster has become a standby cluster".to_owned();
             return self.abort_promotion(reason).await;
         }
+        let reports = Arc::clone(&self.merged.borrow());
+        let archived = reports
+            .values()
+            .filter_map(|seen| seen.report.health.archive_position);
+        let archived = archived.max();
         match self
             .postgres
-            .promote(epoch, timeline, PROMOTE_TIMEOUT)
+            .promote(epoch, timeline, archived, PROMOTE_TIMEOUT)
             .await
         {
             Ok(promotion) if promotion.fork == start => {

@@ -1,5 +1,5 @@
-//! Records the outcomes of `archive_command` as PostgreSQL sees them, which includes calls that hang
-//! or never reach the daemon.
+//! Records the position and the outcomes of `archive_command` as PostgreSQL sees them, which includes
+//! calls that hang or never reach the daemon. Completes a segment when PostgreSQL fails to.
 
 use std::time::Duration;
 
@@ -29,29 +29,44 @@ impl BackgroundTasks {
             .require_check(Code::ArchiveCommand, CHECK_EVERY);
         let mut tick = interval(CHECK_EVERY);
         // Earlier successes may be those of another command.
-        let mut counted_until = now_unix_ms();
-        let mut waiting_since = None;
+        let (started, mut counted) = (now_unix_ms(), None);
+        let (mut waiting_since, mut segment) = (None, OpenSegment::default());
+        let mut switched_in = None;
         loop {
             tick.tick().await;
             let archive = self.findings.health().archive;
-            if self.serving_epoch().is_none() || archive.is_none() && external.is_none() {
+            let epoch = self.serving_epoch();
+            if epoch.is_none() || archive.is_none() && external.is_none() {
                 self.findings.set_check(Code::ArchiveCommand, None);
-                waiting_since = None;
+                (waiting_since, segment) = Default::default();
+                // The position stays true, and a successor needs it.
+                if let Some(position) = &mut self.findings.lock().archive_position {
+                    position.is_late = false;
+                }
                 continue;
             }
             let Ok(archiver) = self.postgres.sessions().archiver().await else {
                 continue;
             };
+            self.findings.lock().archive_position = archiver.position(&segment.name);
+            // The repository's archiver completes the first segment of an epoch itself.
+            let is_first = archive.is_none() && switched_in != epoch;
+            if (segment.is_overdue(&archiver, Instant::now()) || is_first)
+                && !self.is_primary_moving()
+                && self.postgres.sessions().switch_wal().await.is_ok()
+            {
+                switched_in = epoch;
+            }
             let has_stored = archive
                 .as_ref()
                 .is_none_or(|archive| archive.newest.is_some());
             let jobs = archive.as_ref().map(|_| &own).into_iter().chain(&external);
             if let Some(at) = archiver
                 .archived_unix_ms
-                .filter(|at| has_stored && *at > counted_until)
+                .filter(|at| has_stored && counted.map_or(*at > started, |last| *at != last))
             {
                 jobs.for_each(|job| job.succeeded(at));
-                (counted_until, waiting_since) = (at, None);
+                (counted, waiting_since) = (Some(at), None);
             } else if archiver.waiting.is_none() {
                 jobs.for_each(JobRecorder::dismiss);
             }
@@ -75,6 +90,30 @@ impl BackgroundTasks {
     }
 }
 
+/// The segment that was being written at the last check.
+#[derive(Default)]
+struct OpenSegment {
+    name: String,
+    snapshot: String,
+    /// When a commit was first seen that it may hold.
+    committed_at: Option<Instant>,
+}
+
+impl OpenSegment {
+    /// Whether a commit has waited beyond `archive_timeout`. PostgreSQL measures that with the wall
+    /// clock, so it stops switching segments after the clock is set back.
+    fn is_overdue(&mut self, archiver: &ArchiverStatus, now: Instant) -> bool {
+        let earlier = self.committed_at.filter(|_| self.name == archiver.current);
+        *self = OpenSegment {
+            name: archiver.current.clone(),
+            snapshot: archiver.snapshot.clone(),
+            committed_at: earlier.or((self.snapshot != archiver.snapshot).then_some(now)),
+        };
+        let limit = archiver.timeout + CHECK_EVERY / 2;
+        !archiver.timeout.is_zero() && self.committed_at.is_some_and(|at| now - at > limit)
+    }
+}
+
 fn failure(archiver: &ArchiverStatus, waited: Duration) -> Option<String> {
     let file = archiver.waiting.as_ref()?;
     // If the command is not found or is killed, the archiver exits without counting a failure.
@@ -88,15 +127,35 @@ fn failure(archiver: &ArchiverStatus, waited: Duration) -> Option<String> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_hanging_command_is_found_by_the_fourth_check() {
-        let archiver = ArchiverStatus {
+    fn archiver() -> ArchiverStatus {
+        ArchiverStatus {
             archived_unix_ms: None,
             has_failed: false,
             waiting: Some("00000002.history".to_owned()),
             pid: Some(7),
-        };
-        assert_eq!(failure(&archiver, CHECK_EVERY * 3), None);
-        assert!(failure(&archiver, CHECK_EVERY * 4).is_some());
+            current: "000000020000000000000005".to_owned(),
+            segment_bytes: 16 << 20,
+            timeout: CHECK_EVERY,
+            snapshot: "7:7:".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_hanging_command_is_found_by_the_fourth_check() {
+        assert_eq!(failure(&archiver(), CHECK_EVERY * 3), None);
+        assert!(failure(&archiver(), CHECK_EVERY * 4).is_some());
+    }
+
+    #[test]
+    fn a_segment_is_overdue_only_if_it_may_hold_a_commit() {
+        let (mut archiver, mut segment, start) =
+            (archiver(), OpenSegment::default(), Instant::now());
+        let mut check =
+            |archiver: &ArchiverStatus, n| segment.is_overdue(archiver, start + CHECK_EVERY * n);
+        assert_eq!([0, 1, 2].map(|n| check(&archiver, n)), [false, false, true]);
+        archiver.current = "000000020000000000000006".to_owned();
+        assert_eq!([3, 99].map(|n| check(&archiver, n)), [false, false]);
+        archiver.snapshot = "8:8:".to_owned();
+        assert_eq!([100, 102].map(|n| check(&archiver, n)), [false, true]);
     }
 }

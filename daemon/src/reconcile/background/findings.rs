@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_core::model::backup::archive_position::ArchivePosition;
 use cluster_core::model::backup::run::FailedBackup;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
@@ -59,6 +60,7 @@ pub(super) struct Inner {
     pub(super) probes: Probes,
     pub(super) backup_progress: Option<watch::Receiver<Option<Progress>>>,
     pub(super) checkpointed: Epoch,
+    pub(super) archive_position: Option<ArchivePosition>,
     pub(super) free_bytes: Option<u64>,
     pub(super) commits: CommitFindings,
     pub(super) strangers_ended: u64,
@@ -149,6 +151,7 @@ impl Findings {
                 .audit
                 .as_ref()
                 .and_then(|receiver| receiver.borrow().clone()),
+            archive_position: inner.archive_position,
             has_repository: self.archive.is_some(),
             has_foreign_repository: inner.has_foreign_repository,
             reads_repository: self.reads_repository,

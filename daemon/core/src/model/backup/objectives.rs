@@ -9,6 +9,9 @@ use crate::model::cluster::state::{ClusterState, HISTORY_KEPT};
 use crate::model::site::{HandoffStep, StepState};
 use crate::model::{Estimate, Progress};
 
+/// How far the clocks of two hosts may differ before an age between them counts as unknown.
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+
 /// One recovery objective and its measurement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Objective {
@@ -141,6 +144,19 @@ fn evaluate(
     missing: ObjectiveStatus,
     now_unix_ms: u64,
 ) -> Objective {
+    if let Some(Measured::Since(from)) = measured
+        && from > now_unix_ms.saturating_add(MAX_CLOCK_SKEW_MS)
+    {
+        let description = format!("{description}: its time is in the future, so check the clocks");
+        return evaluate(
+            name,
+            limit_ms,
+            None,
+            description,
+            ObjectiveStatus::NotMeasured,
+            now_unix_ms,
+        );
+    }
     let (measured_ms, at_unix_ms) = match measured {
         None => (None, None),
         Some(Measured::Took { ms, at_unix_ms }) => (Some(ms), Some(at_unix_ms)),

@@ -10,6 +10,7 @@ use super::parameters::{ParameterRefusal, PendingRestart, PendingRestartReport};
 use super::postgres::PostgresStatus;
 use super::volumes::MissingVolume;
 use crate::model::backup::archive_audit::ArchiveAudit;
+use crate::model::backup::archive_position::ArchivePosition;
 use crate::model::backup::run::FailedBackup;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
@@ -303,6 +304,9 @@ pub struct Health {
     /// Set while the endpoint is enabled, or the host may have one of its direct addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addresses: Option<Box<super::endpoint::AddressesReport>>,
+    /// How far this member had archived when it last was the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_position: Option<ArchivePosition>,
     /// The poolers that follow this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poolers: Option<Box<super::endpoint::PoolersReport>>,

@@ -2,6 +2,8 @@
 //!
 //! PostgreSQL starts it in the data directory, so the commands run as they would without a cluster.
 
+mod duplicates;
+
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -50,10 +52,10 @@ pub fn run(command: External) -> Result<ExitCode> {
             name,
         } => {
             crate::commands::push::run(&socket, &name)?;
-            let path = format!("pg_wal/{name}");
-            history_file::remove_pending_comment(Path::new(&path))
-                .with_context(|| format!("could not restore {path}"))?;
-            archive(&archive_command, restore_command.as_deref(), &name, &path)?
+            let deliver = |name: &str| archive(&archive_command, restore_command.as_deref(), name);
+            duplicates::take_delivered(&name)?
+                || deliver(&name)?
+                || restore_command.is_none() && duplicates::settle(&name, deliver)?
         }
         External::Restore {
             restore_command,
@@ -74,7 +76,10 @@ pub fn run(command: External) -> Result<ExitCode> {
     })
 }
 
-fn archive(command: &str, restore_command: Option<&str>, name: &str, path: &str) -> Result<bool> {
+fn archive(command: &str, restore_command: Option<&str>, name: &str) -> Result<bool> {
+    let path = &format!("pg_wal/{name}");
+    history_file::remove_pending_comment(Path::new(path))
+        .with_context(|| format!("could not restore {path}"))?;
     // A placeholder is archived only if it is known not to replace a real history file.
     if history_file::is_placeholder(Path::new(path)) {
         let is_known = restore_command.map_or(Ok(true), |restore| fetch_copy(restore, name))?;
