@@ -1054,7 +1054,7 @@ pub struct RestoreTarget {
 pub enum RestoreCommand {
     /// Show the progress of the restore and what it is waiting for
     Status(WatchArgs),
-    /// Keep the restored data and delete the pre-restore data directories
+    /// Keep the restored data, delete the pre-restore data directories, and let scheduled jobs run
     Confirm(ChangeArgs),
     /// Cancel the restore, or revert to the pre-restore data directories
     Undo(ChangeArgs),

@@ -407,6 +407,9 @@ pub struct ConfigInputs {
     /// The cluster's id, which a promotion records in the timeline history file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// Whether job schedulers are held back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_jobs: bool,
 }
 
 impl Default for ConfigInputs {
@@ -429,6 +432,7 @@ impl Default for ConfigInputs {
             keeps_sessions: false,
             replays_at_once: false,
             cluster_id: None,
+            holds_jobs: false,
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Plans, begins, confirms and undoes point-in-time recovery, and starts standalone restores.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_backup::format::restore_messages::{Planned, RunningSandbox};
 use cluster_core::change::Command;
 use cluster_core::decide;
-use cluster_core::model::RequestId;
 use cluster_core::model::backup::restore::{RestoreSpec, RestoreTarget};
 use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::model::{RequestId, SettingsChange};
 use jiff::Timestamp;
 
 use super::OpError;
@@ -50,16 +51,38 @@ pub(crate) async fn begin(
     cluster.change(command, false).await
 }
 
-/// Keeps the restored data and discards the pre-restore data directories.
+/// Keeps the restored data, discards the pre-restore data directories, and lets scheduled jobs run.
+/// Returns false for a new cluster, which has only the jobs.
 pub(crate) async fn confirm(
     cluster: &ClusterHandle,
     by: String,
     dry_run: bool,
-) -> Result<(), OpError> {
-    let id = latest_id(cluster)?;
-    cluster
-        .change(Command::ConfirmRestore { id, by }, dry_run)
-        .await
+) -> Result<bool, OpError> {
+    let state = Arc::clone(&cluster.local_status().state);
+    let is_in_place = state.open_restore().is_some() || !state.settings.hold_jobs;
+    if is_in_place {
+        let (id, by) = (latest_id(cluster)?, by.clone());
+        cluster
+            .change(Command::ConfirmRestore { id, by }, dry_run)
+            .await?;
+    }
+    if state.settings.hold_jobs {
+        let change = Box::new(SettingsChange {
+            hold_jobs: Some(false),
+            ..SettingsChange::default()
+        });
+        cluster
+            .change(
+                Command::ChangeSettings {
+                    change,
+                    expected: None,
+                    by,
+                },
+                dry_run,
+            )
+            .await?;
+    }
+    Ok(is_in_place)
 }
 
 /// Cancels the restore, or reverts to the pre-restore data directories.

@@ -46,8 +46,8 @@ pub async fn run(context: &Context, args: &Restore) -> Result<(), CliError> {
                 .await
         }
         Some(RestoreCommand::Confirm(change)) => {
-            let question = "Keep the restored cluster. The pre-restore data directory of every member is \
-             deleted permanently.";
+            let question = "Keep the restored cluster, and let its scheduled jobs run. Any pre-restore data \
+             directory is deleted permanently.";
             confirm_or_undo(context, change, question, true).await
         }
         Some(RestoreCommand::Undo(change)) => undo(context, change).await,
@@ -73,7 +73,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
     if !context.global.yes {
         eprint!("{text}");
         confirm::prompt(&format!(
-            "Restore the whole cluster {} to {}. Its subscriptions are disabled.",
+            "Restore the whole cluster {} to {}. Its subscriptions are disabled, and its scheduled jobs are held back.",
             status.cluster, plan.target
         ))?;
     }
@@ -227,6 +227,13 @@ async fn confirm_or_undo(
             }
         })
         .await?;
+    if response.id.is_empty() && should_keep {
+        let text = match change.dry_run {
+            true => "Dry run: the scheduled jobs would be released",
+            false => "The scheduled jobs are released",
+        };
+        return context.write(&Report::single("text", text));
+    }
     if change.dry_run {
         return context.write(&report(Some(&response)));
     }

@@ -89,7 +89,7 @@ fn names_pool_mode(change: &SettingsChange) -> bool {
 }
 
 fn has_plain_switch(settings: &Settings) -> bool {
-    settings.return_to_strict || settings.accept_subscription_loss
+    settings.return_to_strict || settings.accept_subscription_loss || settings.hold_jobs
 }
 
 fn has_sync_policy(settings: &Settings) -> bool {
@@ -155,6 +155,7 @@ impl Command {
                     || change
                         .return_to_strict
                         .or(change.accept_subscription_loss)
+                        .or(change.hold_jobs)
                         .is_some()
                     || change.whole.as_deref().is_some_and(has_plain_switch) =>
             {

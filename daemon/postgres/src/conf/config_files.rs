@@ -256,6 +256,9 @@ impl ConfigFiles {
             }
         }
         self.combine_libraries(inputs, &imported, &mut all);
+        if inputs.holds_jobs {
+            super::job_hold::hold_jobs(&mut all);
+        }
         if all["wal_level"] == "logical" {
             // Without it, the primary vacuums rows that the logical slots on its standbys still
             // need.

@@ -8,6 +8,7 @@ pub(crate) mod conninfo;
 pub(crate) mod hba;
 pub(crate) mod hba_order;
 pub(crate) mod import;
+mod job_hold;
 mod libraries;
 pub(crate) mod pending_restart;
 pub(crate) mod recovery_parameters;

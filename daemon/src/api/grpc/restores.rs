@@ -221,8 +221,10 @@ impl v1::restores_server::Restores for RestoreService {
         request: Request<v1::EndRestoreRequest>,
     ) -> Result<Response<v1::Restore>, Status> {
         let v1::EndRestoreRequest { by, dry_run } = attributed(request, |message| &mut message.by);
-        restore::confirm(&self.cluster, by, dry_run).await?;
-        Ok(self.latest())
+        Ok(match restore::confirm(&self.cluster, by, dry_run).await? {
+            true => self.latest(),
+            false => Response::new(v1::Restore::default()),
+        })
     }
 
     async fn undo(

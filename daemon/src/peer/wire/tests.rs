@@ -255,6 +255,7 @@ fn settings_round_trip() {
         require_other_zone: true,
         return_to_strict: true,
         accept_subscription_loss: true,
+        hold_jobs: true,
         zones: BTreeMap::from([(name("a"), "east".to_owned())]),
         members: BTreeMap::from([(name("b"), own)]),
         maximum_lag_on_failover_bytes: 5,

@@ -5,11 +5,14 @@ use cluster_core::change::Command;
 use cluster_core::model::backup::origin::RestoreSource;
 use cluster_core::model::backup::snapshot::RestoredNote;
 use cluster_core::model::cluster::view::Marker;
+use cluster_core::model::settings::Role;
 use cluster_core::model::{ClusterState, Settings};
+use cluster_postgres::ConfigInputs;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
+use crate::reconcile::background::parameters;
 
 impl ActionExecutor {
     pub(super) async fn initdb(&self, context: &ActionContext) -> Result<ActionOutcome, Error> {
@@ -42,6 +45,12 @@ impl ActionExecutor {
         Ok(ActionOutcome::Plain)
     }
 
+    fn hold_jobs(&self, settings: &mut Settings) {
+        let mut inputs = ConfigInputs::default();
+        parameters::for_member(&self.me, settings, Role::Primary).apply_to(&mut inputs);
+        settings.hold_jobs = !self.postgres.config().schedulers(&inputs).is_empty();
+    }
+
     fn origin(&self, state: &ClusterState) -> Result<Option<Command>, Error> {
         let (data, member) = (self.postgres.data(), self.me.clone());
         let invalid =
@@ -58,6 +67,7 @@ impl ActionExecutor {
             note.settings.webhooks.clear();
             note.settings.security = note.settings.security.portable();
             note.settings.defer_strict(state.databases().count());
+            self.hold_jobs(&mut note.settings);
             let (origin, settings) = (Box::new(note.origin), Box::new(note.settings));
             return Ok(Some(Command::Restored {
                 member,
@@ -87,7 +97,8 @@ impl ActionExecutor {
         if self.postgres.options().bootstrap.has_own_encryption {
             restored.recovery.backup_recipients.clear();
         }
-        let settings = Box::new(initial_settings(&restored, state).map_err(invalid)?);
+        let mut settings = Box::new(initial_settings(&restored, state).map_err(invalid)?);
+        self.hold_jobs(&mut settings);
         Ok(Some(Command::RestoredBackup {
             member,
             origin: Box::new(source.origin),

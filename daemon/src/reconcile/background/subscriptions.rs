@@ -1,4 +1,5 @@
-//! Keeps a failover from losing the rows of a subscription, and reports disabled subscriptions.
+//! Keeps a failover from losing the rows of a subscription, and reports the subscriptions and jobs that a
+//! restore holds back.
 //!
 //! A publisher never resends what a subscriber has confirmed. With the default of
 //! `synchronous_commit = off`, the apply worker confirms what is on the primary's disk alone. It
@@ -101,6 +102,18 @@ impl BackgroundTasks {
             };
         }
         self.findings.set_check(Code::DisabledSubscriptions, result);
+    }
+
+    pub(super) fn check_held_jobs(&self, role: Role) {
+        let (config, inputs) = (self.postgres.config(), self.postgres.config().inputs());
+        let held = (role == Role::Primary && inputs.holds_jobs).then(|| config.schedulers(&inputs));
+        let result = held.filter(|names| !names.is_empty()).map(|names| {
+            CheckResult::failed(
+                format!("the jobs of {} do not run until the restore is confirmed", names.join(" and ")),
+                "disable the jobs that must not run on this data, then run `clusterctl restore confirm`",
+            )
+        });
+        self.findings.set_check(Code::HeldJobs, result);
     }
 }
 

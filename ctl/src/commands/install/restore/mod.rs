@@ -301,6 +301,8 @@ fn describe(source: &RestoreSource) {
             "this cluster is a copy, without backups until `clusterctl backup enable` names another repository".to_owned()
         },
         "roles keep their passwords, and subscriptions are disabled".to_owned(),
+        "any jobs of pg_cron, pg_partman and TimescaleDB wait for `clusterctl restore confirm`"
+            .to_owned(),
     ];
     if let Some(role) = saved.names.get("app_user") {
         notes.push(format!(

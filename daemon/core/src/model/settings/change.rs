@@ -52,6 +52,9 @@ pub struct SettingsChange {
     /// See [`Settings::accept_subscription_loss`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accept_subscription_loss: Option<bool>,
+    /// See [`Settings::hold_jobs`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold_jobs: Option<bool>,
     /// See [`Settings::preset`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preset: Option<Preset>,
@@ -172,6 +175,7 @@ impl SettingsChange {
         next.return_to_strict = self.return_to_strict.unwrap_or(returns);
         let accepts = self.accept_subscription_loss;
         next.accept_subscription_loss = accepts.unwrap_or(next.accept_subscription_loss);
+        next.hold_jobs = self.hold_jobs.unwrap_or(next.hold_jobs);
         next.k_min = self.k_min.unwrap_or(next.k_min);
         next.preset = self.preset.unwrap_or(next.preset);
         let bytes = self.maximum_lag_on_failover_bytes;

@@ -126,6 +126,12 @@ fn durability(old: &Settings, next: &Settings) -> Vec<String> {
     if old.return_to_strict && !next.return_to_strict && next.mode == Mode::Sync {
         warnings.push("return_to_strict: the mode stays sync once standbys have joined".to_owned());
     }
+    if old.hold_jobs && !next.hold_jobs {
+        warnings.push(
+            "hold_jobs: the jobs of the restored database start, and may reach other systems"
+                .to_owned(),
+        );
+    }
     if next.accept_subscription_loss && !old.accept_subscription_loss {
         warnings.push(
             "accept_subscription_loss: a failover may lose rows of subscriptions, which their \

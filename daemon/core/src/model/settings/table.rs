@@ -91,6 +91,9 @@ pub static SETTINGS: &[Descriptor] = &[
         "Whether subscriptions keep a `synchronous_commit` below `on`. They then apply small transactions \
          faster, but a failover can lose their rows.")
         .in_config_file(),
+    setting!("hold_jobs", hold_jobs, BOOLEAN,
+        "Whether pg_cron, pg_partman and TimescaleDB start no jobs. Restoring a new cluster that preloads one \
+         of them turns it on, and `clusterctl restore confirm` turns it off."),
     setting!("preset", preset, PRESET, "The lease duration and Raft timers.").required(),
     setting!("maximum_lag_on_failover", maximum_lag_on_failover_bytes, SIZE,
         "In `async` mode, a standby that lags by more than this is not promoted automatically.")
@@ -306,7 +309,7 @@ mod tests {
 
     /// A valid value other than the default for every setting, in the released row order.
     const SAMPLES: &str = "mode=strict;k=3;k_min=2;auto_sync_standbys=true;require_other_zone=true;\
-        return_to_strict=true;accept_subscription_loss=true;\
+        return_to_strict=true;accept_subscription_loss=true;hold_jobs=true;\
         preset=wan;maximum_lag_on_failover=2MB;\
         seal_patience=1min;probe_limit=1s;keep_standby_sessions=true;backup_schedule=every 6h;\
         incrementals=100;full_backup_schedule=weekly sun 02:00;\

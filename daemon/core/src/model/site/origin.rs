@@ -2,6 +2,7 @@
 //!
 //! The ledger cannot tell, because it is as empty for a promoted standby cluster as for a new one.
 
+use crate::model::backup::restore::RestoreStage;
 use crate::model::cluster::history::EventKind;
 use crate::model::cluster::history::stored_text;
 use crate::model::operations::upgrade::UpgradeStage;
@@ -63,6 +64,17 @@ impl ClusterState {
         undone.is_some_and(|it| it.spec.epoch.next() != epoch)
             || self.awaited_copy().is_some()
             || self.is_restored() && self.role_setup(epoch) == RoleSetup::AllRoles
+    }
+
+    /// Whether job schedulers wait until the operator has confirmed a restore. A job could repeat the
+    /// damage that the restore has undone, or act on other systems as if a copy were the original.
+    pub fn holds_jobs(&self) -> bool {
+        let stage = self.restore.as_ref().map(|it| &it.stage);
+        self.settings.hold_jobs
+            || matches!(
+                stage,
+                Some(RestoreStage::Turned { .. } | RestoreStage::Undoing(_))
+            )
     }
 
     /// Whether the new primary must drop the logical slots that it synchronized from its source.

@@ -228,6 +228,7 @@ impl BackgroundTasks {
             let Some((role, state)) = self.role_and_state() else {
                 for check in [
                     Code::DisabledSubscriptions,
+                    Code::HeldJobs,
                     Code::ReplicationCapacity,
                     Code::SlotUnusable,
                     Code::SubscriptionDurability,
@@ -315,6 +316,7 @@ impl BackgroundTasks {
             cannot_decode: self.postgres.config().logical_slot_problem(&wanted),
         };
         self.check_subscriptions(&view).await;
+        self.check_held_jobs(role);
         let plugins = slot_checks::output_plugins(&view);
         let allowed = self.postgres.allow_output_plugins(&plugins).await?;
         let mut plan = permanent_slots(&view);

@@ -64,6 +64,7 @@ codes! {
     CommitOverrides [Advisory] "Some commits bypass synchronous replication",
     SubscriptionDurability [] "A failover could lose rows of a subscription",
     DisabledSubscriptions [Advisory] "A subscription may be disabled on {}",
+    HeldJobs [Advisory Notifies] "Scheduled jobs are held back on {}",
 
     // A member's daemon and host.
     Daemon [Public] "{} is unreachable",
