@@ -16,7 +16,7 @@ const PLAIN: &str = "\
     Credential Drill Dsn EndpointMember EndpointStatus Event Explanation.Line Forgotten HandoffLoss HandoffMember HandoffStatus \
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
     Job Operation Operations PrimaryChange \
-    PendingRestart Probe Problem Reign ReplicationSlot Restore RestorePlan Rule Sandbox \
+    PendingRestart Probe Problem Reign ReplicationSlot Restore RestoredTable RestorePlan Rule Sandbox \
     ScheduledBackups SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus Upgrade UpgradeMember \
     VerdictLine Verification VerifyBackupReply PruneBackupsReply WalSource WhoAmIReply";

@@ -94,6 +94,7 @@ pub const EXAMPLES: &[&str] = &[
     "upgrade confirm",
     "restore --to '15 minutes ago' --dry-run",
     "restore --to '2026-11-21 10:00:00 UTC' --sandbox",
+    "restore --table orders --to '15 minutes ago'",
     "restore confirm",
     "snapshot create --member db2",
     "dr status",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_backup::format::restore_messages::{Planned, RunningSandbox};
+use cluster_backup::format::restore_messages::{Planned, RestoreProgress, RestoredTables};
 use cluster_backup::take::messages::Stored;
 pub use cluster_backup::take::policy::RequestedBackupType;
 use cluster_core::model::backup::restore::RestoreTarget;
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::cli::BackupCli;
 use super::error::{BackupError, RestoreError};
+use super::sandboxes::{Sandbox, Sandboxes};
 
 /// Base backup operations on this member.
 #[async_trait]
@@ -116,5 +117,17 @@ pub trait RestoreControl: Send + Sync {
         databases: &[String],
         keep_for: Duration,
         by: &str,
-    ) -> Result<RunningSandbox, RestoreError>;
+    ) -> Result<Sandbox, RestoreError>;
+    /// The standalone restores that are running.
+    fn sandboxes(&self) -> &Sandboxes;
+    /// Loads tables as they were at `target` into this member's server. Without a `database`, they are
+    /// in the application's. Dropping the future aborts it.
+    async fn restore_tables(
+        &self,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+        database: Option<&str>,
+        tables: &[String],
+        show: &(dyn Fn(RestoreProgress) + Sync),
+    ) -> Result<RestoredTables, RestoreError>;
 }

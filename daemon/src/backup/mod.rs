@@ -19,6 +19,7 @@ mod ownership;
 mod pace;
 mod restore;
 mod restore_worker;
+pub mod sandboxes;
 pub mod snapshot;
 mod source;
 mod wal_archive;

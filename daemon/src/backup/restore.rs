@@ -4,13 +4,12 @@
 //! `clusterd-backup rebuild` does the work. It exits with the daemon, and the next daemon resumes
 //! from what is on disk.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_backup::format::restore_messages::{
-    Planned, Rebuilt, RestoreMessage, RestoreProgress, RunningSandbox,
+    Planned, Rebuilt, RestoreMessage, RestoreProgress, RestoredTables,
 };
 use cluster_core::change::Command;
 use cluster_core::model::backup::restore::{Restore, RestoreStage, RestoreTarget, RestoredCopy};
@@ -20,7 +19,7 @@ use cluster_core::model::cluster::view::InsufficientSpace;
 use cluster_core::model::{
     ClusterState, Incarnation, Lsn, MemberName, MemberReport, PostgresStatus, TimelineId,
 };
-use cluster_host::{error_chain, files};
+use cluster_host::error_chain;
 use cluster_postgres::Postgres;
 use cluster_postgres::datadir::side_copies;
 use jiff::Timestamp;
@@ -32,7 +31,8 @@ use crate::status::model::{LocalStatus, Propose};
 
 use super::cli::BackupCli;
 use super::error::RestoreError;
-use super::restore_worker::{self, Rebuild, STOP_LIMIT};
+use super::restore_worker::{self, Rebuild};
+use super::sandboxes::{self, Sandbox, Sandboxes};
 
 /// Delay before retrying a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -50,6 +50,8 @@ pub struct RestorePlanner {
     pub postgres: Postgres,
     /// The latest status.
     pub status: watch::Receiver<Arc<LocalStatus>>,
+    /// The standalone restores that are running.
+    pub sandboxes: Sandboxes,
 }
 
 /// The task that builds the data directory for a cluster-wide restore.
@@ -84,6 +86,30 @@ impl RestorePlanner {
         }
         let checked = self.postgres.volumes().require_replaceable().await;
         checked.map_err(|error| RestoreError::Layout(status.me.clone(), error_chain(&error)))
+    }
+
+    /// The ID of a new copy beside the running server, and the command that restores it.
+    async fn temporary_copy(
+        &self,
+        subcommand: &str,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+    ) -> Result<(String, tokio::process::Command), RestoreError> {
+        let status = Arc::clone(&self.status.borrow());
+        let database = self.cli.database(&status)?;
+        reject_future_target(&status, target)?;
+        let (directory, id) = (
+            self.cli.sandboxes(),
+            format!("{:08x}", rand::random::<u32>()),
+        );
+        let placed = side_copies::place(&directory, &self.cli.data_dir).await;
+        placed.map_err(super::BackupError::from)?;
+        let mut command =
+            self.cli
+                .restore_command(subcommand, Some(database), target, &directory.join(&id));
+        command.args(backup.map(|id| format!("--backup={id}")));
+        command.args(["--patience", ARCHIVE_WAIT]);
+        Ok((id, command))
     }
 
     fn command(
@@ -127,48 +153,56 @@ impl RestoreControl for RestorePlanner {
         databases: &[String],
         keep_for: Duration,
         by: &str,
-    ) -> Result<RunningSandbox, RestoreError> {
-        let status = Arc::clone(&self.status.borrow());
-        let database = self.cli.database(&status)?;
-        reject_future_target(&status, target)?;
-        let sandboxes = self.cli.sandboxes();
-        let placed = side_copies::place(&sandboxes, &self.cli.data_dir).await;
-        placed.map_err(super::BackupError::from)?;
-        let into = sandboxes.join(format!("{:08x}", rand::random::<u32>()));
-        let mut command = self
-            .cli
-            .restore_command("sandbox", Some(database), target, &into);
-        command.args(backup.map(|id| format!("--backup={id}")));
-        command.args(["--patience", ARCHIVE_WAIT]);
+    ) -> Result<Sandbox, RestoreError> {
+        let (id, mut command) = self.temporary_copy("sandbox", target, backup).await?;
         command.args(databases.iter().map(|it| format!("--only-database={it}")));
         command.args(["--keep-for", &format!("{}s", keep_for.as_secs())]);
         let mut child = command.spawn().map_err(RestoreError::Spawn)?;
         tracing::info!(%target, by, "starting a standalone restore");
         // If this future is dropped, the child's standard input closes and it removes its copy.
         let outcome = restore_worker::follow(&mut child, drop).await?;
-        let RestoreMessage::Stands(sandbox) = outcome else {
+        let RestoreMessage::Stands(copy) = outcome else {
             return Err(RestoreError::UnexpectedResult);
         };
-        let dir = sandbox.folder.clone();
-        let stdin = child.stdin.take();
-        tokio::spawn(async move {
-            let _ = child.wait().await;
-            drop(stdin);
-            // Files that were being unpacked at shutdown may have appeared after the child's own
-            // cleanup.
-            let _ = tokio::fs::remove_dir_all(&dir).await;
-            tracing::info!(dir, "removed the standalone restore");
-        });
+        let until = Timestamp::now() + keep_for;
+        let sandbox = Sandbox { id, copy, until };
+        self.sandboxes.add(sandbox.clone(), child);
         Ok(sandbox)
     }
-}
 
-/// Removes standalone restores left by an earlier daemon. Most remove themselves when it exits.
-async fn remove_leftover_sandboxes(dir: PathBuf) {
-    let leftovers = files::list(&dir).unwrap_or_default();
-    tokio::time::sleep(STOP_LIMIT).await;
-    for copy in leftovers {
-        let _ = tokio::fs::remove_dir_all(copy).await;
+    fn sandboxes(&self) -> &Sandboxes {
+        &self.sandboxes
+    }
+
+    async fn restore_tables(
+        &self,
+        target: &RestoreTarget,
+        backup: Option<&str>,
+        database: Option<&str>,
+        tables: &[String],
+        show: &(dyn Fn(RestoreProgress) + Sync),
+    ) -> Result<RestoredTables, RestoreError> {
+        let (_, mut command) = self.temporary_copy("tables", target, backup).await?;
+        let of_app = self
+            .postgres
+            .options()
+            .app
+            .as_ref()
+            .map(|app| app.database.as_str());
+        command.arg(format!(
+            "--dbname={}",
+            database.or(of_app).unwrap_or("postgres")
+        ));
+        command.args(tables.iter().map(|name| format!("--table={name}")));
+        command.args(["--server", &self.cli.server]);
+        let mut child = command.spawn().map_err(RestoreError::Spawn)?;
+        let outcome = restore_worker::follow(&mut child, show).await?;
+        // It removes its copy before it exits.
+        let _ = child.wait().await;
+        match outcome {
+            RestoreMessage::Tables(restored) => Ok(restored),
+            _ => Err(RestoreError::UnexpectedResult),
+        }
     }
 }
 
@@ -226,7 +260,7 @@ impl RestoreRunner {
         if current.wait_for(|is_current| *is_current).await.is_err() {
             return;
         }
-        tokio::spawn(remove_leftover_sandboxes(self.planner.cli.sandboxes()));
+        tokio::spawn(sandboxes::remove_leftovers(self.planner.cli.sandboxes()));
         let mut status = self.planner.status.clone();
         let mut is_clear = false;
         loop {

@@ -1,4 +1,4 @@
-//! Runs `clusterd-backup rebuild` and `sandbox`, and follows their messages.
+//! Runs `clusterd-backup rebuild`, `sandbox` and `tables`, and follows their messages.
 //!
 //! If one of these futures is dropped, the child's standard input closes and it exits.
 
@@ -111,7 +111,9 @@ pub(super) async fn follow(
             continue;
         };
         match message {
-            RestoreMessage::Done(_) | RestoreMessage::Stands(_) => return Ok(message),
+            RestoreMessage::Done(_) | RestoreMessage::Stands(_) | RestoreMessage::Tables(_) => {
+                return Ok(message);
+            }
             RestoreMessage::Interrupted | RestoreMessage::NoSpace { .. } => cause = Some(message),
             RestoreMessage::Progress(progress) => show(progress),
             RestoreMessage::Step(text) => show(RestoreProgress {

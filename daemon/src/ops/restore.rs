@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_backup::format::restore_messages::{Planned, RunningSandbox};
+use cluster_backup::format::restore_messages::Planned;
 use cluster_core::change::Command;
 use cluster_core::decide;
 use cluster_core::model::backup::restore::{RestoreSpec, RestoreTarget};
 use cluster_core::model::cluster::lease::BootTime;
 use cluster_core::model::{RequestId, SettingsChange};
-use jiff::Timestamp;
 
 use super::OpError;
 use super::handle::{ClusterHandle, request_id};
 use crate::backup::control::RestoreControl;
+use crate::backup::sandboxes::Sandbox;
 use crate::status::model::LocalStatus;
 
 /// Default lifetime of a standalone restore.
@@ -102,7 +102,7 @@ pub(crate) async fn undo(
         .await
 }
 
-/// Starts a standalone restore on this member, and returns it with the time of its removal.
+/// Starts a standalone restore on this member.
 pub(crate) async fn start_sandbox(
     cluster: &ClusterHandle,
     planner: Option<&dyn RestoreControl>,
@@ -111,19 +111,16 @@ pub(crate) async fn start_sandbox(
     databases: &[String],
     keep_for: Option<Duration>,
     by: &str,
-) -> Result<(RunningSandbox, Timestamp), OpError> {
+) -> Result<Sandbox, OpError> {
     let keep_for = keep_for.unwrap_or(DEFAULT_SANDBOX_TTL).min(MAX_SANDBOX_TTL);
     let planner = planner.ok_or_else(|| no_repository(cluster))?;
     let sandbox = planner
         .sandbox(target, backup, databases, keep_for, by)
         .await;
-    Ok((
-        sandbox.map_err(|error| OpError::Refused(error.to_string()))?,
-        Timestamp::now() + keep_for,
-    ))
+    sandbox.map_err(|error| OpError::Refused(error.to_string()))
 }
 
-pub(super) fn no_repository(cluster: &ClusterHandle) -> OpError {
+pub(crate) fn no_repository(cluster: &ClusterHandle) -> OpError {
     OpError::Refused(format!(
         "{} has no readable backup repository (run `clusterctl backup enable`, or check [backup] identity in the \
          configuration file)",

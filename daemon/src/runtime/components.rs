@@ -108,6 +108,7 @@ impl<'a> Components<'a> {
             (Some(programs), Some((postgres, _, _))) if reads_repository(&config) => {
                 Some(backup::RestorePlanner {
                     cli: programs,
+                    sandboxes: Default::default(),
                     postgres: postgres.clone(),
                     status: status.subscribe(),
                 })

@@ -47,7 +47,7 @@ const EXPECTED: &[(&str, &str)] = &[
         "viewer operator backup-operator dr-operator",
         "Admin/GetHistory Admin/Explain Admin/GetSettings Admin/LocalMayRestart Admin/ListBackups \
          Drills/ListDrills Events/Follow Handoffs/GetHandoff Poolers/GetEndpoint Poolers/PollPrimary \
-         Restores/Get Scrubs/ListScrubs SiteRoles/GetDemotion SiteRoles/ListDiverged Snapshots/Get \
+         Restores/Get Restores/ListSandboxes Scrubs/ListScrubs SiteRoles/GetDemotion SiteRoles/ListDiverged Snapshots/Get \
          Snapshots/List Upgrades/GetUpgrade GET:/config GET:/history GET:/site GET:/events \
          GET:/snapshot GET:/snapshot/{uuid} GET:/handoff GET:/drills",
     ),
@@ -62,12 +62,12 @@ const EXPECTED: &[(&str, &str)] = &[
     (
         "backup-operator dr-operator",
         "Admin/CreateBackup Snapshots/Create Snapshots/Cancel Snapshots/Download Restores/Plan \
-         Restores/StartSandbox Repository/VerifyBackup Repository/CancelBackup Repository/SwitchWal \
+         Restores/StartSandbox Restores/StopSandbox Repository/VerifyBackup Repository/CancelBackup Repository/SwitchWal \
          POST:/snapshot GET:/snapshot/{uuid}.tar",
     ),
     (
         "dr-operator",
-        "Restores/Begin Restores/Confirm Restores/Undo Drills/StartDrill Drills/CancelDrill \
+        "Restores/Begin Restores/Confirm Restores/Undo Restores/RestoreTables Drills/StartDrill Drills/CancelDrill \
          Handoffs/ReportTimestamp Handoffs/ResetState Handoffs/BeginHandoffStep \
          Handoffs/HandOffDatabase Handoffs/CancelHandoff QuorumRecovery/RecoverQuorum \
          SiteRoles/SwitchSite SiteRoles/AbortDemotion SiteRoles/ConfirmActive \

@@ -11,7 +11,7 @@ use cluster_proto::v1::restores_client::RestoresClient;
 use serde_json::json;
 
 use super::dispatch::{call_first_capable_member, switch_wal, target};
-use super::sandbox;
+use super::{sandbox, tables};
 use crate::cli::{ChangeArgs, Restore, RestoreCommand};
 use crate::client::Channel;
 use crate::client::follow::{Deadline, Progress, follow};
@@ -37,6 +37,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn run(context: &Context, args: &Restore) -> Result<(), CliError> {
     match &args.command {
         None if args.sandbox => sandbox::start(context, args).await,
+        None if !args.table.is_empty() => Box::pin(tables::restore(context, args)).await,
         None => begin(context, args).await,
         Some(RestoreCommand::Status(watch)) => {
             context
@@ -50,6 +51,8 @@ pub async fn run(context: &Context, args: &Restore) -> Result<(), CliError> {
              directory is deleted permanently.";
             confirm_or_undo(context, change, question, true).await
         }
+        Some(RestoreCommand::Sandboxes) => sandbox::list(context).await,
+        Some(RestoreCommand::StopSandbox { id }) => sandbox::stop(context, id).await,
         Some(RestoreCommand::Undo(change)) => undo(context, change).await,
     }
 }

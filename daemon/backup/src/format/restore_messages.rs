@@ -1,4 +1,4 @@
-//! The JSON lines that `clusterd-backup rebuild` and `sandbox` print for clusterd.
+//! The JSON lines that `clusterd-backup rebuild`, `sandbox` and `tables` print for clusterd.
 
 use std::time::Duration;
 
@@ -38,6 +38,28 @@ pub enum RestoreMessage {
     Done(Rebuilt),
     /// The standalone restore is running.
     Stands(RunningSandbox),
+    /// The tables are in the running server.
+    Tables(RestoredTables),
+}
+
+/// The result of restoring tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredTables {
+    /// One entry for each requested table.
+    pub tables: Vec<RestoredTable>,
+    /// The objects that did not come along, for display.
+    pub left_out: Vec<String>,
+}
+
+/// A restored table, with its partitions and children.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredTable {
+    /// Its qualified name at the target.
+    pub name: String,
+    /// Its qualified name now.
+    pub restored_as: String,
+    /// The number of rows on both sides.
+    pub rows: u64,
 }
 
 /// The progress of the current step.

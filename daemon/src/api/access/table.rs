@@ -81,7 +81,7 @@ pub(super) fn rpc(path: &str) -> Rule {
         | ("Events", "Follow")
         | ("Handoffs", "GetHandoff")
         | ("Poolers", "GetEndpoint" | "PollPrimary")
-        | ("Restores", "Get")
+        | ("Restores", "Get" | "ListSandboxes")
         | ("Upgrades", "GetUpgrade")
         | ("Scrubs", "ListScrubs")
         | ("SiteRoles", "GetDemotion" | "ListDiverged")
@@ -97,13 +97,13 @@ pub(super) fn rpc(path: &str) -> Rule {
         ("Admin", "CreateBackup")
         | ("Repository", "VerifyBackup" | "CancelBackup" | "SwitchWal")
         | ("Snapshots", "Create" | "Cancel")
-        | ("Restores", "StartSandbox") => BACK_UP,
+        | ("Restores", "StartSandbox" | "StopSandbox") => BACK_UP,
         ("Snapshots", "Download") | ("Restores", "Plan") => DOWNLOAD,
 
         ("Drills", "StartDrill" | "CancelDrill")
         | ("Handoffs", "ResetState" | "BeginHandoffStep" | "HandOffDatabase" | "CancelHandoff")
         | ("QuorumRecovery", "RecoverQuorum")
-        | ("Restores", "Begin" | "Confirm" | "Undo")
+        | ("Restores", "Begin" | "Confirm" | "Undo" | "RestoreTables")
         | ("SiteRoles", "SwitchSite" | "AbortDemotion" | "ConfirmActive" | "DiscardDiverged") => {
             RECOVER
         }

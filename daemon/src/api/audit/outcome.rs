@@ -25,7 +25,7 @@ pub(super) enum Stream {
     Steps,
     /// The progress of a backup, then its result.
     Backup,
-    /// A gRPC download.
+    /// A gRPC download, or other messages whose outcome is in the trailers.
     Messages,
     /// An HTTP download, with the number of bytes that remain.
     File(u64),
@@ -38,7 +38,9 @@ pub(super) fn stream_of(path: &str, response: &Response) -> Option<Stream> {
     match path.strip_prefix(GRPC_PREFIX) {
         Some("Admin/Ask") => Some(Stream::Steps),
         Some("Admin/CreateBackup") => Some(Stream::Backup),
-        Some("Snapshots/Download" | "Audit/ExportAudit") => Some(Stream::Messages),
+        Some("Snapshots/Download" | "Audit/ExportAudit" | "Restores/RestoreTables") => {
+            Some(Stream::Messages)
+        }
         None if response.body().size_hint().exact().is_none() => {
             let length = response.headers().get(header::CONTENT_LENGTH)?;
             length.to_str().ok()?.parse().ok().map(Stream::File)

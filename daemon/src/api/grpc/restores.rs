@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_backup::format::restore_messages::{RestoreProgress, RestoredTables};
 use cluster_core::model::backup::restore::{
     Restore, RestoreSpec, RestoreStage, RestoreTarget, RestoredCopy,
 };
@@ -10,13 +11,19 @@ use cluster_core::model::operations::open::{OperationKind, RestorePhase};
 use cluster_core::model::{Lsn, MemberName};
 use cluster_proto::v1;
 use cluster_proto::v1::restore_target::Target;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
 use crate::backup::control::RestoreControl;
+use crate::backup::sandboxes::Sandbox;
 use crate::ops::handle::ClusterHandle;
 use crate::ops::{OpError, restore};
 use crate::status::model::{LeaseView, LocalStatus};
+
+/// The progress messages that wait for a client.
+const PROGRESS_BUFFER: usize = 16;
 
 /// The gRPC restore service.
 pub struct RestoreService {
@@ -127,7 +134,32 @@ fn latest_restore(local_status: &LocalStatus) -> Option<v1::Restore> {
     Some(message(local_status, restore))
 }
 
+fn tables_reply(restored: RestoredTables) -> v1::RestoreTablesReply {
+    let tables = restored.tables.into_iter().map(|table| v1::RestoredTable {
+        name: table.name,
+        restored_as: table.restored_as,
+        rows: table.rows,
+    });
+    v1::RestoreTablesReply {
+        progress: String::new(),
+        tables: tables.collect(),
+        left_out: restored.left_out,
+    }
+}
+
 impl RestoreService {
+    fn sandbox(&self, Sandbox { id, copy, until }: Sandbox) -> v1::Sandbox {
+        v1::Sandbox {
+            id,
+            member: self.cluster.local_status().me.to_string(),
+            folder: copy.folder,
+            backup: copy.backup,
+            at: copy.at.to_string(),
+            newest_commit_unix_ms: copy.newest_commit_unix_ms,
+            until_unix_ms: until.as_millisecond(),
+        }
+    }
+
     fn latest(&self) -> Response<v1::Restore> {
         Response::new(latest_restore(&self.cluster.local_status()).unwrap_or_default())
     }
@@ -188,7 +220,7 @@ impl v1::restores_server::Restores for RestoreService {
         let params = attributed(request, |message| &mut message.by);
         let target = parse_target(params.target.as_ref())?;
         let backup = non_empty(params.backup);
-        let (sandbox, until) = restore::start_sandbox(
+        let sandbox = restore::start_sandbox(
             &self.cluster,
             self.planner.as_deref(),
             &target,
@@ -198,14 +230,79 @@ impl v1::restores_server::Restores for RestoreService {
             &params.by,
         )
         .await?;
-        Ok(Response::new(v1::Sandbox {
-            member: self.cluster.local_status().me.to_string(),
-            folder: sandbox.folder,
-            backup: sandbox.backup,
-            at: sandbox.at.to_string(),
-            newest_commit_unix_ms: sandbox.newest_commit_unix_ms,
-            until_unix_ms: until.as_millisecond(),
-        }))
+        Ok(Response::new(self.sandbox(sandbox)))
+    }
+
+    async fn list_sandboxes(
+        &self,
+        _request: Request<v1::ListSandboxesRequest>,
+    ) -> Result<Response<v1::ListSandboxesReply>, Status> {
+        let running = self.planner.iter().flat_map(|it| it.sandboxes().list());
+        let sandboxes = running.map(|it| self.sandbox(it)).collect();
+        Ok(Response::new(v1::ListSandboxesReply { sandboxes }))
+    }
+
+    async fn stop_sandbox(
+        &self,
+        request: Request<v1::StopSandboxRequest>,
+    ) -> Result<Response<v1::Sandbox>, Status> {
+        let v1::StopSandboxRequest { id, by } = attributed(request, |message| &mut message.by);
+        let planner = self
+            .planner
+            .as_ref()
+            .ok_or_else(|| restore::no_repository(&self.cluster))?;
+        let Some(stopped) = planner.sandboxes().stop(&id).await else {
+            let me = self.cluster.local_status().me.clone();
+            return Err(OpError::Refused(format!("{me} has no sandbox {id}")).into());
+        };
+        tracing::info!(id, by, "stopped a standalone restore");
+        Ok(Response::new(self.sandbox(stopped)))
+    }
+
+    type RestoreTablesStream = ReceiverStream<Result<v1::RestoreTablesReply, Status>>;
+
+    async fn restore_tables(
+        &self,
+        request: Request<v1::RestoreTablesRequest>,
+    ) -> Result<Response<Self::RestoreTablesStream>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        let target = parse_target(params.target.as_ref())?;
+        if params.tables.is_empty() {
+            return Err(OpError::invalid("a table is required").into());
+        }
+        let planner = self
+            .planner
+            .clone()
+            .ok_or_else(|| restore::no_repository(&self.cluster))?;
+        tracing::info!(%target, by = params.by, "restoring tables");
+        let (sender, receiver) = mpsc::channel(PROGRESS_BUFFER);
+        tokio::spawn(async move {
+            let show = |progress: RestoreProgress| {
+                // A slow client misses updates.
+                let _ = sender.try_send(Ok(v1::RestoreTablesReply {
+                    progress: progress.text,
+                    ..Default::default()
+                }));
+            };
+            let (backup, database) = (non_empty(params.backup), non_empty(params.database));
+            let restoring = planner.restore_tables(
+                &target,
+                backup.as_deref(),
+                database.as_deref(),
+                &params.tables,
+                &show,
+            );
+            let outcome = tokio::select! {
+                outcome = restoring => outcome,
+                () = sender.closed() => return,
+            };
+            // The error can quote the user's data, so it is not logged.
+            let reply = outcome
+                .map(tables_reply)
+                .map_err(|error| OpError::Refused(error.to_string()).into());
+            let _ = sender.send(reply).await;
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
     async fn get(

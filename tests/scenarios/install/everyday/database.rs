@@ -1,6 +1,6 @@
 //! Roles, parameters, extensions and backups.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use cluster_tests::debian::admin::{ctl, psql};
 
 use super::page::{Section, shell};
@@ -86,20 +86,7 @@ pub(super) fn restore_table(site: &mut Site, page: &mut Section) -> Result<()> {
     site.sql("CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")?;
     page.text.set("10 minutes ago", &site.sql("SELECT now()")?);
     site.sql("DROP TABLE orders")?;
-    let printed = page.run(site.primary()?, "restore --sandbox")?;
-    let word_after = |start: &str| {
-        let rest = printed.split_once(start).map(|parts| parts.1);
-        rest.and_then(|it| it.split([' ', ':']).next())
-            .with_context(|| format!("no `{start}` in: {printed}"))
-    };
-    let host = site.machines.get(word_after("is running on ")?)?;
-    let directory = word_after("psql 'host=")?;
-    page.text.set("DIRECTORY", directory);
-    page.run(&host, "pg_dump")?;
-    page.run(&host, "query")?;
-    host.sh(&format!(
-        "kill -INT $(head -n 1 {directory}/postmaster.pid)"
-    ))?;
+    page.run(site.primary()?, "restore --table")?;
     require_text(
         &site.sql("SELECT count(*), sum(id) FROM orders")?,
         "1000|500500",

@@ -99,6 +99,9 @@ enum Command {
     /// Run a temporary standalone restore, and remove it after a time limit. Started by clusterd.
     #[command(hide = true)]
     Sandbox(commands::sandbox::Flags),
+    /// Load tables from a temporary standalone restore into the running primary. Started by clusterd.
+    #[command(hide = true)]
+    Tables(commands::tables::Flags),
     /// Restore a member's data directory so that its WAL ends exactly at a recovery target. Started
     /// by clusterd.
     #[command(hide = true)]
@@ -349,6 +352,7 @@ fn main() -> ExitCode {
         }
         Command::Restore(flags) => run(commands::restore::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Sandbox(flags) => run(commands::sandbox::run(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Tables(flags) => run(commands::tables::run(flags)).map(|()| ExitCode::SUCCESS),
         Command::Rebuild(flags) => {
             run(commands::rebuild::rebuild(&flags)).map(|()| ExitCode::SUCCESS)
         }

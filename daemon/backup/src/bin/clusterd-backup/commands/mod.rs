@@ -18,6 +18,7 @@ pub(super) mod replayable;
 pub(super) mod restore;
 pub(super) mod sandbox;
 pub(super) mod snapshot;
+pub(super) mod tables;
 pub(super) mod take;
 pub(super) mod verifications;
 pub(super) mod verify;

@@ -29,19 +29,27 @@ pub struct Flags {
 
 /// Runs until the time limit expires, the server is stopped, or standard input is closed.
 pub async fn run(flags: &Flags) -> Result<()> {
-    let into = &flags.copy.into;
+    with_copy(&flags.copy, Box::pin(restore_and_serve(flags))).await
+}
+
+/// Runs `work`, which creates the copy, until it ends or is aborted. Then removes the copy.
+pub async fn with_copy(
+    copy: &rebuild::Flags,
+    work: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let into = &copy.into;
     ensure!(
-        flags.copy.member.replaces.is_none(),
+        copy.member.replaces.is_none(),
         "--replaces cannot be used for a standalone restore"
     );
     // The directory is removed at the end, so it must be new.
     ensure!(!into.exists(), "{} already exists", into.display());
     let result = tokio::select! {
-        result = Box::pin(restore_and_serve(flags)) => result,
+        result = work => result,
         error = crate::space::runs_out(into) => Err(error),
         _ = crate::abort::requested(true)? => Ok(()),
     };
-    let stopped = recovery::stop(&flags.copy.bin_dir, into, "immediate").await;
+    let stopped = recovery::stop(&copy.bin_dir, into, "immediate").await;
     let removed = std::fs::remove_dir_all(into);
     crate::operator::release().await;
     result.and(stopped)?;

@@ -36,17 +36,23 @@ impl Recovery {
             .unwrap_or(Some(true))
     }
 
+    /// Stops a promoted server, so that it starts without its prepared transactions.
+    pub async fn abort_prepared(&mut self, bin_dir: &Path) -> Result<()> {
+        stop(bin_dir, &self.data, "fast").await?;
+        // After a clean shutdown, a prepared transaction without its file counts as aborted.
+        for prepared in files::list(&self.data.join("pg_twophase"))? {
+            fs::remove_file(prepared)?;
+        }
+        Ok(())
+    }
+
     /// Ends recovery, which aborts the open transactions, and restarts the server as a standby without
     /// a source, so that it stays read-only.
     pub async fn release_locks(&mut self, bin_dir: &Path) -> Result<()> {
         stop(bin_dir, &self.data, "fast").await?;
         self.at_target = AtTarget::Promote;
         self.run(bin_dir, &mut drop).await?;
-        stop(bin_dir, &self.data, "fast").await?;
-        // After a clean shutdown, a prepared transaction without its file counts as aborted.
-        for prepared in files::list(&self.data.join("pg_twophase"))? {
-            fs::remove_file(prepared)?;
-        }
+        self.abort_prepared(bin_dir).await?;
         // Together, these two files would identify a member's data directory.
         files::remove_tree(&self.data.join(MANUAL_START_CONF))?;
         fs::write(self.data.join("standby.signal"), "")?;
