@@ -62,6 +62,13 @@ fn archive_location(config: &Config) -> Option<ArchiveLocation> {
         })
 }
 
+pub(super) fn own_archive(config: &Config) -> Option<WalArchive> {
+    Some(WalArchive {
+        location: archive_location(config)?,
+        scratch: config.state_dir.clone(),
+    })
+}
+
 /// The archive in the repository of the upstream cluster, which is never written.
 pub(super) fn upstream_archive(config: &Config) -> Option<WalArchive> {
     let upstream = config.upstream_repository.as_ref()?;
@@ -89,10 +96,7 @@ pub(super) fn recoverer(
     postgres: Option<Postgres>,
     io_runtime: &Handle,
 ) -> Arc<Recoverer> {
-    let archive = archive_location(config).map(|location| WalArchive {
-        location,
-        scratch: config.state_dir.clone(),
-    });
+    let archive = own_archive(config);
     Arc::new(Recoverer {
         me: config.name.clone(),
         store: OnceLock::new(),

@@ -400,6 +400,8 @@ impl Subsystems<'_> {
                     .clone()
                     .map(|planner| source(planner.cli, false)),
                 upstream_repository: followed_programs(self.config).map(|cli| source(cli, true)),
+                archive: super::quorum_recovery::own_archive(self.config)
+                    .map(|it| Arc::new(it) as _),
                 prefers_repository: self.config.reconcile.clone_from_backup,
                 reexec: self.reexec.clone(),
             })

@@ -157,6 +157,9 @@ impl World {
                 Some(from) => self.fast_forward(node, from, current_step),
                 None => None,
             },
+            Action::FetchArchivedWal { request, target } => {
+                self.fetch_for_failover(node, request, *target, current_step)
+            }
             Action::ReadEndOfWal { target } => self.read_end(node, *target, current_step),
             // The simulation never pauses replay.
             Action::ReplayEverything { .. } => None,
@@ -773,6 +776,7 @@ pub fn name(action: &Action) -> &'static str {
         Action::Promise { .. } => "Promise",
         Action::Detach { .. } => "Detach",
         Action::FastForward { .. } => "FastForward",
+        Action::FetchArchivedWal { .. } => "FetchArchivedWal",
         Action::ReadEndOfWal { .. } => "ReadEndOfWal",
         Action::ReplayEverything { .. } => "ReplayEverything",
         Action::StartSealed => "StartSealed",
@@ -813,6 +817,7 @@ pub const NAMES: &[&str] = &[
     "Promise",
     "Detach",
     "FastForward",
+    "FetchArchivedWal",
     "ReadEndOfWal",
     "ReplayEverything",
     "StartSealed",

@@ -1,12 +1,16 @@
-//! A site's WAL archive, which the survivors of a lost majority read and replay.
+//! A site's WAL archive, which the survivors of a lost majority and the target of a forced failover replay.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
+use cluster_core::decide::member::outcome::ActionOutcome;
 use cluster_core::decide::quorum_recovery::{ArchiveContents, ArchivedTimeline, WalRange};
+use cluster_core::model::cluster::member::SealReport;
 use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::model::{Epoch, Lsn, RequestId, TimelineId};
 
 use crate::world::World;
+use crate::world::network::{MS, Micros};
 use crate::world::postgres::Data;
 
 #[derive(Clone, Debug, Default)]
@@ -46,6 +50,57 @@ impl Archive {
 }
 
 impl World {
+    /// The target of a forced failover reads the archive, which here has all of the last primary's WAL or
+    /// nothing new.
+    pub fn fetch_for_failover(
+        &mut self,
+        node: usize,
+        request: &RequestId,
+        target: Epoch,
+        step: u8,
+    ) -> Option<Micros> {
+        if step == 0 {
+            return Some(self.random.between(5 * MS, 300 * MS));
+        }
+        let state = Rc::clone(&self.log.states[self.nodes[node].raft.applied]);
+        state
+            .requests
+            .get(request)
+            .filter(|it| it.is_open() && state.granted().is_none())?;
+        let source = self.index_of(&state.own_epoch_state()?.holder);
+        let archived = source.and_then(|source| self.nodes[source].postgres.data.clone());
+        let archived = archived.filter(|_| self.random.chance(700));
+        let seal = archived.and_then(|archived| {
+            let host = &mut self.nodes[node];
+            let (incarnation, at) = (
+                host.durable.incarnation?,
+                (archived.timeline(), archived.end),
+            );
+            let position = state.ledger.position(at.0, at.1)?;
+            let own = host.postgres.data.as_ref()?;
+            let is_ahead = own.is_prefix_of(&archived) && own.end < archived.end;
+            if !is_ahead || !state.is_current_generation((&host.name, incarnation), at) {
+                return None;
+            }
+            host.durable.line = host.durable.line.max(Some(position.epoch));
+            host.postgres.stops_clean = true;
+            host.postgres.terminate();
+            let data = host.postgres.data.as_mut()?;
+            (data.end, data.history) = (archived.end, archived.history);
+            let (member, (timeline, end)) = (host.name.clone(), at);
+            Some(SealReport {
+                member,
+                incarnation,
+                target,
+                timeline,
+                end,
+                is_running: false,
+            })
+        });
+        self.record(node, ActionOutcome::FetchedArchive(request.clone(), seal));
+        None
+    }
+
     /// A survivor's daemon stops PostgreSQL and extends its WAL when it starts, before it seals.
     pub fn fetch_archived_wal(&mut self, node: usize) -> Option<()> {
         let state = &self.log.states[self.nodes[node].raft.applied];

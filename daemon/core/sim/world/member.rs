@@ -180,11 +180,15 @@ impl World {
             progress_age_ms: host.postgres.impairments.storage_progresses.then_some(200),
         });
         let pending_restart = crate::world::restart::pending(&host.postgres);
+        // The hosts with an even index can read the archive.
+        let reads_archive = node.is_multiple_of(2);
         let health = (probe.is_some()
+            || reads_archive
             || pending_restart.is_some()
             || host.missing_volume.is_some())
         .then(|| {
             Box::new(Health {
+                reads_archive,
                 data_volume: probe,
                 pending_restart,
                 missing_volume: self.missing_volume(node),

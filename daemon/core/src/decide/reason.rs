@@ -228,6 +228,8 @@ reasons! {
     MissingMembers(members: Vec<MemberName>) => join_names(members),
     /// The failover candidate is fetching missing WAL from the most advanced member.
     FastForward(member: MemberName, from: MemberName) => format!("{member} from {from}"),
+    /// The target of a forced failover is fetching the WAL that only the archive has.
+    FetchArchivedWal(member: MemberName) => member,
     /// A switchover is in progress.
     Switchover(step: String) => step,
     /// An operator requested a forced failover.

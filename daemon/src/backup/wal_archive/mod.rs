@@ -1,5 +1,5 @@
-//! Reads what a WAL archive holds, for every survey of surviving WAL. For a quorum recovery, also
-//! fetches the WAL that a survivor lacks, and stops earlier Raft generations from deleting.
+//! Reads what a WAL archive holds, for every survey of surviving WAL. Fetches the WAL that a survivor
+//! lacks, and after a quorum recovery stops earlier Raft generations from deleting.
 
 mod fetch;
 mod inspect;
@@ -9,14 +9,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use async_trait::async_trait;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::{identity, owner};
 use cluster_backup::{Options, Repository};
 use cluster_core::decide::quorum_recovery::{ArchiveContents, ArchiveState};
+use cluster_core::decide::survey::Finding;
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{ClusterState, Ledger, TimelineId};
 use cluster_postgres::Postgres;
 
+use crate::reconcile::actions::ArchivedWal;
 pub use fetch::stopped_wal_end;
 use source::Source;
 
@@ -53,6 +56,18 @@ pub struct WalArchive {
     pub location: ArchiveLocation,
     /// Where a downloaded segment is examined.
     pub scratch: PathBuf,
+}
+
+#[async_trait]
+impl ArchivedWal for WalArchive {
+    async fn end(&self, state: &ClusterState, own: WalEnd, segment_bytes: u64) -> Finding {
+        let (found, contents) = self.inspect(state, Some((own, segment_bytes))).await;
+        Finding::of_archive(state, &found, &contents)
+    }
+
+    async fn fetch(&self, postgres: &Postgres, ledger: &Ledger, until: WalEnd) -> Result<()> {
+        self.fetch_wal(postgres, ledger, until).await
+    }
 }
 
 impl WalArchive {

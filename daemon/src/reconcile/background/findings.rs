@@ -157,6 +157,7 @@ impl Findings {
             reads_repository: self.reads_repository,
             backs_up_primary_only: self.backs_up_primary_only,
             has_restore_command: self.has_restore_command,
+            reads_archive: self.reads_repository || self.has_restore_command,
             knows_catalogue: true,
             collations: inner.collations.clone(),
             host: inner.host.clone(),

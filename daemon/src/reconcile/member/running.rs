@@ -76,6 +76,7 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::Promise { .. } => "promise",
         Action::Detach { .. } => "detach",
         Action::FastForward { .. } => "fast-forward",
+        Action::FetchArchivedWal { .. } => "fetching archived WAL",
         Action::ReadEndOfWal { .. } => "reading the end of WAL",
         Action::ReplayEverything { .. } => "replaying all WAL",
         Action::StartSealed => "start",

@@ -290,7 +290,9 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             if view.state.granted().is_none() && is_overdue(view, request) {
                 return fail(
                     request,
-                    format!("{to} did not report its end of WAL in time"),
+                    format!(
+                        "{to} did not report its end of WAL in time; if it is fetching archived WAL, repeat the command afterwards"
+                    ),
                 );
             }
             moving(view, request, to)

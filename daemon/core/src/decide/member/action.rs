@@ -54,6 +54,13 @@ pub enum Action {
         /// The source's end of WAL.
         until: Lsn,
     },
+    /// If the archive has more WAL, stop, append it to `pg_wal` and seal again.
+    FetchArchivedWal {
+        /// The forced failover.
+        request: RequestId,
+        /// The epoch that the member has sealed for.
+        target: Epoch,
+    },
     /// Seal by reading the end of WAL from `pg_wal`, on a server that is stopped, or detached with
     /// its replay blocked.
     ReadEndOfWal {

@@ -64,6 +64,9 @@ pub fn cancellation(
         Action::FastForward { from, .. } => (now.fast_forward != began.fast_forward)
             .then_some(Cancellation::NotNeeded)
             .or(is_lost(view, from).then_some(Cancellation::SourceLost)),
+        Action::FetchArchivedWal { request, .. } => {
+            request_ended(now, request).or(now.granted().map(|_| Cancellation::NotNeeded))
+        }
         Action::ReadEndOfWal { .. } => {
             matches!(view.postgres, PostgresStatus::Standby(standby) if standby.at_end_of_wal)
                 .then_some(Cancellation::NotNeeded)

@@ -259,6 +259,10 @@ impl MemberMemory {
         match done {
             ActionOutcome::Plain => {}
             ActionOutcome::Sealed(seal) => self.seal = Some(seal),
+            ActionOutcome::FetchedArchive(request, seal) => {
+                self.done_request = Some(request);
+                self.seal = seal.or(self.seal.take());
+            }
             ActionOutcome::NeedsRewind => self.needs_rewind = true,
             ActionOutcome::Conflict(mut kind) => {
                 // The same data keeps its copy, and a discard since it was first found applies.

@@ -14,6 +14,8 @@ pub enum ActionOutcome {
     Plain,
     /// The end of WAL was read from the files.
     Sealed(SealReport),
+    /// The archive was read for this request. There is a new seal if that has extended the WAL.
+    FetchedArchive(RequestId, Option<SealReport>),
     /// The server was stopped because its WAL has diverged.
     NeedsRewind,
     /// In a standby cluster, the upstream cannot be followed.

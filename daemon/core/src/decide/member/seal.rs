@@ -26,6 +26,9 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
     if view.durable.min_epoch > target {
         return idle(Reason::StaleState(target));
     }
+    if let Some(verdict) = super::archived_wal::fetch(view, target) {
+        return verdict;
+    }
     match view.postgres {
         PostgresStatus::Standby(standby) => {
             if standby.follows.is_some() || standby.receiver.is_some() {

@@ -153,8 +153,8 @@ impl Survey {
         survey
     }
 
-    /// A forced failover keeps only the WAL of its target, and is itself the consent to lose the rest
-    /// of this cluster's WAL. Only the paired site can object, and not while the primary runs,
+    /// A forced failover keeps the WAL of its target, and of the archive if the target reads it. It is
+    /// itself the consent to lose the rest of this cluster's WAL. Only the paired site can object, and not while the primary runs,
     /// because every position changes then.
     pub fn of_failover(
         view: &ClusterView,
@@ -168,8 +168,12 @@ impl Survey {
             primary.is_some_and(|it| matches!(it.postgres, PostgresStatus::Primary(_)));
         // The request for an unreachable target fails by itself.
         let remedy = (!is_running && view.fresh(to).is_some()).then(|| HAND_OFF.to_owned());
+        let reads_archive = view.fresh(to).is_some_and(|it| it.health.reads_archive);
+        let fetched = archive.end().filter(|_| reads_archive);
         let mut survey = Survey {
-            kept: member_finding(view, to).end(),
+            kept: member_finding(view, to)
+                .end()
+                .map(|own| own.max(fetched.unwrap_or(own))),
             ..Survey::default()
         };
         for (name, _) in state.databases() {

@@ -304,6 +304,9 @@ pub struct Health {
     /// Set while the endpoint is enabled, or the host may have one of its direct addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addresses: Option<Box<super::endpoint::AddressesReport>>,
+    /// Whether it fetches archived WAL as the target of a forced failover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_archive: bool,
     /// How far this member had archived when it last was the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_position: Option<ArchivePosition>,

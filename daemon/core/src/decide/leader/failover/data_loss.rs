@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::model::MemberName;
+use crate::decide::member::archived_wal;
 use crate::model::cluster::history::stored_text;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::request::{RequestKind, Step};
 use crate::model::replication::sync_quorum;
 use crate::model::settings::Mode;
 use crate::model::wal::ledger::Position;
+use crate::model::{MemberName, PostgresStatus};
 
 use super::candidate::{Assessment, Candidate, known_lag};
 use super::grant::known_seals;
@@ -37,6 +38,19 @@ pub(super) fn forced_target<'a>(view: &ClusterView<'a>) -> Option<ForcedFailover
             | RequestKind::Reload { .. }
             | RequestKind::Reinit { .. } => None,
         })
+}
+
+/// Whether `to` is the target of a forced failover, and will seal again after it has read the archive.
+pub(super) fn awaits_archive(view: &ClusterView, to: &MemberName) -> bool {
+    view.fresh(to).is_some_and(|report| {
+        let has_data = !matches!(
+            report.postgres,
+            PostgresStatus::Empty | PostgresStatus::Unusable { .. }
+        );
+        has_data
+            && archived_wal::pending(view.state, to, &report.health, report.done_request.as_ref())
+                .is_some()
+    })
 }
 
 /// The target of a forced failover, once it has sealed, with a description of who accepted the data
