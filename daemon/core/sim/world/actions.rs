@@ -855,6 +855,7 @@ pub fn describe_action(action: &Action) -> String {
         Action::Promise { epoch } => format!("promises epoch {epoch}"),
         Action::Detach { .. } => "stops receiving".to_owned(),
         Action::FastForward { from, until, .. } => format!("fetches up to {until} from {from}"),
+        Action::FetchArchivedWal { .. } => "fetches archived WAL".to_owned(),
         Action::ReadEndOfWal { .. } => "reads the end of WAL".to_owned(),
         Action::StartSealed => "starts PostgreSQL sealed".to_owned(),
         Action::Attach { to, epoch, .. } => format!("follows {to} in epoch {epoch}"),
