@@ -17,13 +17,24 @@ INSERT INTO orders (day, customer) SELECT date '2026-01-01' + i % 365, 1 FROM ge
 ALTER TABLE orders OWNER TO clerk;
 GRANT SELECT ON orders TO PUBLIC;
 CREATE VIEW recent AS SELECT * FROM orders;
-CREATE TABLE lines (id int, day date, FOREIGN KEY (id, day) REFERENCES orders);
+CREATE VIEW newest AS SELECT * FROM recent;
+CREATE TABLE lines (id int DEFAULT nextval('orders_id_seq'), similar_ones orders[], day date, FOREIGN KEY (id, day) REFERENCES orders);
 CREATE SCHEMA "Odd's" AUTHORIZATION clerk;
 CREATE TABLE "Odd's"."é *\:x" (n int GENERATED ALWAYS AS IDENTITY, customer int REFERENCES customers);
 INSERT INTO "Odd's"."é *\:x" (customer) VALUES (2);
+ALTER DEFAULT PRIVILEGES IN SCHEMA "Odd's" GRANT SELECT ON TABLES TO clerk;
 CREATE TYPE mood AS ENUM ('fine');
 CREATE TABLE moods (mood mood);
 CREATE UNLOGGED TABLE cache ()"#;
+
+const WIDEN_DEFAULTS: &str = "DO $$ DECLARE creator name; kind text; BEGIN
+FOR creator, kind IN SELECT rolname, unnest('{TABLES,SEQUENCES,SCHEMAS}'::text[]) FROM pg_roles WHERE rolname !~ '^pg_' LOOP
+    EXECUTE format('ALTER DEFAULT PRIVILEGES FOR ROLE %I GRANT ALL ON %s TO PUBLIC', creator, kind);
+END LOOP; END $$";
+
+const WIDENED: &str = "SELECT concat_ws(' ', has_table_privilege('pg_monitor', 'orders', 'DELETE'),
+has_sequence_privilege('pg_monitor', 'orders_id_seq', 'USAGE'), has_schema_privilege('pg_monitor', 'Odd''s', 'USAGE'),
+EXISTS (SELECT FROM pg_roles WHERE rolname ~ '^clusterd_restore'))";
 
 const ODD: &str = r#""Odd's"."é *\:x""#;
 
@@ -64,12 +75,18 @@ fn tables_return_under_their_names_or_beside_the_current_ones() -> Result<()> {
     refusal(restore(&["cache"]), "unlogged")?;
     refusal(restore(&["ordres"]), "no table ordres")?;
 
+    site.sql(WIDEN_DEFAULTS)?;
     let output = restore(&["orders", ODD])?;
+    assert_eq!(site.sql(WIDENED)?, "f f f f");
     require(
         &output,
         &[
             "public.orders with 1000 rows.",
             "view public.recent",
+            "view public.newest",
+            "column similar_ones",
+            "default value for column id of table public.lines",
+            "default privileges",
             "lines_id_day_fkey",
             "NOT VALID",
         ],
@@ -84,6 +101,8 @@ fn tables_return_under_their_names_or_beside_the_current_ones() -> Result<()> {
     site.sql("DROP TABLE late")?;
     restore(&["late"])?;
     assert_eq!(site.sql("SELECT count(*) FROM orders")?, "1000");
+    site.sql("DROP TABLE late; ALTER TABLE orders ADD note text")?;
+    refusal(restore(&["late"]), "a parent lacks their rows")?;
 
     let started = site.0.ctl(&["restore", "--sandbox", "--to", &before])?;
     let id = word_after(&started, "stop-sandbox ")?;

@@ -22,17 +22,28 @@ SELECT oid::regclass::text FROM pg_class WHERE oid = ANY ($1) OR oid IN (
     UNION SELECT objid FROM pg_depend JOIN pg_sequence ON seqrelid = objid
     WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = ANY ($1))";
 
-/// What depends on the tables or their row types, and is not dumped with them.
+/// What `DROP … CASCADE` removes besides the objects that are dumped with the tables. `$2` has the schemas
+/// that still exist.
 const DEPENDENTS: &str = "
-SELECT DISTINCT coalesce(pg_describe_object('pg_class'::regclass, view.ev_class, 0), pg_describe_object(classid, objid, objsubid))
-FROM pg_depend d LEFT JOIN pg_rewrite view ON classid = view.tableoid AND objid = view.oid AND rulename = '_RETURN'
-WHERE (refclassid = 'pg_class'::regclass AND refobjid = ANY ($1)
-    OR refclassid = 'pg_type'::regclass AND refobjid IN (SELECT reltype FROM pg_class WHERE oid = ANY ($1)))
-AND (classid IN ('pg_publication_rel'::regclass, 'pg_statistic_ext'::regclass) OR deptype = 'n'
-    AND NOT (classid = 'pg_class'::regclass AND objid = ANY ($1))
-    AND NOT EXISTS (SELECT FROM pg_constraint c WHERE (c.tableoid, c.oid) = (classid, objid) AND conparentid <> 0)
-    AND NOT EXISTS (SELECT FROM pg_depend own WHERE (own.classid, own.objid) = (d.classid, d.objid)
-        AND own.deptype IN ('a', 'i') AND own.refclassid = 'pg_class'::regclass AND own.refobjid = ANY ($1)))
+WITH RECURSIVE edge AS (
+    SELECT CASE WHEN ev_class IS NULL THEN classid ELSE 'pg_class'::regclass::oid END AS class, coalesce(ev_class, objid) AS id,
+        objsubid AS sub, refclassid, refobjid, refobjsubid,
+        deptype <> 'n' AND classid NOT IN ('pg_publication_rel'::regclass, 'pg_statistic_ext'::regclass) AS is_part
+    FROM pg_depend LEFT JOIN pg_rewrite view ON classid = view.tableoid AND objid = view.oid AND rulename = '_RETURN'
+), dumped(class, id) AS (
+    SELECT 'pg_class'::regclass::oid, unnest($1::oid[])
+    UNION SELECT edge.class, edge.id FROM edge JOIN dumped ON (refclassid, refobjid) = (dumped.class, dumped.id) WHERE is_part
+), removed(class, id, sub, is_part) AS (
+    SELECT class, id, 0, true FROM dumped
+    UNION SELECT class, id, 0, false FROM edge JOIN pg_namespace n ON (refclassid, refobjid) = (n.tableoid, n.oid)
+        WHERE class::regclass::text IN ('pg_default_acl', 'pg_publication_namespace') AND nspname <> ALL ($2::text[])
+        AND n.oid IN (SELECT relnamespace FROM pg_class WHERE oid = ANY ($1))
+    UNION SELECT edge.class, edge.id, edge.sub, edge.is_part FROM edge
+        JOIN removed ON (refclassid, refobjid) = (removed.class, removed.id) AND removed.sub IN (0, refobjsubid)
+)
+SELECT DISTINCT pg_describe_object(class, id, sub) FROM removed
+WHERE NOT is_part AND (class, id) NOT IN (TABLE dumped)
+    AND (class, id) NOT IN (SELECT tableoid, oid FROM pg_constraint WHERE conparentid <> 0)
 ORDER BY 1";
 
 /// The links to parents outside the tables, and then the foreign keys. A partitioned table cannot have
@@ -65,7 +76,7 @@ ORDER BY 1";
 const SCHEMAS: &str = "
 SELECT format('CREATE SCHEMA IF NOT EXISTS %I', name)
         || ARRAY(SELECT format('ALTER TABLE %s SET SCHEMA %I', oid::regclass, name) FROM pg_class WHERE oid = ANY ($1) AND relnamespace = n.oid),
-    format(E'DO %L;\\n', format('BEGIN IF pg_catalog.to_regnamespace(%L) IS NULL THEN CREATE SCHEMA %I AUTHORIZATION %s; %s END IF; END',
+    format(E'DO %L;\\n', format('BEGIN IF pg_catalog.to_regnamespace(%L) IS NULL THEN CREATE SCHEMA %2$I; ALTER SCHEMA %2$I OWNER TO %s; %s END IF; END',
         quote_ident(name), name, nspowner::regrole,
         (SELECT string_agg(format('GRANT %s ON SCHEMA %I TO %s;', privilege_type, name, coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC')), ' ')
          FROM aclexplode(nspacl))))
@@ -87,6 +98,8 @@ pub struct Family {
 
 /// A tie between a restored table and another one.
 pub struct Link {
+    /// Without it, the parent lacks the table's rows.
+    pub is_to_parent: bool,
     pub description: String,
     pub add: String,
     pub validate: Option<String>,
@@ -169,14 +182,20 @@ impl Source {
         Ok(live.query_one(query, &[&names]).await?.get::<_, i64>(0) > 0)
     }
 
-    pub async fn dependents(&self, families: &[Family]) -> Result<Vec<String>> {
-        let rows = self.0.query(DEPENDENTS, &[&members(families)]).await?;
+    pub async fn dependents(&self, families: &[Family], live: &Client) -> Result<Vec<String>> {
+        let query = "SELECT ARRAY(SELECT nspname::pg_catalog.text FROM pg_catalog.pg_namespace)";
+        let schemas: Vec<String> = live.query_one(query, &[]).await?.get(0);
+        let rows = self
+            .0
+            .query(DEPENDENTS, &[&members(families), &schemas])
+            .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     pub async fn links(&self, families: &[Family]) -> Result<Vec<Link>> {
         let rows = self.0.query(LINKS, &[&members(families)]).await?;
         let link = |row: &tokio_postgres::Row| Link {
+            is_to_parent: row.get::<_, i32>(0) == 1,
             description: row.get(1),
             add: row.get(2),
             validate: row.get(3),

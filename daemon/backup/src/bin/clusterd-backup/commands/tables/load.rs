@@ -18,6 +18,8 @@ use crate::tool::require_success;
 pub struct Loader {
     bin_dir: PathBuf,
     encoding: String,
+    /// Creates the objects, so that nobody's default privileges apply to them. It exists only within the transaction.
+    creator: String,
     input: ChildStdin,
     psql: JoinHandle<std::io::Result<Output>>,
 }
@@ -58,20 +60,25 @@ impl Loader {
         psql.args([
             "--command=BEGIN",
             "--command=SET client_min_messages = error",
-            "--file=-",
         ]);
+        let creator = format!("clusterd_restore_{}", std::process::id());
+        psql.arg(format!("--command=CREATE ROLE {creator} SUPERUSER"));
+        psql.arg("--file=-");
         psql.stdin(Stdio::piped()).stdout(Stdio::null());
         let mut child = psql.spawn().context("could not run psql")?;
         Ok(Loader {
             bin_dir: bin_dir.to_owned(),
             encoding,
+            creator,
             input: child.stdin.take().context("psql has no input")?,
             psql: tokio::spawn(child.wait_with_output()),
         })
     }
 
     pub async fn send(&mut self, statements: &str) -> Result<()> {
-        Ok(self.input.write_all(statements.as_bytes()).await?)
+        // A dump may have reset the role.
+        let script = format!("SET ROLE {};\n{statements}", self.creator);
+        Ok(self.input.write_all(script.as_bytes()).await?)
     }
 
     /// Sends tables by their qualified names, and fails the transaction unless each has its rows.
@@ -103,7 +110,13 @@ impl Loader {
     /// Commits if everything was `sent`.
     pub async fn finish(mut self, sent: Result<()>) -> Result<()> {
         let sent = match sent {
-            Ok(()) => self.send("COMMIT;\n").await,
+            Ok(()) => {
+                self.send(&format!(
+                    "RESET ROLE; DROP ROLE {}; COMMIT;\n",
+                    self.creator
+                ))
+                .await
+            }
             failed => failed,
         };
         drop(self.input);

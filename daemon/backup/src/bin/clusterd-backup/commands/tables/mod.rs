@@ -119,7 +119,7 @@ async fn transfer(flags: &Flags, copy: &Config, server: &Config) -> Result<Resto
         }
     }
     let mut result = RestoredTables {
-        left_out: source.dependents(&returning).await?,
+        left_out: source.dependents(&returning, &live).await?,
         ..RestoredTables::default()
     };
     // A copy must not add rows to a parent, or keep a referenced row from being deleted.
@@ -147,11 +147,18 @@ async fn transfer(flags: &Flags, copy: &Config, server: &Config) -> Result<Resto
     };
     let sent = sent.await;
     loader.finish(sent).await?;
+    let mut is_detached = false;
     for link in links {
         if let Err(why) = add_link(&live, &link).await {
+            is_detached |= link.is_to_parent;
             result.left_out.push(format!("{}: {why}", link.description));
         }
     }
+    ensure!(
+        !is_detached,
+        "the tables are loaded, but a parent lacks their rows. Not restored: {}",
+        result.left_out.join(". Not restored: ")
+    );
     Ok(result)
 }
 
@@ -201,7 +208,7 @@ async fn add_link(live: &Client, link: &Link) -> Result<(), String> {
     match &link.validate {
         Some(statement) => run(statement)
             .await
-            .map_err(|why| format!("it is NOT VALID, because {why}")),
+            .map_err(|why| format!("it exists, but is NOT VALID, because {why}")),
         None => Ok(()),
     }
 }
