@@ -144,7 +144,7 @@ fn a_restore_continues_and_replaces_only_what_it_may() -> Result<()> {
     site.pg_ctl(&copy, "start")?;
     assert_eq!(site.in_copy("postgres", ROWS)?, "1,2,3,4");
     site.pg_ctl(&copy, "stop")?;
-    site.0.finish_with(&["archive-audit"])
+    site.0.finish_with(&["archive-audit", "no-backup"])
 }
 
 #[test]
