@@ -29,10 +29,10 @@ fn copy_dir(sites: &Sites) -> PathBuf {
     sites.first.folder.join("copy")
 }
 
-/// Restarts the primary, which begins a timeline, and returns that timeline.
-fn restart(site: &Cluster) -> Result<u32> {
+/// Crashes the primary, which begins a timeline, and returns that timeline.
+fn crash(site: &Cluster) -> Result<u32> {
     let (before, _) = history(site)?;
-    site.ctl(&["restart", &site.members[0].name, "--yes"])?;
+    site.members[0].kill_postmaster()?;
     wait_until("a new timeline", WAIT_TIMEOUT, || match history(site) {
         Ok((timeline, _)) if timeline > before => Ok(timeline),
         other => Err(format!("{other:?}")),
@@ -102,10 +102,10 @@ fn cross_a_gap(mut sites: Sites, restore_command: &str) -> Result<()> {
     Host::run(copy)?;
 
     let first = &sites.first;
-    let before = restart(first)?;
+    let before = crash(first)?;
     first.sql(0, "INSERT INTO t VALUES (2)")?;
     first.wait_archived()?;
-    let after = restart(first)?;
+    let after = crash(first)?;
     ensure!(after > before + 1, "no id was skipped: {before}, {after}");
     first.sql(0, "INSERT INTO t VALUES (3)")?;
     first.wait_archived()?;
