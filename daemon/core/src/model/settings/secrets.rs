@@ -193,6 +193,8 @@ pub fn may_quote_rows(state: &str, is_from_function: bool) -> bool {
         // Resources, operator intervention, the system, configuration files and corruption.
         "53" | "57" | "58" | "F0" => false,
         "XX" if state != "XX000" => false,
+        // A lock timeout.
+        "55" if state == "55P03" => false,
         // 22023 is also the error about a parameter's value.
         "21" | "22" | "23" | "27" | "2F" | "38" | "39" | "44" | "P0" if state != "22023" => true,
         _ => is_from_function,
