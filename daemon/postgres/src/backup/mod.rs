@@ -3,6 +3,7 @@
 
 pub(crate) mod mode;
 mod old_spool;
+mod padding;
 mod repository_identity;
 
 use std::collections::BTreeMap;
@@ -216,6 +217,13 @@ impl WalDir {
             if is_placeholder || !is_complete && !is_history || ready.exists() {
                 continue;
             }
+            // A timeline that ends with this segment may have ended in the middle of a switch.
+            if let Some((start, end)) = bounds(&name, &ends, segment)
+                && start.0.saturating_add(segment) == end.0
+            {
+                let path = wal.join(&name);
+                padding::complete(&path, start).map_err(Error::file("write", &path))?;
+            }
             let attempt = if done.exists() {
                 std::fs::rename(&done, &ready)
             } else {
@@ -243,9 +251,13 @@ fn bytes_below(directory: &Path, depth: u32) -> u64 {
 
 /// Whether `name` is a segment that its timeline filled completely.
 fn is_whole(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> bool {
-    let bounds = |name: SegmentName| name.start(segment).zip(ends.get(&name.timeline));
-    let bounds = SegmentName::parse(name).and_then(bounds);
-    bounds.is_some_and(|(start, end)| start.0.saturating_add(segment) <= end.0)
+    bounds(name, ends, segment).is_some_and(|(start, end)| start.0.saturating_add(segment) <= end.0)
+}
+
+/// The start of the segment `name`, and the end of its timeline.
+fn bounds(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> Option<(Lsn, Lsn)> {
+    let name = SegmentName::parse(name)?;
+    name.start(segment).zip(ends.get(&name.timeline).copied())
 }
 
 /// The file list is skipped while parsing, because it grows with the database.
