@@ -10,6 +10,7 @@ use crate::targets::Test;
 /// What the tests whose name contains the text need, besides PostgreSQL and the tools for hosts.
 const TABLE: &[(&str, &[Need])] = &[
     ("object_store::", &[ObjectStore]),
+    ("object_store::seaweedfs::", &[SeaweedFs]),
     ("pgbackrest", &[Pgbackrest]),
     ("_on_15", &[Major(15)]),
     ("_on_18", &[Major(18)]),

@@ -40,7 +40,7 @@ impl Fixture {
 
 #[tokio::test]
 #[ignore = "needs an S3 server: use cargo xtask test"]
-async fn prefetches_segments_before_recovery_requests_them() {
+pub async fn prefetches_segments_before_recovery_requests_them() {
     let mut fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");
     let (archiver, file) = (fixture.archiver(), fixture.path("segment"));
@@ -83,7 +83,7 @@ async fn prefetches_segments_before_recovery_requests_them() {
 
 #[tokio::test]
 #[ignore = "needs an S3 server: use cargo xtask test"]
-async fn put_only_client_streams_chunks_that_recovery_reads() {
+pub async fn put_only_client_streams_chunks_that_recovery_reads() {
     let fixture = Fixture::new();
     std::fs::create_dir(fixture.path("wal")).expect("made");
     let whole = content(3);

@@ -47,7 +47,7 @@ fn serve(mut client: TcpStream, store: SocketAddr, faults: &Faults) -> std::io::
 
 #[tokio::test]
 #[ignore = "needs an S3 server: use cargo xtask test"]
-async fn a_put_succeeds_only_if_the_object_is_stored() {
+pub async fn a_put_succeeds_only_if_the_object_is_stored() {
     let (server, faults) = (Server::start(), Faults::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -104,7 +104,7 @@ async fn a_put_succeeds_only_if_the_object_is_stored() {
 
 #[tokio::test]
 #[ignore = "needs an S3 server: use cargo xtask test"]
-async fn a_multipart_upload_never_replaces_an_object() {
+pub async fn a_multipart_upload_never_replaces_an_object() {
     let (server, folder) = (Server::start(), tempfile::tempdir().unwrap());
     let (any, put_only) = (folder.path().join("any"), folder.path().join("put-only"));
     server.user("any", &[("\"s3:*\"", "*")], &any);

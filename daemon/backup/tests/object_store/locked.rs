@@ -19,7 +19,7 @@ fn all_between<'a>(text: &'a str, before: &str, after: &str) -> Vec<&'a str> {
 
 #[tokio::test]
 #[ignore = "needs an S3 server: use cargo xtask test"]
-async fn objects_deleted_under_object_lock_are_recoverable() {
+pub async fn objects_deleted_under_object_lock_are_recoverable() {
     let folder = tempfile::tempdir().expect("a directory");
     let path = |name: &str| folder.path().join(name);
     let server = Server::start();

@@ -1,4 +1,4 @@
-//! Tests the repository against a real S3 server, with least-privilege users and with outages.
+//! Tests the repository against two S3 servers, with least-privilege users and with outages.
 
 mod ahead;
 mod careless;
@@ -6,6 +6,7 @@ mod cold;
 mod conditional;
 mod locked;
 mod outage;
+mod seaweedfs;
 mod server;
 
 use std::path::{Path, PathBuf};
@@ -217,7 +218,9 @@ async fn put_only_client_backs_up_and_read_client_restores() {
         .iter()
         .filter(|attempt| attempt.problem.is_some());
     let may_not: Vec<&str> = may_not.map(|attempt| attempt.operation).collect();
-    assert_eq!(may_not, ["read", "list", "delete"]);
+    // In SeaweedFS, the permission to write includes deleting.
+    let denied = if seaweedfs::IS_SELECTED.get() { 2 } else { 3 };
+    assert_eq!(may_not, ["read", "list", "delete"][..denied]);
 
     // The archiver may do nothing else.
     let name = format!("{DATABASE}/backup/one/manifest.json");

@@ -1,4 +1,4 @@
-//! A real S3 server (moto) on a free loopback port, with users and policies. It is killed on drop.
+//! An S3 server (moto or SeaweedFS) on a free loopback port, with users and policies. It is killed on drop.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -11,22 +11,20 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 use tokio::time::Instant;
 
+use crate::seaweedfs;
+
 /// The only bucket.
 pub const BUCKET: &str = "backups";
 
 /// Startup takes several seconds on a slow machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-/// Returns the server binary that `cargo xtask` installs.
-fn program() -> PathBuf {
-    let cache = std::env::var_os("MATRIARCH_CACHE").expect("run this with `cargo xtask test`");
-    PathBuf::from(cache).join("object-store/bin/moto_server")
-}
-
 /// The running server.
 pub struct Server {
     child: Child,
     address: SocketAddr,
+    /// The directory of SeaweedFS; `None` for moto.
+    seaweedfs: Option<tempfile::TempDir>,
     /// Bound but not listening, so the kernel gives the port to nobody else, even while the server
     /// is down. The server can bind it, because both set `SO_REUSEADDR`.
     _reservation: TcpSocket,
@@ -43,11 +41,18 @@ impl Server {
     pub fn start() -> Server {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_reuseaddr(true).expect("set");
-        socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        let folder = seaweedfs::IS_SELECTED
+            .get()
+            .then(|| tempfile::tempdir().expect("a directory"));
+        let ip = folder
+            .as_ref()
+            .map_or([127, 0, 0, 1], |_| seaweedfs::own_ip());
+        socket.bind((ip, 0).into()).expect("a port");
         let address = socket.local_addr().expect("a local address");
         let mut server = Server {
-            child: spawn(address),
+            child: spawn(address, folder.as_ref()),
             address,
+            seaweedfs: folder,
             _reservation: socket,
         };
         server.wait();
@@ -56,7 +61,10 @@ impl Server {
 
     /// Restarts the server on the same address, without its previous contents.
     pub fn start_again(&mut self) {
-        self.child = spawn(self.address);
+        if let Some(folder) = &mut self.seaweedfs {
+            *folder = tempfile::tempdir().expect("a directory");
+        }
+        self.child = spawn(self.address, self.seaweedfs.as_ref());
         self.wait();
     }
 
@@ -90,12 +98,17 @@ impl Server {
 
     /// Starts enforcing user policies.
     pub fn enforce(&self) {
-        self.ask("POST", "/moto-api/reset-auth", "moto-api", "0");
+        if self.seaweedfs.is_none() {
+            self.ask("POST", "/moto-api/reset-auth", "moto-api", "0");
+        }
     }
 
     /// Creates a user whose policy allows `statements` (actions, resource), and writes a
-    /// credentials file to `path`.
+    /// credentials file to `path`. SeaweedFS has such users from its start.
     pub fn user(&self, name: &str, statements: &[(&str, &str)], path: &Path) {
+        if self.seaweedfs.is_some() {
+            return self.credentials(name, seaweedfs::SECRET, "", path);
+        }
         let iam = |body: &str| self.ask("POST", "/", "iam", &format!("{body}&Version=2010-05-08"));
         iam(&format!("Action=CreateUser&UserName={name}"));
         let statements: Vec<String> = statements
@@ -183,19 +196,24 @@ impl Server {
         answer
     }
 
-    /// Sends a raw request with a dummy signature, which the server does not check.
+    /// Sends a raw request without a signature, or with a dummy one from which moto reads the service.
     fn send(&self, method: &str, path: &str, service: &str, more: &str, body: &str) -> String {
         let form = match service {
             "iam" => "application/x-www-form-urlencoded",
             _ => "text/plain",
         };
+        let signature = match self.seaweedfs {
+            Some(_) => String::new(),
+            None => format!(
+                "Authorization: AWS4-HMAC-SHA256 Credential=anybody/20260101/us-east-1/{service}/aws4_request, \
+                 SignedHeaders=host, Signature=none\r\n"
+            ),
+        };
         let mut stream = TcpStream::connect(self.address).expect("connected");
         write!(
             stream,
             "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\
-             Content-Type: {form}\r\nContent-Length: {}\r\n{more}\
-             Authorization: AWS4-HMAC-SHA256 Credential=anybody/20260101/us-east-1/{service}/aws4_request, \
-             SignedHeaders=host, Signature=none\r\n\r\n{body}",
+             Content-Type: {form}\r\nContent-Length: {}\r\n{more}{signature}\r\n{body}",
             self.address,
             body.len()
         )
@@ -206,10 +224,17 @@ impl Server {
     }
 }
 
-fn spawn(address: SocketAddr) -> Child {
-    Command::new(program())
+fn spawn(address: SocketAddr, seaweedfs: Option<&tempfile::TempDir>) -> Child {
+    let cache = std::env::var_os("MATRIARCH_CACHE").expect("run this with `cargo xtask test`");
+    let cache = PathBuf::from(cache);
+    let mut command = Command::new(cache.join("object-store/bin/moto_server"));
+    command
         .args(["--host", "127.0.0.1", "--port", &address.port().to_string()])
-        .env("INITIAL_NO_AUTH_ACTION_COUNT", "inf")
+        .env("INITIAL_NO_AUTH_ACTION_COUNT", "inf");
+    if let Some(folder) = seaweedfs {
+        command = seaweedfs::command(&cache, folder.path(), address);
+    }
+    command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
