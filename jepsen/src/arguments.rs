@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use cluster_tests::production::Profile;
 use cluster_tests::{Baseline, ClusterBuilder};
 
+use crate::archive::Archiver;
 use crate::checker::Mode;
 use crate::coverage::{Minimums, Requested};
 use crate::nemesis::{Class, Fault, Menu};
@@ -84,6 +85,9 @@ pub struct Arguments {
     /// Allow an outage this many seconds in addition to the lease and the candidate's replay.
     #[arg(long, default_value_t = GRACE_SECONDS)]
     pub grace_seconds: u64,
+    /// Select the archiver of the menu `backlog`.
+    #[arg(long, value_enum, default_value = "repository")]
+    pub archiver: Archiver,
     /// Connect some clients through HAProxy.
     #[arg(long)]
     pub router: bool,
@@ -221,6 +225,9 @@ impl Arguments {
         if let Some(major) = self.major {
             text.push_str(&format!(" --major {major}"));
         }
+        if self.archiver != Archiver::Repository {
+            text.push_str(&format!(" --archiver {}", cli_name(&self.archiver)));
+        }
         if self.router {
             text.push_str(" --router");
         }
@@ -253,6 +260,7 @@ impl Arguments {
             spec = match class {
                 Class::Disk | Class::Power => spec.host_disks(DISK_SIZE_MB),
                 Class::Archive => spec.repository_disk(),
+                Class::Backlog => self.archiver.add_to(spec),
                 Class::Store => spec.object_store(),
                 Class::Clock => spec.fake_clocks(),
                 Class::Disturbance => spec.host_names(),

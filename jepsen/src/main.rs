@@ -125,10 +125,7 @@ fn run(arguments: &Arguments) -> Result<Report> {
             (rows, least) => Err(format!("{rows} rows, {least:?} operations")),
         },
     )?;
-    let has_archive = cluster.has_repository();
-    if has_archive {
-        cluster.ctl(&["backup", "create"])?;
-    }
+    let backup = archive::back_up(&cluster)?;
     let folder = results::folder(arguments)?;
     let mut rounds = Nemesis::new(arguments, &cluster, &workload, &folder);
     let warmed_up = clock();
@@ -190,8 +187,8 @@ fn run(arguments: &Arguments) -> Result<Report> {
             checker::check_members(mode, is_control, &cluster, primary, set, &mut report)?;
         }
     }
-    if has_archive && has_recovered && mode != Mode::Async {
-        report.add(archive::check(&cluster, set)?);
+    if let Some(backup) = backup.filter(|_| has_recovered && mode != Mode::Async) {
+        report.add(archive::check(&cluster, &backup, set)?);
     }
     let staleness = Staleness::outside(arguments.stale_bound(), warmed_up, healed + recovery);
     for (name, events) in &recorded.histories {

@@ -5,7 +5,7 @@
 use std::process::Command;
 
 /// Runs the chaos test. Its exit status also covers the required faults, rows and primary changes.
-fn campaign(arguments: &[&str]) {
+pub fn campaign(arguments: &[&str]) {
     let output = Command::new(env!("CARGO_BIN_EXE_cluster-jepsen"))
         .args(arguments)
         .output()

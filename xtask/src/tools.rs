@@ -136,6 +136,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
     while let Some(flag) = words.next() {
         needs.extend(match (flag, words.peek().copied()) {
             ("--interrupt", _) => Some(Need::ObjectStore),
+            ("--archiver", Some("pgbackrest")) => Some(Need::Pgbackrest),
             ("--router", _) => Some(Need::Haproxy),
             ("--control", Some("patroni")) => Some(Need::RecentPatroni),
             ("--major", Some(major)) => major.parse().ok().map(Need::Major),

@@ -48,7 +48,7 @@ impl Effects {
             return;
         }
         let affected = match fault.class() {
-            Class::Archive | Class::Store | Class::Disturbance => Vec::new(),
+            Class::Archive | Class::Backlog | Class::Store | Class::Disturbance => Vec::new(),
             Class::Split => partition::outside_majority(fault, count, target),
             _ => vec![target],
         };
@@ -92,6 +92,7 @@ fn condition(fault: Fault) -> Condition {
             | Class::Operator
             | Class::Power
             | Class::Archive
+            | Class::Backlog
             | Class::Store
             | Class::Operation
             | Class::Recovery
@@ -114,7 +115,11 @@ pub fn discards_copy(fault: Fault) -> bool {
     fault.class() == Class::Copy
         || matches!(
             fault,
-            Fault::Reinit | Fault::DuringReinit | Fault::DuringRebuild | Fault::PromoteByHand
+            Fault::Reinit
+                | Fault::DuringReinit
+                | Fault::DuringRebuild
+                | Fault::PromoteByHand
+                | Fault::BacklogAndClone
         )
 }
 

@@ -110,6 +110,12 @@ pub enum Fault {
     CloseArchive,
     /// Freeze the repository, so that writes block.
     StopArchive,
+    /// Deny access to the archive, write many segments, and then change the primary.
+    Backlog,
+    /// The same, after the standbys have removed those segments.
+    BacklogBeyondLimits,
+    /// The same, after a standby was cloned without those segments.
+    BacklogAndClone,
     /// Make the object store refuse connections.
     RefuseStore,
     /// Make the object store report that it is overloaded.
@@ -217,6 +223,8 @@ pub enum Class {
     Power,
     /// Faults of a filesystem repository.
     Archive,
+    /// A change of primary while much WAL is unarchived.
+    Backlog,
     /// Faults of an object store repository.
     Store,
     /// Clock faults.
@@ -258,6 +266,7 @@ impl Class {
             Class::Disk
                 | Class::Power
                 | Class::Archive
+                | Class::Backlog
                 | Class::Store
                 | Class::Clock
                 | Class::Disturbance
@@ -322,6 +331,7 @@ impl Fault {
             | Fault::CutPower => Class::Disk,
             Fault::ClusterPowerLoss => Class::Power,
             Fault::CloseArchive | Fault::StopArchive => Class::Archive,
+            Fault::Backlog | Fault::BacklogBeyondLimits | Fault::BacklogAndClone => Class::Backlog,
             Fault::RefuseStore
             | Fault::FailStore
             | Fault::BreakStore
@@ -386,7 +396,7 @@ impl Fault {
             Fault::CloseOutboundPostgres => Target::Standby,
             _ => match self.class() {
                 Class::Loss | Class::Recovery | Class::Disturbance => Target::Primary,
-                Class::Impaired => Target::Standby,
+                Class::Impaired | Class::Backlog => Target::Standby,
                 Class::Volume | Class::Operation => Target::Database,
                 _ => Target::Any,
             },

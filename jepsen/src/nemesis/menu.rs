@@ -28,6 +28,8 @@ pub enum Menu {
     /// Like `archive`, with an object store that is unreachable, overloaded, unresponsive or loses
     /// uploads.
     Store,
+    /// Change the primary in every way while much WAL is unarchived, then verify a restore.
+    Backlog,
     /// Skew daemon clocks and fail primaries.
     Clocks,
     /// Inject kills, freezes, partitions, planned operations and power loss, none of which may need
@@ -81,6 +83,7 @@ impl Menu {
             Menu::Disks => fault.class() == Class::Disk,
             Menu::Archive => fault.class() == Class::Archive || is_loss(fault),
             Menu::Store => fault.class() == Class::Store || is_loss(fault),
+            Menu::Backlog => fault.class() == Class::Backlog,
             Menu::Clocks => fault.class() == Class::Clock || is_loss(fault),
             Menu::Production => {
                 *fault == Fault::CutPower

@@ -172,6 +172,7 @@ fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) ->
         Class::Disk => disks::begin(fault, &mut cluster.members[target]),
         Class::Power => cluster.cut_power(),
         Class::Archive | Class::Store => archive::begin(fault, cluster),
+        Class::Backlog => archive::build_backlog(fault, cluster, target),
         Class::Clock => clocks::begin(fault, &cluster.members[target], delay),
         Class::Loss => disks::lose_host(fault, cluster, target),
         Class::Disturbance => return disturbance::run(fault, cluster, target, rng),

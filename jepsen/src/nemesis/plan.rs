@@ -55,7 +55,7 @@ impl Plan {
         let is_held = rng.random_bool(0.5)
             || holds_all
             || fault.class().needs_volumes()
-            || fault.class() == Class::Disturbance;
+            || matches!(fault.class(), Class::Disturbance | Class::Backlog);
         let is_double = rng.random_bool(0.4);
         let is_single = is_held || !is_double || !fault.is_single_failure() || fault.is_exclusive();
         Self {
@@ -72,7 +72,7 @@ impl Plan {
                 faults => Some((
                     faults[pick(rng, faults.len())],
                     rng.random_bool(0.7)
-                        || fault.class() == Class::Impaired
+                        || matches!(fault.class(), Class::Impaired | Class::Backlog)
                         || fault == Fault::DuringPromotion,
                 )),
             },

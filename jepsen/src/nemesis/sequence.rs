@@ -25,6 +25,14 @@ pub fn followers(fault: Fault) -> &'static [Fault] {
         (Fault::WithoutDaemon | Fault::WithoutHost, _) => {
             &[Fault::Switchover, Fault::Switchover, Fault::KillPostgres]
         }
+        (_, Class::Backlog) => &[
+            Fault::Switchover,
+            Fault::Restart,
+            Fault::KillHost,
+            Fault::KillPostgres,
+            Fault::FreezeHost,
+            Fault::Isolate,
+        ],
         (_, Class::Operation | Class::Recovery | Class::Impaired) => &[
             Fault::LoseHost,
             Fault::RebootByHand,

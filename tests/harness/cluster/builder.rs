@@ -6,6 +6,7 @@ use anyhow::Result;
 
 use super::baseline::Baseline;
 use super::{Cluster, WAIT_TIMEOUT};
+use crate::cluster::own_archiver::OwnArchiver;
 use crate::faults::disk::Disk;
 use crate::production::{self, Profile};
 
@@ -41,6 +42,8 @@ pub struct ClusterBuilder {
     pub has_repository: bool,
     /// The repository is managed by pgBackRest.
     pub has_pgbackrest: bool,
+    /// The members have an own `archive_command` instead of a repository.
+    pub own_archiver: Option<OwnArchiver>,
     /// The repository is in an object store.
     pub has_object_store: bool,
     /// Additional lines of `[backup]`.
@@ -81,6 +84,7 @@ impl ClusterBuilder {
             settings: String::new(),
             has_repository: false,
             has_pgbackrest: false,
+            own_archiver: None,
             has_object_store: false,
             backup_config: String::new(),
             baseline: None,
@@ -143,6 +147,12 @@ impl ClusterBuilder {
     pub fn pgbackrest(mut self) -> Self {
         self.has_pgbackrest = true;
         self.repository()
+    }
+
+    /// Adds an own `archive_command`.
+    pub fn own_archiver(mut self, kind: OwnArchiver) -> Self {
+        self.own_archiver = Some(kind);
+        self
     }
 
     /// Adds a repository, with additional lines of `[backup]`.

@@ -81,6 +81,19 @@ impl Cluster {
         })
     }
 
+    /// Waits until no member holds WAL that only it can archive.
+    pub fn wait_delivered(&self) -> Result<()> {
+        wait_until("the members to archive their WAL", WAIT_TIMEOUT, || {
+            let mut find = std::process::Command::new("find");
+            find.args(self.members.iter().map(|member| &member.folder));
+            find.args(["-ignore_readdir_race", "-path", "*unarchived/*/0*"]);
+            match Host::run(find) {
+                Ok(files) if files.trim().is_empty() => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+    }
+
     /// The names of the archived files, for failure messages.
     pub fn archived(&self) -> Vec<String> {
         let mut listing = std::process::Command::new("find");

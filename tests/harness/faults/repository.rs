@@ -1,4 +1,4 @@
-//! Repository faults: denied access and a frozen disk.
+//! Repository faults: denied access, a frozen disk, and the backlog that they cause.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::WAIT_TIMEOUT;
 use crate::cluster::Cluster;
 use crate::cluster::host::Host;
 use crate::faults::disk::{make_disk, mount_file};
@@ -20,6 +21,50 @@ impl Cluster {
     /// Denies all access to the repository.
     pub fn close_repository(&self) -> Result<()> {
         self.set_repository_mode(0)
+    }
+
+    /// Completes `segments` segments. With `exceeds_limits`, the standbys then remove them, because
+    /// `max_slot_wal_keep_size` is low for a while.
+    pub fn write_backlog(&self, segments: usize, exceeds_limits: bool) -> Result<()> {
+        let primary = self.wait_primary(WAIT_TIMEOUT)?;
+        for _ in 0..segments {
+            self.sql(
+                primary,
+                "SELECT pg_logical_emit_message(true, 'backlog', ''); SELECT pg_switch_wal()",
+            )?;
+        }
+        self.wait_replayed(primary, WAIT_TIMEOUT)?;
+        if !exceeds_limits {
+            return Ok(());
+        }
+        let set = |slots: &str, kept: &str| {
+            let slots = format!("parameters.max_slot_wal_keep_size={slots}");
+            self.ctl(&[
+                "settings",
+                "set",
+                "--yes",
+                &slots,
+                &format!("parameters.wal_keep_size={kept}"),
+            ])
+        };
+        set("16MB", "0")?;
+        let oldest = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE length(name) = 24";
+        let ready = "SELECT min(substr(name, 9, 16)) FROM pg_ls_archive_statusdir() WHERE length(name) = 30 AND name LIKE '%.ready'";
+        let needed = self.sql(primary, ready)?;
+        for standby in (0..self.database_count()).filter(|it| *it != primary) {
+            let checkpoint = || {
+                self.sql(primary, "CHECKPOINT")?;
+                self.wait_replayed(primary, WAIT_TIMEOUT)?;
+                self.sql(standby, "CHECKPOINT")?;
+                let found = self.sql(standby, oldest)?;
+                ensure!(found > needed, "its WAL starts at {found:?}");
+                Ok(())
+            };
+            crate::wait_until("a standby to remove the backlog", WAIT_TIMEOUT, || {
+                checkpoint().map_err(|error: anyhow::Error| format!("{error:#}"))
+            })?;
+        }
+        set("", "").map(drop)
     }
 
     /// Freezes the repository's disk, so that writers block and cannot be killed. Requires

@@ -29,6 +29,13 @@ pub const PROFILES: &[Profile] = &[
     profile("disks", "--menu disks"),
     profile("archive", "--menu archive"),
     profile("store", "--menu store"),
+    profile("backlog", "--menu backlog"),
+    profile("backlog-pgbackrest", "--menu backlog --archiver pgbackrest"),
+    profile("backlog-commands", "--menu backlog --archiver commands"),
+    profile(
+        "backlog-command",
+        "--menu backlog --archiver archive-command",
+    ),
     profile("clocks", "--menu clocks"),
     profile("production", "--production --major 18"),
     profile("extended", "--menu extended"),
