@@ -107,6 +107,11 @@ fn clone_from_non_primary_is_caught() {
 }
 
 #[test]
+fn discarding_unarchived_wal_is_caught() {
+    must_be_caught_in(Kind::SYNC, Mutant::DropsUnarchivedWal, &["S17:"]);
+}
+
+#[test]
 fn cluster_that_never_fails_over_is_caught() {
     must_be_caught(Mutant::NobodyTakesOver, &["L1:"]);
 }

@@ -107,6 +107,7 @@ pub use wal::archiver::ArchiverStatus;
 pub use wal::flush_position::{FlushPosition, FlushWatch};
 pub use wal::lineage::{Lineage, LineageRelation};
 pub use wal::remote::{RemoteSession, RemoteStatus};
+pub use wal::stranded::StrandedSegment;
 
 use status::Observer;
 
@@ -148,6 +149,8 @@ struct Inner {
     is_reload_unverified: AtomicBool,
     /// Serializes changes, so that, for example, a start cannot overlap a rewind.
     change_lock: tokio::sync::Mutex<()>,
+    /// Held while the directory of stranded WAL changes.
+    stranded_lock: Mutex<()>,
     swaps: AtomicU64,
     /// Whether the server must stay stopped. Held while the postmaster is spawned.
     stays_stopped: tokio::sync::Mutex<bool>,
@@ -221,6 +224,7 @@ impl Postgres {
             upstream_loaded: Mutex::default(),
             is_reload_unverified: AtomicBool::default(),
             change_lock: tokio::sync::Mutex::default(),
+            stranded_lock: Mutex::default(),
             swaps: AtomicU64::default(),
             stays_stopped: tokio::sync::Mutex::default(),
             stopping: Mutex::default(),

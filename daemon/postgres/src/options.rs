@@ -159,6 +159,9 @@ pub struct PostgresOptions {
     pub replication_tls: ReplicationTls,
     /// `archive_command` in every role; `None` disables archiving.
     pub archive_command: Option<String>,
+    /// The program and arguments that pass the file at an appended path to the operator's own
+    /// `archive_command`. Empty if there is none.
+    pub external_delivery: Vec<String>,
     /// The prefix of a `restore_command` that wraps the operator's own command.
     pub external_restore_command: Option<String>,
     /// The prefix of a `restore_command` that fetches archived WAL; `None` if there is no readable
@@ -232,6 +235,7 @@ impl PostgresOptions {
             app: None,
             replication_tls: ReplicationTls::default(),
             archive_command: None,
+            external_delivery: Vec::new(),
             external_restore_command: None,
             fetch_command: None,
             upstream_fetch_command: None,

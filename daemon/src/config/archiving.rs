@@ -57,6 +57,19 @@ impl Archives {
         (!commands.is_empty()).then(|| commands.join(" && "))
     }
 
+    /// Runs the operator's `archive_command` for a file outside `pg_wal`, whose path is appended later.
+    pub fn external_delivery(&self) -> Vec<String> {
+        let Some(archive) = &self.external_archive else {
+            return Vec::new();
+        };
+        let binary = self.binary.display().to_string();
+        let mut words = vec![binary, "external".to_owned(), "deliver".to_owned()];
+        words.push(format!("--archive-command={archive}"));
+        let restore = self.external_restore.iter();
+        words.extend(restore.map(|it| format!("--restore-command={it}")));
+        words
+    }
+
     /// Wraps the operator's `restore_command`. The timeline and the file are appended later.
     pub fn external_restore_command(&self) -> Option<String> {
         let binary = quote_path(&self.binary);

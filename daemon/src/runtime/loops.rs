@@ -192,7 +192,7 @@ pub(super) fn start_loops(
     subsystems.start_archive_check();
     subsystems.start_readiness_checks(components.reserve);
     subsystems.start_notifications();
-    subsystems.start_postgres_tasks(&hold);
+    subsystems.start_postgres_tasks(&hold, components.backups.clone());
     subsystems.start_handoff_steps(components.backups.clone());
     if let Some(backups) = components.backups {
         subsystems.start_backups(backups);

@@ -32,7 +32,7 @@ use crate::reconcile::actions::{ActionExecutor, Repository};
 use crate::reconcile::backend::{Backend, Reporter};
 use crate::reconcile::background::scrubber::{ComparedMembers, Scrubber};
 use crate::reconcile::background::sync_quorum::{QuorumApplier, QuorumStatus};
-use crate::reconcile::background::{BackgroundTasks, Findings, links, readiness};
+use crate::reconcile::background::{BackgroundTasks, Findings, WalRepository, links, readiness};
 use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::leader::forecast::DecisionForecast;
 use crate::reconcile::leader::problems::ProblemRecorder;
@@ -135,7 +135,11 @@ impl Subsystems<'_> {
     }
 
     /// Starts the tasks that monitor and configure the local PostgreSQL server.
-    pub(super) fn start_postgres_tasks(&self, hold: &RuntimeHold) {
+    pub(super) fn start_postgres_tasks(
+        &self,
+        hold: &RuntimeHold,
+        backups: Option<backup::Backups>,
+    ) {
         if let Some((postgres, _, _)) = &self.server {
             let declare = || self.findings.job_store.declare(JobKind::ArchiveCommand, "");
             let archive_command = self.config.has_external_archiver.then(declare);
@@ -186,6 +190,10 @@ impl Subsystems<'_> {
                 if let Some(delay) = analyze_delay {
                     tasks.spawn("analyze", move |it| it.analyze_after_promotion(delay));
                 }
+                let repository = backups.map(|it| Arc::new(it) as Arc<dyn WalRepository>);
+                tasks.spawn("stranded WAL", move |it| {
+                    it.deliver_stranded_wal(repository.clone())
+                });
                 tasks.spawn("archive command", move |it| {
                     it.watch_archiver(archive_command.clone())
                 });

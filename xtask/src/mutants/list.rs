@@ -194,6 +194,10 @@ pub const ROWS: &[Row] = &[
         "mutants::clone_from_non_primary_is_caught",
     ),
     schedules(
+        "DropsUnarchivedWal",
+        "mutants::discarding_unarchived_wal_is_caught",
+    ),
+    schedules(
         "NobodyTakesOver",
         "mutants::cluster_that_never_fails_over_is_caught",
     ),

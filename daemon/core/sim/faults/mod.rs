@@ -443,6 +443,7 @@ impl World {
         host.durable = Default::default();
         host.postgres = Postgres::empty();
         host.postgres.process = Process::None;
+        self.lose_unarchived_wal(node);
         let downtime = lasts.unwrap_or_else(|| self.random.between(500 * MS, 3 * SECOND));
         self.after(downtime, Event::StartHost { node });
         true

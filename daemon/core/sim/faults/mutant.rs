@@ -46,6 +46,8 @@ pub enum Mutant {
     LeaderAnswersAlone,
     /// A clone is taken from a member that is not the primary.
     CloneFromAnybody,
+    /// A member discards unarchived WAL that the new primary lacks, as in release 0.4.0.
+    DropsUnarchivedWal,
     /// No epoch is granted after the first.
     NobodyTakesOver,
     /// In `sync` mode, PostgreSQL acknowledges commits that no standby has flushed.
@@ -89,7 +91,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The mutants of the single-cluster simulation.
-    pub const ALL: [Mutant; 19] = [
+    pub const ALL: [Mutant; 20] = [
         Mutant::StartsPrimaryUnarmed,
         Mutant::ContinuesAfterCrash,
         Mutant::ResumesOnOwnState,
@@ -103,6 +105,7 @@ impl Mutant {
         Mutant::OpenBeforeActivation,
         Mutant::LeaderAnswersAlone,
         Mutant::CloneFromAnybody,
+        Mutant::DropsUnarchivedWal,
         Mutant::NobodyTakesOver,
         Mutant::AcknowledgesAlone,
         Mutant::DiskLies,

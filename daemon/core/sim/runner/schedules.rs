@@ -11,6 +11,7 @@ use crate::runner::coverage::Coverage;
 use crate::runner::kinds::{Kind, setup_of};
 use crate::runner::syntax::{Header, fault_text, plan_text, seconds};
 use crate::world::World;
+use crate::world::archiving::Archiving;
 use crate::world::network::{Micros, SECOND};
 use crate::world::random::Random;
 
@@ -161,6 +162,11 @@ impl Header {
         let mut world = World::new(self.seed.unwrap_or(SEED), &self.setup, self.mutant);
         if is_verbose {
             world.trace = Some(Vec::new());
+        }
+        let is_chosen = self.seed.is_some_and(|seed| seed % 4 == 1) && self.mutant == Mutant::None;
+        if is_chosen || self.mutant == Mutant::DropsUnarchivedWal {
+            let model = Archiving::new(self.seed.unwrap_or(SEED), world.nodes.len());
+            world.archiving = Some(Box::new(model));
         }
         if self.is_quiet {
             world.plan = BackgroundConditions {

@@ -139,6 +139,9 @@ impl World {
             return None;
         }
         *step = step.saturating_add(1);
+        if let Action::Attach { .. } | Action::Rewind { .. } | Action::Clone { .. } = action {
+            self.keep_unarchived_wal(node);
+        }
         match action {
             Action::Idle => None,
             Action::Initdb => self.begin_work(node, action, WorkKind::Initdb, 400, 1200),
@@ -747,6 +750,7 @@ impl World {
         host.durable.promoted = Epoch::NONE;
         host.daemon.work = None;
         self.on_data_replaced(node);
+        self.reset_oldest_wal(node);
     }
 
     fn abort_work(&mut self, node: usize, keeps_marker: bool) {

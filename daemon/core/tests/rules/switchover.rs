@@ -6,11 +6,8 @@ use std::time::Duration;
 use cluster_core::change::Command;
 use cluster_core::decide::leader::failover::succession;
 use cluster_core::decide::leader::membership::placement;
-use cluster_core::decide::leader::requests::{move_primary, switchover_target};
-
+use cluster_core::decide::leader::requests::move_primary;
 use cluster_core::decide::{Reason, Verdict};
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::cluster::view::ClusterView;
 use cluster_core::model::operations::request::{RequestOutcome, Step};
@@ -85,19 +82,6 @@ fn new_leader_continues_drain_only_after_target_reports() {
     fixture.report("a").drained = Some((id(), Lsn(200)));
     assert!(matches!(after(&fixture, 100), Verdict::Propose(command, _)
         if matches!(*command, Command::Revoke { .. })));
-}
-
-#[test]
-fn a_standby_that_lacks_unarchived_wal_is_no_target() {
-    let mut fixture = with_request(RequestKind::Switchover { to: None });
-    let failed = CheckResult::failed("lacks WAL", "repair archiving");
-    let checks = &mut fixture.report("b").health.checks;
-    checks.insert(Code::UnarchivedWal.name().to_owned(), failed);
-    fixture.with_view(&[NodeId(1)], |view| {
-        assert_eq!(switchover_target(view, None), Ok(name("c")));
-        let refusal = switchover_target(view, Some(&name("b"))).unwrap_err();
-        assert!(refusal.contains("has not archived"), "{refusal}");
-    });
 }
 
 /// Gives the primary a logical slot, and returns its report.

@@ -11,9 +11,9 @@ use std::path::Path;
 
 use cluster_backup::format::manifest::OWN_WAL;
 use cluster_backup::wal::database_copies;
-use cluster_core::model::backup::archive_position::ArchivePosition;
 use cluster_core::model::backup::origin::SOURCE_FILE;
 use cluster_core::model::backup::snapshot::RESTORED_NOTE;
+use cluster_core::model::site::WalEnd;
 use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
 use cluster_core::model::{Lsn, TimelineId};
 use cluster_host::wal::SegmentName;
@@ -150,7 +150,7 @@ impl DataDir {
 }
 
 impl WalDir {
-    /// Marks the complete WAL segments from `archived` on as ready for archiving, because the previous
+    /// Marks the complete WAL segments from `first` on as ready for archiving, because the previous
     /// primary may have failed before archiving them. Must run before the promotion, whose checkpoint
     /// recycles old segments.
     ///
@@ -162,14 +162,12 @@ impl WalDir {
         newest: TimelineId,
         end: Lsn,
         segment: u64,
-        archived: Option<ArchivePosition>,
+        first: Option<WalEnd>,
     ) -> Result<(), Error> {
         if segment == 0 {
             return Ok(());
         }
-        // The position on another timeline says nothing about this one's ancestors.
-        let first = archived.filter(|it| it.timeline == newest);
-        let first = first.map(|it| SegmentName::at(it.timeline, it.start, segment).to_string());
+        let first = first.map(|it| SegmentName::at(it.timeline, it.lsn, segment).to_string());
         let wal = self.path();
         let history = durable_file::read(&wal.join(newest.history_file()))?;
         let lines = history.and_then(|text| parse_history(&text));

@@ -28,6 +28,8 @@ pub(crate) enum DataDirSlot {
     Rehearsal,
     /// The temporary copies of verifications, drills and sandboxes.
     Copies,
+    /// The WAL segments that neither the archive nor the primary has.
+    Unarchived,
 }
 
 impl DataDirSlot {
@@ -41,6 +43,7 @@ impl DataDirSlot {
             DataDirSlot::Package => "package",
             DataDirSlot::Rehearsal => "rehearsal",
             DataDirSlot::Copies => "copies",
+            DataDirSlot::Unarchived => "unarchived",
         }
     }
 

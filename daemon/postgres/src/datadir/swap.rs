@@ -266,7 +266,7 @@ impl DataDir {
     }
 }
 
-/// Empties one of our directories, except for `lost+found`, pre-restore data and diverged copies.
+/// Empties one of our directories, except for `lost+found` and what may be a last copy.
 pub(crate) fn empty_directory(path: &Path) -> Result<(), Error> {
     let Ok(entries) = fs::read_dir(path) else {
         return Ok(());
@@ -276,6 +276,7 @@ pub(crate) fn empty_directory(path: &Path) -> Result<(), Error> {
     for entry in super::tree::with_signal_last(entries) {
         let is_kept = entry.file_name() == "lost+found"
             || entry.path() == work_dir(path, PRE_RESTORE_SUFFIX)
+            || entry.path() == work_dir(path, DataDirSlot::Unarchived.as_str())
             || entry
                 .path()
                 .as_os_str()

@@ -62,6 +62,11 @@ impl Postgres {
                 "it contains a copy of diverged data, which pg_rewind would delete",
             ));
         }
+        if self.data().contains_stranded_wal()? {
+            return Err(Error::needs_clone(
+                "it contains unarchived WAL, which pg_rewind would delete",
+            ));
+        }
         if self.data().contains_side_copy() {
             return Err(Error::needs_clone(
                 "it contains a sandbox or a test restore, which pg_rewind would delete",

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use cluster_core::model::backup::archive_position::ArchivePosition;
+use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
 use cluster_host::files;
 use cluster_host::wal::{SegmentName, timeline_of};
@@ -97,9 +98,14 @@ impl Postgres {
             .write_placeholders(timeline, sealed.checkpointed)?;
         // A gap in the WAL archive is better than a cluster without a primary.
         if self.options().archive_command.is_some()
-            && let Err(error) =
-                self.wal()
-                    .resubmit_for_archiving(newest, sealed.end, sealed.segment, archived)
+            && let Err(error) = self.inherit_archiving(
+                archived,
+                WalEnd {
+                    timeline: newest,
+                    lsn: sealed.end,
+                },
+                sealed.segment,
+            )
         {
             tracing::error!(%error, "could not resubmit WAL for archiving before the promotion; the archive may have \
              a gap");

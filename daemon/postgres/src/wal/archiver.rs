@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
-use cluster_core::model::backup::archive_position::ArchivePosition;
-use cluster_host::wal::segment_of;
+use cluster_core::model::backup::archive_position::{ArchivePosition, Inheritance};
+use cluster_core::model::site::WalEnd;
+use cluster_core::model::{Epoch, Lsn};
+use cluster_host::wal::{SegmentName, history_timeline, segments_in};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::session::unsigned;
-use crate::{Error, Sessions, limits};
+use crate::{Error, Postgres, Sessions, limits};
+
+/// The file in the state directory with [`ArchivePosition::since`].
+const SINCE_FILE: &str = "archive-since.json";
 
 /// At the start of a segment, `pg_walfile_name` depends on the version.
 const SWITCH: &str = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
@@ -17,11 +22,12 @@ const SWITCH: &str = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
 const STATUS: &str = "\
 SELECT (extract(epoch FROM last_archived_time) * 1000)::int8, \
 (last_failed_time > greatest(last_archived_time, pg_postmaster_start_time())) IS TRUE, \
-(SELECT left(min(name COLLATE \"C\"), -6) FROM pg_ls_dir('pg_wal/archive_status') name WHERE name LIKE '%.ready'), \
-(SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'archiver'), \
+ready.file, (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'archiver'), \
 pg_walfile_name(flushed + 1), pg_size_bytes(current_setting('wal_segment_size')), \
-extract(epoch FROM current_setting('archive_timeout')::interval)::int8, pg_current_snapshot()::text \
-FROM pg_stat_archiver, pg_current_wal_flush_lsn() flushed";
+extract(epoch FROM current_setting('archive_timeout')::interval)::int8, pg_current_snapshot()::text, \
+ready.segment FROM pg_stat_archiver, pg_current_wal_flush_lsn() flushed, LATERAL (\
+SELECT left(min(name COLLATE \"C\"), -6) AS file, left(min(name COLLATE \"C\") FILTER (WHERE length(name) = 30), -6) AS segment \
+FROM pg_ls_dir('pg_wal/archive_status') name WHERE name LIKE '%.ready' AND flushed IS NOT NULL) ready";
 
 /// What PostgreSQL knows about its calls of `archive_command`.
 #[derive(Clone, Debug)]
@@ -32,6 +38,8 @@ pub struct ArchiverStatus {
     pub has_failed: bool,
     /// The oldest file that is ready for archiving.
     pub waiting: Option<String>,
+    /// The oldest such segment.
+    pub waiting_segment: Option<String>,
     /// The archiver process, if it is running.
     pub pid: Option<i32>,
     /// The segment that is being written.
@@ -45,15 +53,23 @@ pub struct ArchiverStatus {
 }
 
 impl ArchiverStatus {
-    /// `None` while a history file is waiting. `earlier` is the segment that was being written at the
-    /// previous check.
-    pub fn position(&self, earlier: &str) -> Option<ArchivePosition> {
-        let waiting = self.waiting.as_deref().unwrap_or(&self.current);
-        let first = segment_of(waiting.min(self.current.as_str()))?;
+    /// `earlier` is the segment that was being written at the previous check.
+    pub fn position(&self, epoch: Epoch, since: Lsn, earlier: &str) -> Option<ArchivePosition> {
+        let current = self.current.as_str();
+        let name = self
+            .waiting_segment
+            .as_deref()
+            .unwrap_or(current)
+            .min(current);
+        let first = SegmentName::parse(name)?;
+        let is_history = |file: &str| file < name && history_timeline(file).is_some();
         Some(ArchivePosition {
-            timeline: first.timeline,
+            epoch,
+            timeline: Some(first.timeline)
+                .filter(|_| !self.waiting.as_deref().is_some_and(is_history)),
             start: first.start(self.segment_bytes)?,
-            is_late: waiting < earlier,
+            since,
+            is_late: name < earlier,
         })
     }
 
@@ -63,6 +79,34 @@ impl ArchiverStatus {
             // This only sets the latch of the process, which may have exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGUSR1);
         }
+    }
+}
+
+impl Postgres {
+    /// Before a promotion, submits what the `previous` primary may not have archived.
+    pub(crate) fn inherit_archiving(
+        &self,
+        previous: Option<ArchivePosition>,
+        end: WalEnd,
+        segment_bytes: u64,
+    ) -> Result<(), Error> {
+        let (wal, state) = (self.wal().path(), self.state_dir());
+        let names = segments_in(&wal).map_err(Error::file("list", &wal))?;
+        let oldest = names.iter().filter_map(|it| it.start(segment_bytes)).min();
+        let Inheritance { first, since } =
+            Inheritance::of(previous, oldest.unwrap_or(end.lsn), end);
+        self.wal()
+            .resubmit_for_archiving(end.timeline, end.lsn, segment_bytes, first)?;
+        // The oldest WAL stands in if this write is lost, so the promotion does not wait for the disk.
+        state.replace(SINCE_FILE, &state.encode(SINCE_FILE, &(end.lsn, since))?)
+    }
+
+    /// [`ArchivePosition::since`] of a primary that was promoted at `fork`, if it was recorded.
+    pub fn archives_since(&self, fork: Lsn) -> Option<Lsn> {
+        let recorded: Option<(Lsn, Lsn)> = self.state_dir().read_json(SINCE_FILE);
+        recorded
+            .filter(|(at, _)| *at == fork)
+            .map(|(_, since)| since)
     }
 }
 
@@ -97,6 +141,7 @@ impl Sessions {
             archived_unix_ms: row.get::<_, Option<i64>>(0).map(i64::unsigned_abs),
             has_failed: row.get(1),
             waiting: row.get(2),
+            waiting_segment: row.get(8),
             pid: row.get(3),
             current: row.get(4),
             segment_bytes: unsigned(row.get(5)),

@@ -7,6 +7,7 @@ pub(crate) mod history_files;
 mod last_commit;
 pub(crate) mod lineage;
 pub(crate) mod remote;
+pub(crate) mod stranded;
 mod tail;
 
 use std::path::{Path, PathBuf};

@@ -175,6 +175,7 @@ impl Validator<'_> {
             app,
             replication_tls: self.replication_tls(table),
             archive_command: archives.archive_command(state_dir),
+            external_delivery: archives.external_delivery(),
             external_restore_command: archives.external_restore_command(),
             fetch_command: readable.map(|backup| archives.fetch_command(&backup.read)),
             upstream_fetch_command: upstream.map(|from| archives.fetch_command(from)),

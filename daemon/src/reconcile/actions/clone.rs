@@ -14,6 +14,7 @@ use cluster_postgres::{ExpectedSource, Upstream};
 use tokio::time::{Instant, sleep};
 
 use super::copy::{CopyError, CopyMethod};
+use super::unarchived_wal::Rejoin;
 use super::{ActionContext, ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
 /// How long a new member's clone waits for the built-in CA to be installed.
@@ -120,6 +121,7 @@ impl ActionExecutor {
             }
             (checked, _) => checked.map_err(failed_to("clone"))?,
         }
+        Box::pin(self.keep_unarchived_wal(Rejoin::Clone, &context)).await?;
         let source = source_of(&context.state, request.as_ref());
         let is_remote = from.as_str() == standby_cluster::REMOTE;
         let repository = if is_remote {

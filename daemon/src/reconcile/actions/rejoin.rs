@@ -15,6 +15,7 @@ use cluster_host::error_chain;
 use cluster_postgres::{ConfigInputs, Gate, Upstream};
 use tokio::time::timeout;
 
+use super::unarchived_wal::Rejoin;
 use super::{
     ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, STOP_BUDGET, failed_to,
 };
@@ -110,6 +111,7 @@ impl ActionExecutor {
             WalFrom::Primary => None,
             WalFrom::Both | WalFrom::Archive => Some(self.fetch_command(&context.state)?),
         };
+        Box::pin(self.keep_unarchived_wal(Rejoin::Attach, context)).await?;
         // Following an epoch is also a promise never to acknowledge WAL of an older one.
         let record = self
             .durable
@@ -311,6 +313,7 @@ impl ActionExecutor {
         fork: Lsn,
         context: &ActionContext,
     ) -> Result<ActionOutcome, Error> {
+        Box::pin(self.keep_unarchived_wal(Rejoin::Rewind, context)).await?;
         match context
             .cancellable(self.postgres.rewind(source, abandoned, fork))
             .await?

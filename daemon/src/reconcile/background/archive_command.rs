@@ -1,4 +1,4 @@
-//! Records the position and the outcomes of `archive_command` as PostgreSQL sees them, which includes
+//! Records the outcomes of `archive_command` as PostgreSQL sees them, which includes
 //! calls that hang or never reach the daemon. Completes a segment when PostgreSQL fails to.
 
 use std::time::Duration;
@@ -39,16 +39,11 @@ impl BackgroundTasks {
             if epoch.is_none() || archive.is_none() && external.is_none() {
                 self.findings.set_check(Code::ArchiveCommand, None);
                 (waiting_since, segment) = Default::default();
-                // The position stays true, and a successor needs it.
-                if let Some(position) = &mut self.findings.lock().archive_position {
-                    position.is_late = false;
-                }
                 continue;
             }
             let Ok(archiver) = self.postgres.sessions().archiver().await else {
                 continue;
             };
-            self.findings.lock().archive_position = archiver.position(&segment.name);
             // The repository's archiver completes the first segment of an epoch itself.
             let is_first = archive.is_none() && switched_in != epoch;
             if (segment.is_overdue(&archiver, Instant::now()) || is_first)
@@ -132,6 +127,7 @@ mod tests {
             archived_unix_ms: None,
             has_failed: false,
             waiting: Some("00000002.history".to_owned()),
+            waiting_segment: None,
             pid: Some(7),
             current: "000000020000000000000005".to_owned(),
             segment_bytes: 16 << 20,

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::backup::archive_position::ArchivePosition;
+use cluster_core::model::backup::archive_position::{ArchivePosition, DeliveredWal};
 use cluster_core::model::backup::run::FailedBackup;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
@@ -61,6 +61,7 @@ pub(super) struct Inner {
     pub(super) backup_progress: Option<watch::Receiver<Option<Progress>>>,
     pub(super) checkpointed: Epoch,
     pub(super) archive_position: Option<ArchivePosition>,
+    pub(super) delivered_wal: Option<DeliveredWal>,
     pub(super) free_bytes: Option<u64>,
     pub(super) commits: CommitFindings,
     pub(super) strangers_ended: u64,
@@ -152,6 +153,7 @@ impl Findings {
                 .as_ref()
                 .and_then(|receiver| receiver.borrow().clone()),
             archive_position: inner.archive_position,
+            delivered_wal: inner.delivered_wal,
             has_repository: self.archive.is_some(),
             has_foreign_repository: inner.has_foreign_repository,
             reads_repository: self.reads_repository,

@@ -100,12 +100,6 @@ pub(super) fn may_take_over(
         }
         Some(_) => {}
     }
-    // A former primary removes its unarchived WAL, of which it would have the last copy.
-    if report.health.fails(Code::UnarchivedWal) {
-        return Err(
-            "lacks WAL that the primary has not archived (repair archiving first)".to_owned(),
-        );
-    }
     let behind = view
         .fresh(&epoch_state.holder)
         .and_then(|report| match &report.postgres {

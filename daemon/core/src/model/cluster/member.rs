@@ -10,7 +10,7 @@ use super::parameters::{ParameterRefusal, PendingRestart, PendingRestartReport};
 use super::postgres::PostgresStatus;
 use super::volumes::MissingVolume;
 use crate::model::backup::archive_audit::ArchiveAudit;
-use crate::model::backup::archive_position::ArchivePosition;
+use crate::model::backup::archive_position::{ArchivePosition, DeliveredWal};
 use crate::model::backup::run::FailedBackup;
 use crate::model::epoch::Epoch;
 use crate::model::ids::{Incarnation, MemberName, NodeId, RequestId};
@@ -310,6 +310,9 @@ pub struct Health {
     /// How far this member had archived when it last was the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_position: Option<ArchivePosition>,
+    /// The latest stranded WAL that it knows to be archived.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivered_wal: Option<DeliveredWal>,
     /// The poolers that follow this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poolers: Option<Box<super::endpoint::PoolersReport>>,

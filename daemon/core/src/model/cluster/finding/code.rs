@@ -139,7 +139,7 @@ codes! {
     ArchiveCommand [] "The archive_command fails on {}",
     ArchiveCommandFailed [] "The last archive_command failed on {}",
     ArchiveFailing [] "WAL archiving is failing on {}",
-    UnarchivedWal [Advisory] "{} lacks WAL that the primary has not archived",
+    UnarchivedWal [] "{} has WAL that neither the archive nor the primary has",
     ArchiveAudit [] "The backups or the WAL archive did not pass their audit",
     WalGap [] "The WAL archive has a gap, which limits point-in-time recovery",
     NoBackup [Public] "Nothing can be restored",

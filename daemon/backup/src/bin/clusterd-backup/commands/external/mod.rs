@@ -17,8 +17,11 @@ use cluster_backup::local::history_file;
 use cluster_core::model::TimelineId;
 use cluster_core::model::wal::timeline::parse_history;
 
-/// The temporary copy of an archived file, for comparison.
-const ARCHIVED_COPY: &str = "pg_wal/clusterd-archived";
+/// The temporary copy of an archived file, beside the one that it is compared with.
+fn archived_copy(path: &str) -> String {
+    let copy = Path::new(path).with_file_name("clusterd-archived");
+    copy.display().to_string()
+}
 
 #[derive(Subcommand)]
 pub enum External {
@@ -31,6 +34,14 @@ pub enum External {
         #[arg(long)]
         restore_command: Option<String>,
         name: String,
+    },
+    /// Archive a segment that the primary lacks.
+    Deliver {
+        #[arg(long)]
+        archive_command: String,
+        #[arg(long)]
+        restore_command: Option<String>,
+        path: String,
     },
     /// Fetch a file for a standby, if it leads to the primary's timeline.
     Restore {
@@ -52,11 +63,22 @@ pub fn run(command: External) -> Result<ExitCode> {
             name,
         } => {
             crate::commands::push::run(&socket, &name)?;
-            let deliver = |name: &str| archive(&archive_command, restore_command.as_deref(), name);
+            let deliver = |name: &str| {
+                archive(
+                    &archive_command,
+                    restore_command.as_deref(),
+                    &format!("pg_wal/{name}"),
+                )
+            };
             duplicates::take_delivered(&name)?
                 || deliver(&name)?
                 || restore_command.is_none() && duplicates::settle(&name, deliver)?
         }
+        External::Deliver {
+            archive_command,
+            restore_command,
+            path,
+        } => archive(&archive_command, restore_command.as_deref(), &path)?,
         External::Restore {
             restore_command,
             timeline,
@@ -76,39 +98,42 @@ pub fn run(command: External) -> Result<ExitCode> {
     })
 }
 
-fn archive(command: &str, restore_command: Option<&str>, name: &str) -> Result<bool> {
-    let path = &format!("pg_wal/{name}");
+fn archive(command: &str, restore_command: Option<&str>, path: &str) -> Result<bool> {
+    let name = path.rsplit('/').next().unwrap_or(path);
     history_file::remove_pending_comment(Path::new(path))
         .with_context(|| format!("could not restore {path}"))?;
     // A placeholder is archived only if it is known not to replace a real history file.
     if history_file::is_placeholder(Path::new(path)) {
-        let is_known = restore_command.map_or(Ok(true), |restore| fetch_copy(restore, name))?;
-        let _ = fs::remove_file(ARCHIVED_COPY);
+        let copy = archived_copy(path);
+        let is_known =
+            restore_command.map_or(Ok(true), |restore| fetch_copy(restore, name, &copy))?;
+        let _ = fs::remove_file(copy);
         return Ok(is_known || shell(command, name, path)?);
     }
     Ok(shell(command, name, path)?
         || restore_command.map_or(Ok(false), |restore| is_archived(restore, name, path))?)
 }
 
-/// Fetches an archived file to [`ARCHIVED_COPY`]. Returns whether the archive has it.
-fn fetch_copy(restore_command: &str, name: &str) -> Result<bool> {
+/// Fetches an archived file to `copy`. Returns whether the archive has it.
+fn fetch_copy(restore_command: &str, name: &str, copy: &str) -> Result<bool> {
     // An interrupted comparison may have left one.
-    let _ = fs::remove_file(ARCHIVED_COPY);
-    shell(restore_command, name, ARCHIVED_COPY)
+    let _ = fs::remove_file(copy);
+    shell(restore_command, name, copy)
 }
 
 /// A new primary submits segments again, and many archive commands refuse a file that exists.
 fn is_archived(restore_command: &str, name: &str, path: &str) -> Result<bool> {
-    if !fetch_copy(restore_command, name)? {
+    let copy = &archived_copy(path);
+    if !fetch_copy(restore_command, name, copy)? {
         return Ok(false);
     }
     // Another site has used the id. The history files of later timelines include this one's content.
-    if history_file::discard_placeholder(Path::new(ARCHIVED_COPY))? {
+    if history_file::discard_placeholder(Path::new(copy))? {
         eprintln!("clusterd-backup: the archive keeps its placeholder for {name}");
         return Ok(true);
     }
-    let files = [File::open(ARCHIVED_COPY)?, File::open(path)?];
-    fs::remove_file(ARCHIVED_COPY)?;
+    let files = [File::open(copy)?, File::open(path)?];
+    fs::remove_file(copy)?;
     loop {
         let mut chunks = [Vec::new(), Vec::new()];
         for (file, chunk) in files.iter().zip(&mut chunks) {
