@@ -69,6 +69,13 @@ pub(crate) async fn remove(
 ) -> Result<String, OpError> {
     let local_status = &*cluster.local_status();
     let all = topology::members(local_status, now);
+    let mut reports = all.iter().filter_map(|facts| facts.report);
+    if !force && reports.any(|it| it.health.wal_holders.contains(&member)) {
+        return Err(OpError::Refused(format!(
+            "{member} may have the last copy of unarchived WAL; repair archiving and let it \
+             archive that first, or accept a gap in the archive with --force"
+        )));
+    }
     if all
         .iter()
         .any(|facts| *facts.name == member && facts.is_fresh)

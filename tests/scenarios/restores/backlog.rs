@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::cluster::own_archiver::OwnArchiver;
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
-use super::{ROWS, Site};
+use super::{ROWS, Site, refusal};
 
 impl Site {
     /// Commits row 1 during an outage of the archive, and a dozen segments after it.
@@ -15,15 +15,26 @@ impl Site {
         self.0.write_backlog(12, exceeds_limits)
     }
 
-    /// Ends the outage once the status names the kept WAL, and waits for the archive.
-    fn end_outage(&self) -> Result<()> {
-        self.insert(2)?;
+    fn wait_removal_refused(&self, name: &str) -> Result<String> {
+        wait_until("the removal to be refused", WAIT_TIMEOUT, || {
+            let removal = self.0.ctl(&["members", "remove", name, "--dry-run"]);
+            refusal(removal, "last copy of unarchived WAL").map_err(|error| error.to_string())
+        })
+    }
+
+    fn wait_for_kept_wal(&self) -> Result<()> {
         wait_until("the finding", WAIT_TIMEOUT, || {
             match self.0.ctl(&["status", "-o", "json"]) {
                 Ok(status) if status.contains("unarchived-wal") => Ok(()),
                 other => Err(format!("{other:?}")),
             }
-        })?;
+        })
+    }
+
+    /// Commits row 2, ends the outage and waits for the archive.
+    fn end_outage(&self) -> Result<()> {
+        self.insert(2)?;
+        self.wait_for_kept_wal()?;
         self.0.open_repository()?;
         self.0.wait_archived()?;
         self.0.wait_delivered()
@@ -32,14 +43,20 @@ impl Site {
 
 #[test]
 fn a_former_primary_archives_the_backlog_that_its_successor_lacks() -> Result<()> {
-    let site = Site::start(ClusterBuilder::new("backlog-switchover").repository())?;
+    let mut site = Site::start(ClusterBuilder::new("backlog-switchover").repository())?;
     site.0.ctl(&["backup", "create"])?;
     site.begin_outage(true)?;
     let former = site.0.wait_primary(WAIT_TIMEOUT)?;
     site.0.ctl(&["switchover", "--yes"])?;
     site.0.wait_replicating(WAIT_TIMEOUT)?;
-    let name = &site.0.members[former].name;
+    let name = &site.0.members[former].name.clone();
     site.0.ctl(&["reinit", name, "--from-primary", "--yes"])?;
+
+    site.wait_removal_refused(name)?;
+    site.0.members[former].kill_host()?;
+    site.wait_true("SELECT count(*) = 1 FROM pg_stat_replication")?;
+    site.wait_removal_refused(name)?;
+    site.0.start_all()?;
     site.end_outage()?;
     ensure!(site.restored(&["--latest"], ROWS)? == "1,2");
     site.0.ctl(&["backup", "create"])?;

@@ -68,6 +68,25 @@ impl BackgroundTasks {
         }
     }
 
+    /// Keeps track of the other members that have such segments, also after they have stopped.
+    pub(super) async fn remember_wal_holders(self) {
+        let mut tick = interval(RETRY_INTERVAL);
+        loop {
+            tick.tick().await;
+            let (state, reports) = (
+                self.state.borrow().state.clone(),
+                self.merged.borrow().clone(),
+            );
+            let holders = &mut self.findings.lock().wal_holders;
+            let others = state.members.keys().filter(|name| **name != self.me);
+            let holds = |name: &&_| match reports.get(*name) {
+                Some(seen) => seen.report.health.fails(Code::UnarchivedWal),
+                None => holders.contains(name),
+            };
+            *holders = others.filter(holds).cloned().collect();
+        }
+    }
+
     /// Goes in order and stops at the first failure, as PostgreSQL does.
     async fn deliver(
         &self,

@@ -313,6 +313,9 @@ pub struct Health {
     /// The latest stranded WAL that it knows to be archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivered_wal: Option<DeliveredWal>,
+    /// The other members that it last saw with stranded WAL. A new Raft leader has no report of a stopped one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wal_holders: Vec<MemberName>,
     /// The poolers that follow this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poolers: Option<Box<super::endpoint::PoolersReport>>,
