@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --locked
 
@@ -39,7 +39,7 @@ jobs:
         slice: ${{ fromJSON(github.event_name == 'schedule' && '[1, 2, 3, 4]' || '[0]') }}
     # The tests use Debian's packages, and create namespaces, cgroups and loop devices.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host --tmpfs /dev/shm:exec,size=8g
     steps:
       - uses: actions/checkout@v5

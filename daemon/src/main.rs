@@ -301,9 +301,7 @@ fn serve(
     };
     let log = &config.log;
     let telemetry = Telemetry::start(style, &log.level, config.name.as_str(), &log.fields)?;
-    // Two TLS providers are linked, so select one. An error only means that one is already
-    // installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    cluster_host::tls::install_provider();
     let mode = match takeover_request {
         TakeoverRequest::TakeOver { .. } => takeover::mode(&config)?,
         TakeoverRequest::None | TakeoverRequest::DryRun => Mode::Ordinary,

@@ -1076,7 +1076,7 @@ fn https_status_line(
     for certificate in CertificateDer::pem_file_iter(authority).expect("readable") {
         roots.add(certificate.expect("PEM")).expect("a certificate");
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = cluster_host::tls::provider();
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

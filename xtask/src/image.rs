@@ -43,7 +43,7 @@ pub const NATIVE: Image = Image {
 pub const DEBIAN_13: Image = Image {
     folder: "image-13",
     release: Some("trixie"),
-    installed: "python3-apt,python3-psycopg,python3-psycopg-pool,python3-asyncpg,nodejs,node-pg,\
+    installed: "python3-apt,python3-psycopg,python3-psycopg-pool,python3-asyncpg,\
                 default-jre-headless,libpostgresql-jdbc-java,libhikaricp-java",
     cached: &[
         "--install-recommends postgresql pgbouncer keepalived",
@@ -68,7 +68,7 @@ pub const FRAMEWORKS: Image = Image {
     folder: "image-frameworks",
     release: Some("trixie"),
     installed: "python3-django,python3-psycopg,python3-sqlalchemy,python3-alembic,python3-greenlet,\
-                python3-asyncpg,ruby-activerecord,ruby-pg,php-cli,php-pgsql,nodejs,node-pg",
+                python3-asyncpg,ruby-activerecord,ruby-pg,php-cli,php-pgsql",
     cached: &["--install-recommends postgresql keepalived"],
 };
 

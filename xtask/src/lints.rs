@@ -1,7 +1,6 @@
 //! Runs the linters of every language in the repository.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
@@ -9,13 +8,10 @@ use anyhow::{Context, Result};
 use crate::phases::Phases;
 use crate::run::{cargo, in_repository, repository, run, target_folder};
 use crate::setup::Need;
-use crate::{book, cache, dist, micromamba, tools};
+use crate::{book, cache, dist, node, tools};
 
 /// The Python package.
 pub const RUFF: [&str; 1] = ["ruff==0.17.8"];
-/// From conda-forge, because Debian 12's Node.js is too old for ESLint.
-const NODE: &str = "nodejs=22.22.3";
-const ESLINT: [&str; 2] = ["eslint@10.17.0", "@eslint/js@10.0.1"];
 
 /// The jar file of the distribution's HikariCP.
 pub const HIKARI: &str = "/usr/share/java/HikariCP.jar";
@@ -53,31 +49,6 @@ fn check_ansible() -> Result<()> {
     run(lint)
 }
 
-/// Installs Node.js and ESLint, unless they are there.
-pub fn fetch_eslint() -> Result<()> {
-    let version = format!("{NODE} {}", ESLINT.join(" "));
-    cache::entry("eslint", &version, install_eslint).map(drop)
-}
-
-fn install_eslint(folder: &Path) -> Result<()> {
-    micromamba::install(NODE, folder)?;
-    npm_install(&ESLINT, folder)
-}
-
-/// Installs `packages` below `folder`, with the npm of [`fetch_eslint`].
-pub fn npm_install(packages: &[&str], folder: &Path) -> Result<()> {
-    let mut install = node_program("npm");
-    install.args([
-        "install",
-        "--global",
-        "--ignore-scripts",
-        "--no-audit",
-        "--no-fund",
-    ]);
-    install.arg("--prefix").arg(folder).args(packages);
-    run(install)
-}
-
 /// Runs Ruff's linter and checks the format.
 fn check_python() -> Result<()> {
     for task in [&["check"][..], &["format", "--check"]] {
@@ -91,14 +62,12 @@ fn check_python() -> Result<()> {
 
 /// Runs ESLint.
 fn check_javascript() -> Result<()> {
-    let mut eslint = node_program("eslint");
+    let mut eslint = node::program("eslint");
     eslint.args([
         "--config=.config/eslint.config.cjs",
         "--max-warnings=0",
         PROGRAMS,
     ]);
-    // The configuration imports its rules from there.
-    eslint.env("NODE_PATH", eslint_folder().join("lib/node_modules"));
     run(eslint)
 }
 
@@ -135,16 +104,4 @@ fn check_java() -> Result<()> {
         .arg(classes)
         .arg(format!("{PROGRAMS}/HikariClient.java"));
     run(javac)
-}
-
-fn eslint_folder() -> PathBuf {
-    cache::folder().join("eslint")
-}
-
-/// A script in ESLint's environment, run by the pinned Node.js.
-fn node_program(name: &str) -> Command {
-    let bin = eslint_folder().join("bin");
-    let mut command = in_repository(bin.join("node"));
-    command.arg(bin.join(name));
-    command
 }

@@ -14,6 +14,7 @@ mod majors;
 mod micromamba;
 mod mutants;
 mod nextest;
+mod node;
 mod phases;
 mod previous;
 mod results;

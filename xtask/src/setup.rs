@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{find_program, run};
-use crate::{apt, cache, image, lints, majors, micromamba, root};
+use crate::{apt, cache, image, lints, majors, micromamba, node, root};
 
 /// External software that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +44,7 @@ pub enum Need {
     Debian13Image,
     /// That image, and the packages that "Everyday tasks" installs on it.
     Debian13Extras,
-    /// The Debian 13 image with application frameworks, and knex.
+    /// The Debian 13 image with application frameworks.
     Frameworks,
     /// The linter for shell scripts.
     Shellcheck,
@@ -159,18 +159,19 @@ impl Need {
             Need::SeaweedFs => micromamba::cached("seaweedfs", "seaweedfs=4.18").map(drop),
             Need::ApplicationLinters => {
                 fetch_python("python3", "ruff", &lints::RUFF)?;
-                lints::fetch_eslint()
+                node::fetch()
             }
             // The user postgres may be unable to access any Python but the system's.
             Need::RecentPatroni => fetch_python("/usr/bin/python3", "patroni", &PATRONI),
             Need::Image => image::NATIVE.build(),
-            Need::Debian13Image => image::DEBIAN_13.build(),
+            Need::Debian13Image => {
+                image::DEBIAN_13.build()?;
+                node::fetch()
+            }
             Need::Debian13Extras => image::DEBIAN_13.fetch_extras(&image::DEBIAN_13_EXTRAS),
             Need::Frameworks => {
                 image::FRAMEWORKS.build()?;
-                // That provides npm.
-                lints::fetch_eslint()?;
-                cache::entry("knex", KNEX, |folder| lints::npm_install(&[KNEX], folder)).map(drop)
+                node::fetch()
             }
             Need::Monitoring => fetch_python("python3", "grafana", &GRAFANA),
             _ => Ok(()),
@@ -178,11 +179,8 @@ impl Need {
     }
 }
 
-/// The npm package, which uses the node-postgres of the image.
-const KNEX: &str = "knex@3.1.0";
-
 /// Python packages for an S3 and IAM server.
-const OBJECT_STORE: [&str; 3] = ["moto[iam,s3]==5.2.5", "flask==3.1.3", "flask-cors==6.0.5"];
+const OBJECT_STORE: [&str; 3] = ["moto[iam,s3]==5.2.7", "flask==3.1.3", "flask-cors==6.1.0"];
 
 /// Grafana's SDK, used to validate dashboards.
 const GRAFANA: [&str; 1] = ["grafana-foundation-sdk==1769699998!10.1.0"];
@@ -191,7 +189,7 @@ const GRAFANA: [&str; 1] = ["grafana-foundation-sdk==1769699998!10.1.0"];
 const CHECK_PATRONI: [&str; 2] = ["check_patroni==2.2.0", "nagiosplugin==1.4.0"];
 
 /// Patroni and its PostgreSQL driver, for chaos control runs and the role-change benchmark.
-const PATRONI: [&str; 2] = ["patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"];
+const PATRONI: [&str; 2] = ["patroni[etcd3]==4.1.6", "psycopg2-binary==2.9.13"];
 
 /// Installs whichever of `needs` are missing.
 pub fn install(needs: &[Need]) -> Result<()> {

@@ -23,6 +23,7 @@ pub mod shared_secrets;
 pub mod shell;
 pub mod system;
 pub mod time;
+pub mod tls;
 pub mod user;
 pub mod wal;
 

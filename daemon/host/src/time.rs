@@ -7,7 +7,7 @@ use cluster_core::model::units::{self, InvalidQuantity};
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
-use jiff::{Span, Timestamp, ToSpan as _, Zoned};
+use jiff::{Span, Timestamp, ToSpan as _, ZonedDateTime};
 
 /// PostgreSQL's date styles, and those of `date` and `journalctl`. `{}` is one of [`CLOCKS`].
 const FORMATS: [&str; 15] = [
@@ -79,18 +79,19 @@ pub enum Reason {
 
 /// Parses `text`, using this host's clock for a relative time. A missing zone is never guessed.
 pub fn parse(text: &str) -> Result<Timestamp, InvalidTime> {
-    let (time, _) = parse_at(text, &Zoned::now()).map_err(|reason| invalid(text, reason))?;
+    let (time, _) =
+        parse_at(text, &ZonedDateTime::now()).map_err(|reason| invalid(text, reason))?;
     Ok(time)
 }
 
 /// Parses the start of a listing's period into Unix milliseconds: a time, an age or a day in UTC.
 pub fn period_start(text: &str) -> Result<u64, InvalidTime> {
-    period_bound(text, Time::MIN, &Zoned::now()).map_err(|reason| invalid(text, reason))
+    period_bound(text, Time::MIN, &ZonedDateTime::now()).map_err(|reason| invalid(text, reason))
 }
 
 /// Like [`period_start`], but a day stands for its end.
 pub fn period_end(text: &str) -> Result<u64, InvalidTime> {
-    period_bound(text, Time::MAX, &Zoned::now()).map_err(|reason| invalid(text, reason))
+    period_bound(text, Time::MAX, &ZonedDateTime::now()).map_err(|reason| invalid(text, reason))
 }
 
 fn invalid(text: &str, reason: Reason) -> InvalidTime {
@@ -98,7 +99,7 @@ fn invalid(text: &str, reason: Reason) -> InvalidTime {
     InvalidTime { text, reason }
 }
 
-fn period_bound(text: &str, time_of_day: Time, now: &Zoned) -> Result<u64, Reason> {
+fn period_bound(text: &str, time_of_day: Time, now: &ZonedDateTime) -> Result<u64, Reason> {
     let unix_ms = |time: Timestamp| u64::try_from(time.as_millisecond()).unwrap_or(0);
     let time = match (parse_at(text, now), units::duration(text)) {
         (_, Ok(age)) => {
@@ -125,7 +126,7 @@ fn period_bound(text: &str, time_of_day: Time, now: &Zoned) -> Result<u64, Reaso
 }
 
 /// Like [`parse`] at the time `now`. Also returns the offset in which the time was written.
-pub fn parse_at(text: &str, now: &Zoned) -> Result<(Timestamp, Offset), Reason> {
+pub fn parse_at(text: &str, now: &ZonedDateTime) -> Result<(Timestamp, Offset), Reason> {
     let words = text.split_whitespace();
     let mut words: Vec<&str> = words
         .filter(|word| !word.eq_ignore_ascii_case("at"))
@@ -181,7 +182,10 @@ fn relative(text: &str, now: Timestamp) -> Result<Option<Timestamp>, Reason> {
     } else if let Some(age) = lower.strip_suffix(" ago") {
         // Counted from a known day, months and years have a length.
         match lower.parse::<Span>() {
-            Ok(span) => now.to_zoned(TimeZone::UTC).checked_add(span)?.timestamp(),
+            Ok(span) => now
+                .to_zoned_datetime(TimeZone::UTC)
+                .checked_add(span)?
+                .timestamp(),
             Err(_) => now.checked_sub(units::duration(&text[..age.len()])?)?,
         }
     } else if lower.starts_with("in ") {
@@ -332,7 +336,7 @@ mod tests {
     fn a_period_is_given_by_days_times_or_ages() {
         use jiff::civil::Time;
         const DAY: u64 = 86_400_000;
-        let now: jiff::Zoned = "1970-01-06T00:00:00+00[UTC]".parse().unwrap();
+        let now: jiff::ZonedDateTime = "1970-01-06T00:00:00+00[UTC]".parse().unwrap();
         for (text, start, length) in [
             ("1970-01-03", 2 * DAY, DAY - 1),
             ("Yesterday", 4 * DAY, DAY - 1),

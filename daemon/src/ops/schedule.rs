@@ -59,7 +59,7 @@ pub fn parse_due(text: &str, now: Duration) -> Result<DueTime, InvalidTime> {
     let clock = Timestamp::UNIX_EPOCH
         .checked_add(now)
         .unwrap_or(Timestamp::MAX);
-    let parsed = time::parse_at(text, &clock.to_zoned(TimeZone::system()));
+    let parsed = time::parse_at(text, &clock.to_zoned_datetime(TimeZone::system()));
     let (at, offset) = parsed.map_err(|reason| match reason {
         Reason::NoZone(_) => InvalidTime::NoZone,
         Reason::Syntax | Reason::OnlyDate(_) | Reason::OutOfRange(_) => InvalidTime::Malformed,

@@ -158,12 +158,8 @@ impl<'a> Reader<'a> {
         if self.take('{') {
             let flat = self.until('}')?;
             ensure!(flat.len() % 2 == 0, "EDN map has a key without a value");
-            let pairs = flat.chunks_exact(2);
-            return Ok(Edn::Map(
-                pairs
-                    .map(|pair| (pair[0].clone(), pair[1].clone()))
-                    .collect(),
-            ));
+            let pairs = flat.as_chunks().0.iter().cloned();
+            return Ok(Edn::Map(pairs.map(|[key, value]| (key, value)).collect()));
         }
         if self.take('"') {
             return self.text();

@@ -4,14 +4,11 @@
 //! Each program creates its table, and then prints the unique token of every row that it commits.
 
 use std::collections::HashSet;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 
 use super::installation::{Installation, quote, sources};
-use crate::cluster::host::Host;
 use crate::debian::Machine;
-use crate::programs::cache;
 use crate::{WAIT_TIMEOUT, wait_until};
 
 const SOURCES: [(&str, &str); 6] = sources!(
@@ -29,7 +26,7 @@ const PROGRAMS: [(&str, &str, &str); 6] = [
     ("django", "python3 frameworks/django_app.py", "plain"),
     (
         "knex",
-        "PGSSLMODE=require node frameworks/knex_app.js",
+        "PGSSLMODE=require /opt/node/bin/node frameworks/knex_app.js",
         "plain",
     ),
     ("pdo", "php frameworks/pdo_app.php", "libpq"),
@@ -63,10 +60,6 @@ impl Frameworks {
     ) -> Result<Self> {
         let installation = Installation::create(host, password)?;
         installation.add(&SOURCES)?;
-        let mut copy = Command::new("cp");
-        copy.arg("-r").arg(cache().join("knex/lib/node_modules"));
-        copy.arg(installation.path("node_modules"));
-        Host::run(copy)?;
 
         let url = dsn("plain")?.trim().to_owned();
         let consume = format!("{CONSUMER} -d {} --slot={slot} --start -f -", quote(&url));

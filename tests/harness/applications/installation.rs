@@ -84,7 +84,7 @@ impl Installation {
             "systemd-run --quiet --collect --unit={name}-{program} --working-directory=/srv/{name} \
              -p StandardOutput=append:{files}.log -p StandardError=append:{files}.stderr \
              -p 'ExecStopPost=touch {files}.exited' --expand-environment=no \
-             env {login} TABLE={name} TARGET={target} {command}"
+             env {login} NODE_PATH=/opt/node/lib/node_modules TABLE={name} TARGET={target} {command}"
         ))?;
         Ok(())
     }

@@ -78,7 +78,7 @@ impl Applications {
         let programs = [
             ("python3 psycopg_client.py", &target.libpq),
             ("python3 asyncpg_client.py", &target.url),
-            ("node node_client.js", &target.url),
+            ("/opt/node/bin/node node_client.js", &target.url),
             (&format!("{JAVA} HikariClient.java"), &target.jdbc),
         ];
         for (driver, (command, target)) in DRIVERS.into_iter().zip(programs) {

@@ -13,6 +13,7 @@ use crate::cluster::WAIT_TIMEOUT;
 use crate::cluster::host::{Host, log_file};
 use crate::cluster::{logs, systemd};
 use crate::faults::network::{self, Cut};
+use crate::programs::cache;
 use crate::wait::wait_until;
 
 /// Not needed without a console, and the timers would start work at random times.
@@ -107,6 +108,11 @@ impl Machine {
         let console = self.root.with_file_name("console.log");
         let output = log_file(&console)?;
         let mut command = systemd::boot_command(&self.host, &self.root, &self.container);
+        // Only tests with applications install it.
+        let node = cache().join("node");
+        if node.exists() {
+            command.arg(format!("--bind-ro={}:/opt/node", node.display()));
+        }
         command
             .arg(format!("--hostname={}", self.name()))
             .arg(format!("--bind-ro={}:{PACKAGE}", package()?.display()))

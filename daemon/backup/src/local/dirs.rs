@@ -1,9 +1,10 @@
 //! Creates, inspects and empties local directory trees.
 
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use cluster_host::files::if_exists;
+use walkdir::os::unix::MetadataExt as _;
 
 use crate::Error;
 

@@ -142,9 +142,7 @@ pub(crate) fn open(
         Some(path) => Credentials::read(path)?,
         None => Credentials::default(),
     };
-    // Two TLS providers may be linked in, and the whole process uses ring. An error means that one
-    // is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    cluster_host::tls::install_provider();
     let is_read_only = scheme == ObjectStoreScheme::Http;
     let store = build(scheme, &url, &credentials, retry_for).map_err(|error| match error {
         // An option is missing, and there is no credentials file to name.

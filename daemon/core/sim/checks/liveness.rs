@@ -54,8 +54,7 @@ impl World {
                 problems.push(format!("L5: commits are blocked: {newest:?}"));
             }
         }
-        for node in 0..self.nodes.len() {
-            let host = &self.nodes[node];
+        for (node, host) in self.nodes.iter().enumerate() {
             if node == primary || host.kind == MemberKind::Witness {
                 continue;
             }

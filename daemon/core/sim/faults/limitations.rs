@@ -41,8 +41,8 @@ fn wal_that_only_a_limited_standby_has_reaches_the_better_candidate() {
 fn a_limited_standby_is_better_than_no_primary() {
     for databases in [2, 3] {
         for_each_seed(databases, |world, primary, _| {
-            for node in 0..databases {
-                world.nodes[node].lacks_locale = node != primary;
+            for (node, host) in world.nodes[..databases].iter_mut().enumerate() {
+                host.lacks_locale = node != primary;
             }
             world.inject(FaultKind::HostLost(primary));
             world.fails_over_within(15 * SECOND, primary);

@@ -539,9 +539,8 @@ impl State {
             };
             !is_late && extends
         });
-        for member in 0..MEMBERS {
+        for (member, server) in self.servers.iter_mut().enumerate() {
             let now = clock(bounds, member, tick);
-            let server = &mut self.servers[member];
             server.holder.renewed_at = BootTime::default();
             if server.holder.valid_until <= now {
                 server.holder.valid_until = BootTime::default();

@@ -73,7 +73,7 @@ fn walk(data: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Vec<(PathBuf, f
     for entry in roots.flat_map(below) {
         let entry = entry?;
         let relative = entry.path().strip_prefix(data).map_err(io::Error::other)?;
-        found.push((relative.to_owned(), entry.metadata()?));
+        found.push((relative.to_owned(), fs::metadata(entry.path())?));
     }
     Ok(found)
 }

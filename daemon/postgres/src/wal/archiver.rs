@@ -65,8 +65,7 @@ impl ArchiverStatus {
         let is_history = |file: &str| file < name && history_timeline(file).is_some();
         Some(ArchivePosition {
             epoch,
-            timeline: Some(first.timeline)
-                .filter(|_| !self.waiting.as_deref().is_some_and(is_history)),
+            timeline: (!self.waiting.as_deref().is_some_and(is_history)).then_some(first.timeline),
             start: first.start(self.segment_bytes)?,
             since,
             is_late: name < earlier,

@@ -43,9 +43,7 @@ pub(super) struct Failure {
 }
 
 fn build_client(url: &str) -> Result<Client, reqwest::Error> {
-    // The client needs a crypto provider. In clusterd one is already installed, so the error is
-    // ignored.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    cluster_host::tls::install_provider();
     // The default policy would turn the POST into a GET without the event.
     let builder = || {
         Client::builder()

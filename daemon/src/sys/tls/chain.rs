@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use cluster_host::tls::provider;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -10,7 +11,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error};
 use x509_parser::prelude::{GeneralName, ParsedExtension, X509Certificate};
 
-use super::material::{Authority, Issuer, provider};
+use super::material::{Authority, Issuer};
 
 /// Why a peer would refuse a chain.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 pub use cluster_core::model::settings::security::HttpClientAuth;
 use pkcs8::der::pem::PemLabel;
-use pkcs8::{EncryptedPrivateKeyInfo, LineEnding, SecretDocument};
+use pkcs8::{EncryptedPrivateKeyInfoRef, LineEnding, SecretDocument};
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -110,7 +110,7 @@ pub(super) fn read(key: &str, path: &Path, problems: &mut Vec<String>) -> Vec<u8
 /// Returns the key as unencrypted PEM, decrypting it if necessary.
 fn decrypted(pem: Vec<u8>, files: &TlsFiles, problems: &mut Vec<String>) -> Vec<u8> {
     let text = String::from_utf8_lossy(&pem);
-    if !text.contains(EncryptedPrivateKeyInfo::PEM_LABEL) {
+    if !text.contains(EncryptedPrivateKeyInfoRef::PEM_LABEL) {
         return pem;
     }
     let Some(password) = &files.key_password else {
@@ -120,7 +120,7 @@ fn decrypted(pem: Vec<u8>, files: &TlsFiles, problems: &mut Vec<String>) -> Vec<
     let read = SecretDocument::from_pem(&text)
         .map_err(|error| error.to_string())
         .and_then(|(_, key)| {
-            let key = EncryptedPrivateKeyInfo::try_from(key.as_bytes());
+            let key = EncryptedPrivateKeyInfoRef::try_from(key.as_bytes());
             let key = key.map_err(|error| error.to_string())?;
             key.decrypt(password).map_err(|error| error.to_string())
         })

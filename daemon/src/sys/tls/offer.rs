@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_core::model::cluster::address::Address;
+use cluster_host::tls::provider;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -12,7 +13,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::{chain, material};
+use super::chain;
 
 /// Well below the time that a reload allows for `--check-config`.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ impl Offer {
     /// Asks the member at `address`. `None` if it is down or has no certificate.
     pub async fn of(address: &str) -> Option<Arc<Offer>> {
         let offer = Arc::new(Offer::default());
-        let config = ClientConfig::builder_with_provider(material::provider())
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .ok()?
             .dangerous()
@@ -104,7 +105,7 @@ impl ServerCertVerifier for Offer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        material::provider()
+        provider()
             .signature_verification_algorithms
             .supported_schemes()
     }

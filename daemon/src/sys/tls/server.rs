@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cluster_host::tls::provider;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -11,7 +12,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
 };
 
-use super::material::{Authority, ClientCertificate, Issuer, provider};
+use super::material::{Authority, ClientCertificate, Issuer};
 
 /// What a server demands of client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

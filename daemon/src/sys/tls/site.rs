@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use cluster_host::tls::provider;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
     ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -19,7 +20,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 
 use super::chain;
 use super::files::{self, External};
-use super::material::{ALPN_H2, Error, provider};
+use super::material::{ALPN_H2, Error};
 
 /// How the common name of a built-in CA starts.
 pub const BUILTIN_CA_NAME: &str = "Matriarch CA";

@@ -65,7 +65,7 @@ async fn fetch(endpoint: &str, wanted: Fingerprint) -> io::Result<Option<Vec<u8>
     let invalid = || io::Error::other("invalid address");
     let address: Address = endpoint.parse().map_err(|_| invalid())?;
     let name = ServerName::try_from(address.host().to_owned()).map_err(|_| invalid())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = cluster_host::tls::provider();
     let collector = Arc::new(ChainCollector {
         wanted,
         schemes: provider
@@ -176,7 +176,7 @@ mod tests {
         let leaf = leaf.signed_by(&key, signer).unwrap();
         let chain = vec![leaf.der().clone(), shown.der().clone()];
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = cluster_host::tls::provider();
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

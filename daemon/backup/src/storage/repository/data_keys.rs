@@ -3,7 +3,7 @@
 use age::x25519;
 use bytes::Bytes;
 
-use crate::codec::keys::{Identities, Recipient, key_file_text};
+use crate::codec::keys::{Identities, Recipient, key_file_text, new_identity};
 use crate::format::names;
 use crate::{Error, Put, Repository};
 
@@ -17,7 +17,7 @@ pub(super) struct DataKey {
 
 impl DataKey {
     pub fn generate(database: u64, readers: &[Recipient]) -> Result<DataKey, Error> {
-        let identity = x25519::Identity::generate();
+        let identity = new_identity();
         let objects = readers
             .iter()
             .map(|reader| wrapped(database, &identity, reader));

@@ -155,7 +155,7 @@ fn reports_timeline_with_no_archived_wal() {
     let (found, _) = evaluate(&sample_contents(), Some(&name(4, 49)));
     assert!(found.problems[0].contains("timeline 4"), "{found:?}");
     let mut contents = sample_contents();
-    contents.backups.truncate(0);
+    contents.backups.clear();
     let (found, _) = evaluate(&contents, None);
     assert!(found.is_good() && found.first.is_none(), "{found:?}");
     contents.backups = vec![backup(2, 40)];

@@ -42,8 +42,8 @@ pub(super) fn member_step(view: &MemberView) -> Option<MemberVerdict> {
     }
     if let Some(held) = quarantine::unreleased(view) {
         if held.phase == Phase::Revoked {
-            return Some(holder::release_revoked(view, held))
-                .filter(|_| upgrade.stage == UpgradeStage::Reverting || upgrade.was_redone());
+            return (upgrade.stage == UpgradeStage::Reverting || upgrade.was_redone())
+                .then(|| holder::release_revoked(view, held));
         }
         // The epoch may have been granted before this member learned that the upgrade had ended.
         // Only what `pg_upgrade` has left must be discarded before the promotion.

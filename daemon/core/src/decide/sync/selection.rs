@@ -282,7 +282,7 @@ fn classify(current: &SyncQuorum, facts: &BTreeMap<MemberName, StandbyFacts>) ->
                 let shortest = classified
                     .isolated_for
                     .map_or(lasted, |shortest| shortest.min(lasted));
-                classified.isolated_for = Some(shortest).filter(|_| standby.late_for.is_some());
+                classified.isolated_for = standby.late_for.and(Some(shortest));
             }
         }
     }

@@ -32,6 +32,7 @@ impl CronText {
     /// The expression is malformed or never matches, such as February 30.
     pub(crate) fn read(text: &str) -> Result<CronText, InvalidCron> {
         let cron = parse(text)?;
+        check_stored_syntax(text)?;
         let first = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
         match cron.find_next_occurrence(&first, true) {
             Ok(_) => Ok(CronText(text.to_owned())),
@@ -67,6 +68,23 @@ fn parse(text: &str) -> Result<Cron, InvalidCron> {
     parser
         .parse(text)
         .map_err(|error| invalid_schedule(text, &error.to_string()))
+}
+
+/// Refuses what the library accepts beyond the stored format, which every member must decode.
+fn check_stored_syntax(text: &str) -> Result<(), InvalidCron> {
+    for field in text.to_uppercase().split(' ') {
+        for entry in field.trim_start_matches('+').split(',') {
+            if field.contains(',') && matches!(entry, "*" | "?") {
+                return Err(invalid_schedule(text, "a list cannot contain `*`"));
+            }
+            let ends_with = |end| entry.ends_with(end);
+            if entry.contains(['-', '/']) && ends_with("L") && !ends_with("#L") && !ends_with("JUL")
+            {
+                return Err(invalid_schedule(text, "write `#L` after a range"));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn invalid_schedule(text: &str, reason: &str) -> InvalidCron {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::cron::{CronText, InvalidCron};
+use super::legacy;
 use crate::model::units;
 
 const MINUTE: u64 = 60_000;
@@ -250,7 +251,8 @@ impl TryFrom<String> for Recurrence {
     type Error = InvalidSchedule;
 
     fn try_from(text: String) -> Result<Recurrence, InvalidSchedule> {
-        text.parse()
+        let migrated = |error| legacy::cron(&text).parse().map_err(|_| error);
+        text.parse().or_else(migrated)
     }
 }
 
@@ -271,6 +273,33 @@ mod tests {
     /// 2026-11-23 06:00:00 UTC, a Monday.
     const MONDAY: u64 = 1_795_413_600_000;
     const HOUR: u64 = 60 * MINUTE;
+
+    #[test]
+    fn a_stored_schedule_keeps_its_times_although_its_form_is_now_refused() {
+        for (stored, meaning) in [
+            ("0 2 * * mon,", "0 2 * * 1"),
+            ("0,,30 2 * jul *", "0,30 2 * 7 *"),
+            ("0 2 * * jan", "0 2 * * 1"),
+            ("0 2 * * sat-sun,L", "0 2 * * 6-7"),
+            ("0 2 * * 5#2L", "0 2 * * 5#L"),
+            ("0 2 15W5 * *", "0 2 15W * *"),
+            ("0 2 3 * L", "0 2 3 * *"),
+        ] {
+            let migrated = Recurrence::try_from(stored.to_owned());
+            assert_eq!(migrated, Ok(read(meaning)), "{stored}");
+            assert!(stored.parse::<Recurrence>().is_err(), "{stored}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_that_release_0_4_0_cannot_decode_is_refused() {
+        for text in ["*,5 2 * * *", "0 2 1,? * *", "0 2 * * mon-friL"] {
+            assert!(text.parse::<Recurrence>().is_err(), "{text}");
+        }
+        for text in ["*/9,5 2 * * *", "0 2 * jan-jul *", "0 2 * * mon-fri#L"] {
+            assert_eq!(read(text).to_string(), text);
+        }
+    }
 
     #[test]
     fn latest_is_at_or_before_now_and_next_is_after() {

@@ -19,6 +19,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use walkdir::WalkDir;
+use walkdir::os::unix::MetadataExt as _;
 
 use crate::recovery::{Prepared, config};
 
@@ -133,7 +134,7 @@ fn require_replaceable(data: &Path) -> Result<()> {
     Ok(())
 }
 
-fn entries_below(data: &Path) -> impl Iterator<Item = walkdir::Result<walkdir::DirEntry>> {
+fn entries_below(data: &Path) -> impl Iterator<Item = Result<walkdir::DirEntry, walkdir::Error>> {
     let entries = WalkDir::new(data).min_depth(1).into_iter();
     entries.filter_entry(|entry| entry.file_name() != "lost+found")
 }
