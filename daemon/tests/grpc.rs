@@ -820,7 +820,7 @@ async fn members_report_propose_and_renew() {
         }
     );
     let refused = peers.renew(to, &renewal(9), LIMIT).await.expect("answered");
-    assert!(matches!(refused, RenewAnswer::Refused { code, .. } if code == "wrong-epoch"));
+    std::assert_matches!(refused, RenewAnswer::Refused { code, .. } if code == "wrong-epoch");
     let pause = Command::Pause { by: "b".to_owned() };
     peers.propose(to, &pause, LIMIT).await.expect("applied");
     assert!(world.now().state.pause.is_some());

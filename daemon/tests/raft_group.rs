@@ -442,7 +442,7 @@ async fn three_members_elect_commit_and_survive_leader_loss() {
     let other = group.others(leader)[0];
     let refused = group.store(other).propose(pause("two")).await.unwrap_err();
     let hint = NodeId(group.node(leader));
-    assert!(matches!(refused, ProposeError::NotLeader { leader: Some(to), .. } if to == hint));
+    std::assert_matches!(refused, ProposeError::NotLeader { leader: Some(to), .. } if to == hint);
 
     group.stop(leader).await;
     let next = group.leader().await;
@@ -503,10 +503,7 @@ async fn leader_renews_lease_only_for_the_epoch_holder() {
     };
     leader.propose(revoke).await.unwrap();
     let refused = leader.renew(&name("a"), Epoch(1), Incarnation(1)).await;
-    assert!(
-        matches!(refused, Err(RenewRefused::NotGranted { .. })),
-        "{refused:?}"
-    );
+    std::assert_matches!(refused, Err(RenewRefused::NotGranted { .. }));
     let follower = group.others(group.leader().await)[0];
     let refused = group
         .store(follower)
@@ -560,10 +557,7 @@ async fn a_leader_without_a_quorum_refuses_renewals_and_writes() {
         .store(next)
         .renew(&name("b"), Epoch(1), Incarnation(1))
         .await;
-    assert!(
-        matches!(refused, Err(RenewRefused::NotGranted { .. })),
-        "{refused:?}"
-    );
+    std::assert_matches!(refused, Err(RenewRefused::NotGranted { .. }));
     group
         .store(next)
         .renew(&name("a"), Epoch(1), Incarnation(1))

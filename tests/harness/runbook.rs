@@ -191,7 +191,7 @@ impl Runbook {
     fn commands(&self) -> impl Iterator<Item = &str> {
         self.text.lines().flat_map(|line| {
             let block = line.starts_with("    ").then(|| line.trim());
-            let block = block.map(|text| text.strip_prefix("$ ").unwrap_or(text));
+            let block = block.map(|text| text.trim_prefix("$ "));
             block.into_iter().chain(line.split('`').skip(1).step_by(2))
         })
     }

@@ -79,10 +79,7 @@ fn clone_reports_an_unreachable_source() {
             .postgres
             .clone_from(&a.upstream(&b, 1), None, progress)
             .await;
-        assert!(
-            matches!(result, Err(Error::SourceUnreachable { .. })),
-            "{result:?}"
-        );
+        std::assert_matches!(result, Err(Error::SourceUnreachable { .. }));
         Ok(())
     });
 }
@@ -254,7 +251,7 @@ fn in_place_clone_needs_disk_space_for_only_one_copy() {
             .postgres
             .require_space_in_place(&upstream, 10 * needs_bytes)
             .await;
-        assert!(matches!(too_much, Err(Error::NoSpace { .. })));
+        std::assert_matches!(too_much, Err(Error::NoSpace { .. }));
         b.postgres
             .require_space_in_place(&upstream, *needs_bytes)
             .await?;
@@ -271,10 +268,7 @@ fn in_place_clone_needs_disk_space_for_only_one_copy() {
             .postgres
             .clone_in_place(&unreachable, Some(of), progress.clone())
             .await;
-        assert!(
-            matches!(result, Err(Error::SourceUnreachable { .. })),
-            "{result:?}"
-        );
+        std::assert_matches!(result, Err(Error::SourceUnreachable { .. }));
         assert!(b.data_dir().join("PG_VERSION").is_file());
         b.postgres
             .clone_in_place(&upstream, Some(of), progress)
@@ -295,10 +289,7 @@ fn an_interrupted_swap_is_never_started() {
         a.postgres.initdb().await?;
         std::fs::write(a.state_dir().join("unfinished-swap"), "")?;
         let started = a.postgres.start_standby(&a.inputs()).await;
-        assert!(
-            matches!(started, Err(Error::Unfinished { .. })),
-            "{started:?}"
-        );
+        std::assert_matches!(started, Err(Error::Unfinished { .. }));
         Ok(())
     });
 }

@@ -114,10 +114,7 @@ fn bad_parameters_are_all_found_before_anything_is_applied() {
             ..a.inputs()
         };
         let refused = a.postgres.config().write(&inputs);
-        assert!(
-            matches!(refused, Err(Error::Parameters { .. })),
-            "{refused:?}"
-        );
+        std::assert_matches!(refused, Err(Error::Parameters { .. }));
         Ok(())
     });
 }

@@ -75,10 +75,7 @@ fn hot_blocks_of_the_primary_are_loaded_on_a_standby() {
         assert_eq!(cached_blocks(&b, HOT).await?, 0);
 
         let result = prewarm(&a, &b).await;
-        assert!(
-            matches!(result, Err(PrewarmError::NotInstalled { .. })),
-            "{result:?}"
-        );
+        std::assert_matches!(result, Err(PrewarmError::NotInstalled { .. }));
 
         // A user who takes the schema's name must not have a function called.
         a.run("CREATE ROLE mallory; CREATE SCHEMA clusterd_prewarm AUTHORIZATION mallory")

@@ -153,7 +153,7 @@ fn x10_cleared_conninfo_is_not_a_seal_while_walreceiver_runs() {
         let frozen = b.postgres.detach(Duration::from_secs(1)).await;
         let seen = b.standby().await;
         kill(startup, Signal::SIGCONT)?;
-        assert!(matches!(frozen, Err(Error::TimedOut { .. })), "{frozen:?}");
+        std::assert_matches!(frozen, Err(Error::TimedOut { .. }));
         assert!(
             seen?.receiver.is_some(),
             "the receiver is seen although conninfo is empty"

@@ -51,10 +51,7 @@ fn crashed_primary_with_standby_signal_is_recovered_and_rewound() {
             .postgres
             .rewind(&upstream, &[TimelineId(2)], promotion.fork)
             .await;
-        assert!(
-            matches!(refused, Err(Error::NeedsClone { .. })),
-            "{refused:?}"
-        );
+        std::assert_matches!(refused, Err(Error::NeedsClone { .. }));
         // A clone would be the next step, so the WAL that only A has is saved first.
         let saved_dir = a.state_dir().join("divergent-wal");
         assert!(
@@ -240,7 +237,7 @@ fn inconsistent_rewind_is_distinguished_from_start_or_stop() {
         a.postgres.observe().await;
         a.stop().await?;
         let seen = a.postgres.observe().await;
-        assert!(matches!(seen, PostgresStatus::Stopped(_)), "{seen:?}");
+        std::assert_matches!(seen, PostgresStatus::Stopped(_));
         Ok(())
     });
 }
@@ -258,10 +255,7 @@ fn a_source_that_cannot_be_reached_changes_nothing() {
             .postgres
             .rewind(&upstream, &[TimelineId(2)], promotion.fork)
             .await;
-        assert!(
-            matches!(error, Err(Error::SourceUnreachable { .. })),
-            "{error:?}"
-        );
+        std::assert_matches!(error, Err(Error::SourceUnreachable { .. }));
         assert!(
             a.postgres.state_dir().any_marker().is_none() && a.postgres.data().has_standby_signal()
         );
@@ -288,10 +282,7 @@ fn interrupted_rewind_is_never_started_and_a_clone_fixes_it() {
             "{seen:?}"
         );
         let started = a.postgres.start_standby(&a.inputs()).await;
-        assert!(
-            matches!(started, Err(Error::Unfinished { .. })),
-            "{started:?}"
-        );
+        std::assert_matches!(started, Err(Error::Unfinished { .. }));
         a.follow_by_clone(&b, 2).await?;
         assert_eq!(
             a.text("SELECT string_agg(i::text, ',') FROM t").await?,
@@ -404,10 +395,7 @@ fn x15_no_rewind_required_result_is_not_trusted() {
         a.postgres.apply_config(&a.inputs()).await?;
         a.postgres.sessions().checkpoint(LIMIT).await?;
         let error = b.postgres.rewind(&upstream, &[TimelineId(2)], fork).await;
-        assert!(
-            matches!(&error, Err(Error::NeedsClone { why }) if why.contains("found no divergence")),
-            "{error:?}"
-        );
+        std::assert_matches!(&error, Err(Error::NeedsClone { why }) if why.contains("found no divergence"));
         assert!(
             b.postgres.state_dir().any_marker().is_none(),
             "nothing was changed"

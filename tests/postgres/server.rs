@@ -244,10 +244,7 @@ fn external_pg_ctl_start_of_an_old_primary_is_read_only() {
         let seen = a.postgres.observe().await;
         let refused = a.postgres.start_standby(&a.inputs()).await;
         pg_ctl("stop")?;
-        assert!(
-            matches!(&seen, PostgresStatus::Unknown { why } if why.contains("not started by clusterd")),
-            "{seen:?}"
-        );
+        std::assert_matches!(&seen, PostgresStatus::Unknown { why } if why.contains("not started by clusterd"));
         assert!(refused.is_err(), "two servers in one directory");
         Ok(())
     });

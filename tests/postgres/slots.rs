@@ -175,7 +175,7 @@ fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
             inputs.room = u64::MAX;
             while staging != Staging::Complete {
                 staging = b.postgres.stage_slot(&original, false, &inputs).await?;
-                assert!(matches!(staging, Staging::Complete | Staging::Fetching(_)));
+                std::assert_matches!(staging, Staging::Complete | Staging::Fetching(_));
             }
         }
         let damaged = b.data_dir().join("pg_wal/clusterd-slots/damaged.json");

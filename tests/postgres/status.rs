@@ -192,7 +192,7 @@ fn a_primary_that_fails_every_login_is_not_late() {
         // The second observation falls into the pause before the next login.
         for _ in 0..2 {
             let status = a.postgres.observe().await;
-            assert!(matches!(status, PostgresStatus::Unresponsive { .. }));
+            std::assert_matches!(status, PostgresStatus::Unresponsive { .. });
             assert!(!a.postgres.is_late());
         }
         Ok(())

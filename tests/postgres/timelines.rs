@@ -126,10 +126,7 @@ fn used_or_older_timeline_id_is_refused_before_any_change() {
                 .postgres
                 .promote(epoch, TimelineId(taken), None, LIMIT)
                 .await;
-            assert!(
-                matches!(error, Err(Error::TimelineTaken { .. })),
-                "{error:?}"
-            );
+            std::assert_matches!(error, Err(Error::TimelineTaken { .. }));
         }
         a.standby().await?;
         Ok(())

@@ -101,7 +101,7 @@ pub fn read() -> Result<Arguments, Vec<String>> {
 fn check(raw: RawArguments) -> Result<Arguments, Vec<String>> {
     let mut problems = Vec::new();
     let socket = require(raw.socket, "--socket", &mut problems);
-    if !socket.as_os_str().is_empty() && !socket.parent().is_some_and(Path::is_dir) {
+    if !socket.is_empty() && !socket.parent().is_some_and(Path::is_dir) {
         problems.push("--socket: its directory does not exist (create it first)".to_owned());
     }
     let data_dir = require(raw.data_dir, "--data-dir", &mut problems);
@@ -150,7 +150,7 @@ fn check(raw: RawArguments) -> Result<Arguments, Vec<String>> {
 
 fn require(path: Option<PathBuf>, name: &str, problems: &mut Vec<String>) -> PathBuf {
     let path = path.unwrap_or_default();
-    if path.as_os_str().is_empty() {
+    if path.is_empty() {
         problems.push(format!("{name}: missing"));
     } else if !path.is_absolute() {
         problems.push(format!(

@@ -127,8 +127,8 @@ mod tests {
     #[test]
     fn missing_device_is_reported() {
         let mut watchdog = Watchdog::new(Some("/no/such/device".into()), 0);
-        assert!(matches!(watchdog.granted(), Granted::No(_)));
+        std::assert_matches!(watchdog.granted(), Granted::No(_));
         watchdog.feed();
-        assert!(matches!(watchdog.granted(), Granted::No(_)));
+        std::assert_matches!(watchdog.granted(), Granted::No(_));
     }
 }

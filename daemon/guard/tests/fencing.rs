@@ -37,10 +37,7 @@ fn a_crashed_postmaster_leaves_no_computing_orphan(cgroup: &'static str) {
     connection.call(Request::Subscribe).expect("subscribed");
     send(started.postmaster.pid, "KILL");
     let exited = connection.next_event(LIMIT).expect("an event");
-    assert!(
-        matches!(exited, Event::PostmasterExited(postmaster) if postmaster.exit == Exit::Signal(9)),
-        "{exited:?}"
-    );
+    std::assert_matches!(exited, Event::PostmasterExited(postmaster) if postmaster.exit == Exit::Signal(9));
     wait_until("the set is empty", || match connection.next_event(LIMIT) {
         Ok(Event::SetEmpty { set_id }) if set_id == started.set_id => Ok(()),
         other => Err(format!("{other:?}")),

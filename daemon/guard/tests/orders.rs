@@ -781,13 +781,13 @@ fn only_the_server_gets_higher_priority_and_backends_do_not_inherit_it() {
     assert_eq!(refused(hasten(test_pid)), RefusalCode::NotOurs);
 
     assert_priority(postmaster, 0);
-    assert!(matches!(hasten(postmaster), Ok(Answer::Acknowledged)));
+    std::assert_matches!(hasten(postmaster), Ok(Answer::Acknowledged));
     assert_priority(postmaster, RAISED_NICE);
 
     let found_by = "select pid from pg_stat_activity where query = 'select pg_sleep(60)'";
     let (mut session, backend) = start_session(&scratch.0, "select pg_sleep(60)", found_by);
     assert_priority(backend, 0);
-    assert!(matches!(hasten(backend), Ok(Answer::Acknowledged)));
+    std::assert_matches!(hasten(backend), Ok(Answer::Acknowledged));
     assert_priority(backend, RAISED_NICE);
     let _ = session.kill();
     let _ = session.wait();

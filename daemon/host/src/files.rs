@@ -73,7 +73,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 
 /// The directory that contains `path`; `.` for a bare name.
 pub(crate) fn parent(path: &Path) -> &Path {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = path.parent().filter(|it| !it.is_empty());
     parent.unwrap_or(Path::new("."))
 }
 

@@ -406,7 +406,7 @@ mod tests {
         let reply = prune_reply(r#"echo '{"deleted":[]}'"#).await;
         assert_eq!(reply.expect("a reply").summary(), "nothing to delete");
         let silent = prune_reply("true").await;
-        assert!(matches!(silent, Err(CliError::Exited(_))), "{silent:?}");
+        std::assert_matches!(silent, Err(CliError::Exited(_)));
         let failed = prune_reply("echo denied >&2; exit 1").await;
         assert_eq!(failed.expect_err("no reply").to_string(), "denied");
     }

@@ -1255,7 +1255,7 @@ fn aliases_override_the_released_keys_of_an_earlier_file() {
         (settings.k, settings.k_min, settings.seal_patience_ms),
         (3, 2, 2000)
     );
-    assert!(matches!(config.webhooks[0].min_severity, Severity::Info));
+    std::assert_matches!(config.webhooks[0].min_severity, Severity::Info);
 }
 
 #[test]

@@ -202,13 +202,13 @@ mod tests {
             assert_eq!(guard.accept(nonce(&guard, 0, counter)), Ok(()));
         }
         assert_eq!(lock(&guard.received).sessions[&0].seen.len(), WINDOW);
-        assert!(matches!(guard.accept(first), Err(NotFresh::Expired(_))));
+        std::assert_matches!(guard.accept(first), Err(NotFresh::Expired(_)));
 
         for session in 1..1000 {
             let accept = || guard.accept(nonce(&guard, session, 1));
             assert_eq!(accept().or_else(|_| accept()), Ok(()));
         }
         assert!(lock(&guard.received).sessions.len() <= MAX_PEERS);
-        assert!(matches!(guard.accept(first), Err(NotFresh::Expired(_))));
+        std::assert_matches!(guard.accept(first), Err(NotFresh::Expired(_)));
     }
 }

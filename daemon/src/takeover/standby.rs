@@ -354,8 +354,8 @@ mod tests {
             WalCheck::Pending,
             "still on an older timeline"
         );
-        assert!(matches!(proof(3, 501, Some(200)), WalCheck::Diverged(_)));
-        assert!(matches!(proof(5, 400, Some(300)), WalCheck::Diverged(_)));
+        std::assert_matches!(proof(3, 501, Some(200)), WalCheck::Diverged(_));
+        std::assert_matches!(proof(5, 400, Some(300)), WalCheck::Diverged(_));
     }
 
     #[test]
@@ -389,10 +389,7 @@ mod tests {
             "another server promoted at the same LSN"
         );
         for fork in [Some(480), Some(520), None] {
-            assert!(
-                matches!(proof(4, 700, fork), WalCheck::Diverged(_)),
-                "{fork:?}"
-            );
+            std::assert_matches!(proof(4, 700, fork), WalCheck::Diverged(_));
         }
     }
 }

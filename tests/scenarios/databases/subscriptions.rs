@@ -23,8 +23,8 @@ fn a_subscriber_receives_no_discarded_row_and_cannot_hold_up_a_restart() -> Resu
     let builder = ClusterBuilder::new("publisher").members(4, 0).major(17);
     let builder = builder.setting("parameters = { wal_level = \"logical\" }");
     let mut cluster = builder.joining_later(1).make()?;
-    for member in 0..SUBSCRIBER {
-        cluster.members[member].start()?;
+    for member in &mut cluster.members[..SUBSCRIBER] {
+        member.start()?;
     }
     let retry = "wal_retrieve_retry_interval = 200ms";
     UnmanagedServer::start(&cluster.members[SUBSCRIBER], &["--no-sync"], retry)?;
@@ -75,8 +75,8 @@ fn a_subscription_with_default_options_loses_no_row_in_a_failover() -> Result<()
     const COUNT: &str = "SELECT count(*)::text FROM written";
     let builder = ClusterBuilder::new("subscriber").members(4, 0);
     let mut cluster = builder.joining_later(1).make()?;
-    for member in 0..PUBLISHER {
-        cluster.members[member].start()?;
+    for member in &mut cluster.members[..PUBLISHER] {
+        member.start()?;
     }
     let publisher = &cluster.members[PUBLISHER];
     UnmanagedServer::start(publisher, &["--no-sync"], "wal_level = logical")?;

@@ -54,9 +54,7 @@ fn file_error(operation: &str, path: &Path, error: &io::Error) -> CliError {
 }
 
 async fn export(context: &Context, path: &Path) -> Result<(), CliError> {
-    let parent = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
+    let parent = path.parent().filter(|parent| !parent.is_empty());
     let temporary = tempfile::NamedTempFile::new_in(parent.unwrap_or(Path::new(".")));
     let temporary = temporary.map_err(|error| file_error("create", path, &error))?;
     let contents = collect(context).await?;

@@ -222,8 +222,6 @@ mod tests {
         let mut all = vec![topology(4, Some("a")), topology(5, None)];
         assert_eq!(newest(all.iter()), Source::NoPrimary);
         all.insert(0, topology(5, Some("b")));
-        assert!(
-            matches!(newest(all.iter()), Source::Granted { holder, .. } if holder.member == "b")
-        );
+        std::assert_matches!(newest(all.iter()), Source::Granted { holder, .. } if holder.member == "b");
     }
 }

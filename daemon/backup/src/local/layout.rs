@@ -243,7 +243,7 @@ pub fn nested_path(location: &Path, data: &Path) -> Option<PathBuf> {
 /// Whether a copy needs this file, given relative to the data directory. Only files in tablespaces
 /// have absolute paths.
 pub fn is_essential(path: &Path) -> bool {
-    let path = path.strip_prefix(".").unwrap_or(path);
+    let path = path.trim_prefix(".");
     path.is_absolute()
         || ESSENTIAL
             .iter()

@@ -155,6 +155,6 @@ mod tests {
         }
         hold("ours").release().await;
         let left = holds::leases(&repository, 7).await.expect("listed");
-        assert!(matches!(&left[..], [lease] if lease.id.starts_with("theirs")));
+        std::assert_matches!(&left[..], [lease] if lease.id.starts_with("theirs"));
     }
 }

@@ -146,12 +146,10 @@ pub(crate) fn open(
     let is_read_only = scheme == ObjectStoreScheme::Http;
     let store = build(scheme, &url, &credentials, retry_for).map_err(|error| match error {
         // An option is missing, and there is no credentials file to name.
-        Error::BadCredentials { path, problems } if path.as_os_str().is_empty() => {
-            invalid(format!(
-                "{} (it can be set in a credentials file)",
-                problems.join("; ")
-            ))
-        }
+        Error::BadCredentials { path, problems } if path.is_empty() => invalid(format!(
+            "{} (it can be set in a credentials file)",
+            problems.join("; ")
+        )),
         other => other,
     })?;
     Ok(OpenedStore {

@@ -202,7 +202,7 @@ fn entries(
         let entry = entry?;
         if entry.header().entry_type().is_file() {
             let path = entry.path()?.display().to_string();
-            let path = path.strip_prefix("./").unwrap_or(&path);
+            let path = path.trim_prefix("./");
             files.insert(format!("{folder}{path}"), entry.size());
         }
     }

@@ -26,7 +26,7 @@ fn guard_armed_for_ended_epoch_is_fenced_before_promising() {
     };
     for postgres in [&unresponsive, &standby(200)] {
         let action = action_for(&state, postgres, &armed(Some(Epoch(1))), None);
-        assert!(matches!(action, Action::Fence { .. }), "{action:?}");
+        std::assert_matches!(action, Action::Fence { .. });
         let action = action_for(&state, postgres, &armed(None), None);
         assert!(!matches!(action, Action::Fence { .. }), "{action:?}");
     }

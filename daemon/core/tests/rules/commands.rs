@@ -184,9 +184,9 @@ fn proposal_keeps_live_quorums_and_invalid_ones_are_rejected() {
     assert_eq!(one_more, Err(Rejected::TooManyProposals(8)));
     revoke(&mut state);
     let late = propose(&mut state, rule(10, 1, 0, &[]));
-    assert!(matches!(late, Err(Rejected::WrongPhase { .. })));
+    std::assert_matches!(late, Err(Rejected::WrongPhase { .. }));
     let late = activate(&mut state, 2, 200, &["b"]);
-    assert!(matches!(late, Err(Rejected::WrongPhase { .. })));
+    std::assert_matches!(late, Err(Rejected::WrongPhase { .. }));
 }
 
 #[test]
@@ -275,10 +275,7 @@ fn durability_settings_are_checked_as_a_whole() {
     ];
     for wanted in bad {
         let result = commit(&mut state, Command::SetDurability(Box::new(wanted.clone())));
-        assert!(
-            matches!(result, Err(Rejected::BadSettings(_))),
-            "{wanted:?}"
-        );
+        std::assert_matches!(result, Err(Rejected::BadSettings(_)));
     }
     must_apply(&mut state, Command::SetDurability(Box::new(good.clone())));
     assert_eq!(state.settings.durability(), good);
@@ -302,14 +299,14 @@ fn fast_forward_is_allowed_only_between_epochs() {
     };
     let ask = |fetch: FastForward| Command::FastForward(Box::new(fetch));
     let early = commit(&mut state, ask(wanted.clone()));
-    assert!(matches!(early, Err(Rejected::InvalidState(_))));
+    std::assert_matches!(early, Err(Rejected::InvalidState(_)));
     revoke(&mut state);
     let stale = FastForward {
         target: Epoch(1),
         ..wanted.clone()
     };
     let stale = commit(&mut state, ask(stale));
-    assert!(matches!(stale, Err(Rejected::WrongEpoch { .. })));
+    std::assert_matches!(stale, Err(Rejected::WrongEpoch { .. }));
     must_apply(&mut state, ask(wanted));
     let sealed = vec![seal("b", 2, 200), seal("c", 2, 200)];
     let next = grant(&state, "c", rule(2, 2, 1, &["b"]), sealed);

@@ -145,7 +145,7 @@ fn standby_never_streams_from_an_address_that_its_upstream_has_left() {
     for current in [&[][..], &[("a", "a"), ("c", "c")]] {
         assert_eq!(action_after_move(Some("a:5432"), current), Action::Idle);
         let action = action_after_move(None, current);
-        assert!(matches!(action, Action::Attach { .. }), "{action:?}");
+        std::assert_matches!(action, Action::Attach { .. });
     }
     for outdated in [
         &[("a", "new")][..],

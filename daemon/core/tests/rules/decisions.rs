@@ -348,7 +348,7 @@ fn primary_cut_off_from_standbys_causes_switchover_not_degrade() {
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    assert!(matches!(*command, Command::Revoke { .. }));
+    std::assert_matches!(*command, Command::Revoke { .. });
 }
 
 #[test]
@@ -580,7 +580,7 @@ fn abandoned_proposal_is_withdrawn() {
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    assert!(matches!(*command, Command::Withdraw { .. }));
+    std::assert_matches!(*command, Command::Withdraw { .. });
 }
 
 #[test]

@@ -275,7 +275,7 @@ fn the_leader_ends_a_drill_that_cannot_finish() {
         cluster.begin(DrillKind::Failover);
         assert_eq!(cluster.step(), None);
         disturb(&mut cluster);
-        assert!(matches!(cluster.step(), Some(Reason::DrillAborted(_))));
+        std::assert_matches!(cluster.step(), Some(Reason::DrillAborted(_)));
         let (_, result) = cluster.last();
         assert!(result.detail.contains(expected), "{result:?}");
         assert_eq!(*result, DrillResult::failed(&result.detail));
@@ -324,7 +324,7 @@ fn a_new_schedule_starts_nothing_before_its_next_time() {
     cluster.set("failover_drill_schedule", "daily 05:30");
     assert_eq!(cluster.step(), None);
     cluster.now += 23 * HOUR + 30 * MINUTE;
-    assert!(matches!(cluster.step(), Some(Reason::DrillDue(_))));
+    std::assert_matches!(cluster.step(), Some(Reason::DrillDue(_)));
     cluster.end(passed(Some(1)));
     assert_eq!(cluster.last().0.request.due_unix_ms, Some(cluster.now));
     cluster.now += MINUTE;
@@ -339,7 +339,7 @@ fn a_due_drill_waits_for_the_window_and_runs_once() {
     cluster.now = NOW + 4 * HOUR - 1;
     assert_eq!(cluster.step(), None);
     cluster.now += 1;
-    assert!(matches!(cluster.step(), Some(Reason::DrillDue(_))));
+    std::assert_matches!(cluster.step(), Some(Reason::DrillDue(_)));
     cluster.end(passed(Some(1)));
     for later in [MINUTE, HOUR, 10 * HOUR] {
         cluster.now += later;
@@ -355,10 +355,10 @@ fn a_drill_that_cannot_start_in_its_window_is_skipped() {
         if is_paused {
             cluster.pause();
             cluster.now = NOW + 2 * HOUR - 1;
-            assert!(matches!(cluster.step(), Some(Reason::DrillWaits(_))));
+            std::assert_matches!(cluster.step(), Some(Reason::DrillWaits(_)));
         }
         cluster.now = NOW + 2 * HOUR;
-        assert!(matches!(cluster.step(), Some(Reason::DrillSkipped(_))));
+        std::assert_matches!(cluster.step(), Some(Reason::DrillSkipped(_)));
         let (_, result) = cluster.last();
         assert!(result.detail.contains(cause), "{result:?}");
         assert_eq!(*result, DrillResult::skipped(&result.detail));
@@ -371,7 +371,7 @@ fn old_records_are_dropped_without_repeating_a_scheduled_drill() {
     let mut cluster = Cluster::new();
     cluster.set("restore_drill_schedule", "daily 07:00");
     cluster.now += HOUR;
-    assert!(matches!(cluster.step(), Some(Reason::DrillDue(_))));
+    std::assert_matches!(cluster.step(), Some(Reason::DrillDue(_)));
     cluster.end(passed(Some(1)));
     for _ in 0..2 * DRILLS_KEPT {
         cluster.begin(DrillKind::Restore);

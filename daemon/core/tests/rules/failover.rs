@@ -69,7 +69,7 @@ fn async_candidate_over_lag_limit_is_never_chosen() {
         reason.contains("bytes behind; maximum_lag_on_failover"),
         "{refused:?}"
     );
-    assert!(matches!(fixture.verdict().0, Verdict::Wait(_)));
+    std::assert_matches!(fixture.verdict().0, Verdict::Wait(_));
 }
 
 #[test]

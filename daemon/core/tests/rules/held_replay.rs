@@ -320,7 +320,7 @@ fn a_held_standby_replays_before_attaching_only_if_strict_commits_need_it() {
         if is_needed {
             assert_eq!(action, Action::ReplayEverything { epoch });
         } else {
-            assert!(matches!(action, Action::Attach { .. }), "{action:?}");
+            std::assert_matches!(action, Action::Attach { .. });
         }
     }
 }

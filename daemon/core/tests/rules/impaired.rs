@@ -137,10 +137,7 @@ fn standby_on_probation_replaces_the_last_one_instead_of_a_failover() {
     let wanted = Command::Propose {
         rule: rule(3, 1, 1, &["b"]),
     };
-    assert!(
-        matches!(&verdict, Verdict::Propose(command, _) if **command == wanted),
-        "{verdict:?}"
-    );
+    std::assert_matches!(&verdict, Verdict::Propose(command, _) if **command == wanted);
 }
 
 #[test]

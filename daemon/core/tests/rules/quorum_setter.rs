@@ -141,7 +141,7 @@ fn stale_unconfirmed_or_revoked_sync_quorum_is_not_set() {
         "a newer sync quorum was already set"
     );
     server.given = 1;
-    assert!(matches!(server.step(), SetterStep::Set { .. }));
+    std::assert_matches!(server.step(), SetterStep::Set { .. });
     revoke(&mut server.state);
     assert!(is_idle(&server.step()));
 }
@@ -162,7 +162,7 @@ fn external_override_of_sync_quorum_is_detected() {
 fn flush_ahead_of_primary_is_a_fault_only_for_sync_standby() {
     let mut server = Server::new();
     server.primary.senders[0].flushed = Lsn(201);
-    assert!(matches!(server.step(), SetterStep::Poisoned { .. }));
+    std::assert_matches!(server.step(), SetterStep::Poisoned { .. });
     server.primary.senders[0].sync_priority = 0;
     assert!(!matches!(server.step(), SetterStep::Poisoned { .. }));
 }
@@ -177,7 +177,7 @@ fn duplicate_or_foreign_standby_name_blocks_verification() {
         }
     );
     server.primary.senders.push(sender("b", 1, 150));
-    assert!(matches!(server.step(), SetterStep::Foreign { .. }));
+    std::assert_matches!(server.step(), SetterStep::Foreign { .. });
     server.primary.senders[2].application_name = "walreceiver".to_owned();
     server.primary.senders[2].pid = 77;
     let found = SetterStep::Foreign {
@@ -202,7 +202,7 @@ fn member_between_two_timelines_is_not_foreign() {
     server.primary.senders[0].state = "startup".to_owned();
     assert_eq!(server.step(), verified);
     server.primary.senders[0].state = "catchup".to_owned();
-    assert!(matches!(server.step(), SetterStep::Foreign { .. }));
+    std::assert_matches!(server.step(), SetterStep::Foreign { .. });
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn the_better_candidate_has_a_limited_time_to_fetch_its_missing_wal() {
         panic!("{:?}", fixture.verdict())
     };
     must_apply(&mut fixture.state, *command);
-    assert!(matches!(fixture.verdict().0, Verdict::Wait(_)));
+    std::assert_matches!(fixture.verdict().0, Verdict::Wait(_));
     fixture.ended_age = Duration::from_secs(2);
     assert_eq!(chosen(&fixture), "b");
     fixture.sealed("c", 210);

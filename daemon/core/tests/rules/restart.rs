@@ -222,7 +222,7 @@ fn leaving_primary_finishes_its_shutdown() {
     let mut member = asked_to_restart();
     member.state = serving();
     let action = member.acts(&PostgresStatus::Stopping);
-    assert!(matches!(action, Action::Fence { .. }), "{action:?}");
+    std::assert_matches!(action, Action::Fence { .. });
     member.health.is_leaving = true;
     assert_eq!(member.acts(&PostgresStatus::Stopping), Action::Idle);
 }

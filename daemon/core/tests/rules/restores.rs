@@ -127,10 +127,7 @@ fn new_generation_cannot_begin_while_there_is_a_primary() {
     must_apply(&mut state, begin("r1", "b"));
     must_apply(&mut state, copied("b"));
     let early = commit(&mut state, turn());
-    assert!(
-        matches!(early, Err(Rejected::WrongPhase { .. })),
-        "{early:?}"
-    );
+    std::assert_matches!(early, Err(Rejected::WrongPhase { .. }));
     revoke(&mut state);
     must_apply(&mut state, turn());
     assert!(commit(&mut state, turn()).is_err(), "once");
@@ -147,17 +144,11 @@ fn only_restored_copy_is_granted_even_if_others_have_more_wal() {
     let both = vec![seal("a", 2, 200), seal("c", 2, 200)];
     let longer = grant(&state, "a", rule(3, 2, 1, &["c"]), both);
     let rejected = commit_grant(&mut state, longer);
-    assert!(
-        matches!(rejected, Err(Rejected::BadSeal { .. })),
-        "{rejected:?}"
-    );
+    std::assert_matches!(rejected, Err(Rejected::BadSeal { .. }));
     // b's pre-restore data is rejected too.
     let old = grant(&state, "b", rule(3, 2, 1, &[]), vec![seal("b", 2, 200)]);
     let rejected = commit_grant(&mut state, old);
-    assert!(
-        matches!(rejected, Err(Rejected::BadSeal { .. })),
-        "{rejected:?}"
-    );
+    std::assert_matches!(rejected, Err(Rejected::BadSeal { .. }));
 }
 
 /// The pre-restore data may be the only copy left.
@@ -226,10 +217,7 @@ fn undo_reinstates_previous_data_and_sync_quorums() {
     last.timeline = TimelineId(2);
     let alone = grant(&state, "c", rule(5, 3, 1, &[]), vec![last.clone()]);
     let rejected = commit_grant(&mut state, alone);
-    assert!(
-        matches!(rejected, Err(Rejected::NotBlocked { .. })),
-        "{rejected:?}"
-    );
+    std::assert_matches!(rejected, Err(Rejected::NotBlocked { .. }));
     let mut first = seal("a", 3, 200);
     first.timeline = TimelineId(2);
     let both = grant(&state, "a", rule(5, 3, 1, &["c"]), vec![first, last]);

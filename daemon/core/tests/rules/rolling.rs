@@ -513,8 +513,5 @@ fn a_standby_cluster_is_restarted_without_a_primary() {
     fixture.report("a").postgres = standby.postgres;
     fixture.report("a").health = standby.health;
     let verdict = fixture.with_view(&[], restart_pending);
-    assert!(
-        matches!(&verdict, Verdict::Propose(command, _) if matches!(**command, Command::Step { .. })),
-        "{verdict:?}"
-    );
+    std::assert_matches!(&verdict, Verdict::Propose(command, _) if matches!(**command, Command::Step { .. }));
 }

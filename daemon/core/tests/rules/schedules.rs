@@ -398,5 +398,5 @@ fn unschedule_removes_and_reports_only_the_named_schedule() {
     assert_eq!(last_event(&state).0, "unscheduled");
     assert_eq!(state.schedules.len(), 1);
     let none = commit(&mut state, unschedule(ScheduleSlot::Switchover));
-    assert!(matches!(none, Err(Rejected::NotScheduled(_))));
+    std::assert_matches!(none, Err(Rejected::NotScheduled(_)));
 }

@@ -284,7 +284,7 @@ fn superseded_primary_is_killed_even_during_a_clean_shutdown() {
     });
     assert_eq!(a.acts(&serves), Action::Idle);
     a.state.site.term.active = Side::Second;
-    assert!(matches!(a.acts(&serves), Action::Fence { .. }));
+    std::assert_matches!(a.acts(&serves), Action::Fence { .. });
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn unused_grant_is_released_in_a_passive_site() {
     (a.durable.used, a.durable.promoted) = (Epoch::NONE, Epoch::NONE);
     assert_eq!(a.acts(&detached()), Action::MarkUsed { epoch: EPOCH });
     a.durable.used = EPOCH;
-    assert!(matches!(a.acts(&detached()), Action::Fence { .. }));
+    std::assert_matches!(a.acts(&detached()), Action::Fence { .. });
     assert_eq!(a.acts(&stopped(true)), release());
 }
 
@@ -370,10 +370,10 @@ fn reinit_from_a_refused_source_fails() {
     };
     let (id, by) = (RequestId("r".to_owned()), String::new());
     must_apply(&mut b.state, Command::Ask { id, kind, by });
-    assert!(matches!(b.acts(&detached()), Action::Clone { .. }));
+    std::assert_matches!(b.acts(&detached()), Action::Clone { .. });
     b.finds(FOREIGN);
     let action = b.acts(&detached());
-    assert!(matches!(&action, Action::Submit(end) if matches!(**end, Command::End { .. })));
+    std::assert_matches!(&action, Action::Submit(end) if matches!(**end, Command::End { .. }));
 }
 
 #[test]

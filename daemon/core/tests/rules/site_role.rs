@@ -130,7 +130,7 @@ fn a_paired_site_is_demoted_only_to_the_other_and_uses_its_slot() {
 fn a_switchover_is_done_only_when_the_other_site_has_a_primary_in_the_new_term() {
     let (end, withdrawn) = (END, None);
     let offered = switching(DemotionStage::Offered { end, withdrawn });
-    assert!(matches!(progress(&offered, None), Progress::InDoubt(_)));
+    std::assert_matches!(progress(&offered, None), Progress::InDoubt(_));
 
     let mut fixture = switching(DemotionStage::Completed { end: Some(END) });
     fixture.state.site.term = SiteTerm {
@@ -146,7 +146,7 @@ fn a_switchover_is_done_only_when_the_other_site_has_a_primary_in_the_new_term()
     assert!(!progress(&fixture, Some(&other)).is_final());
     other.term = fixture.state.site.term.clone();
     let done = progress(&fixture, Some(&other));
-    assert!(matches!(done, Progress::Done(_, Some(_))));
+    std::assert_matches!(done, Progress::Done(_, Some(_)));
     other.primary = None;
     assert!(!progress(&fixture, Some(&other)).is_final());
 }
@@ -155,11 +155,11 @@ fn a_switchover_is_done_only_when_the_other_site_has_a_primary_in_the_new_term()
 fn an_abort_is_reported_only_when_the_site_accepts_writes() {
     let cause = "no answer".to_owned();
     let mut fixture = switching(DemotionStage::Aborted { cause });
-    assert!(matches!(progress(&fixture, None), Progress::Aborted(..)));
+    std::assert_matches!(progress(&fixture, None), Progress::Aborted(..));
     report_of_a(&mut fixture).postgres = PostgresStatus::Stopping;
     assert!(!progress(&fixture, None).is_final());
     fixture.state.settings.standby_cluster = Some(address(OTHER));
-    assert!(matches!(progress(&fixture, None), Progress::Superseded(_)));
+    std::assert_matches!(progress(&fixture, None), Progress::Superseded(_));
 }
 
 #[test]

@@ -266,7 +266,7 @@ fn a_switchover_is_aborted_unless_the_other_site_has_the_final_position() {
         let grant = site.grants();
         assert_eq!((grant.member, grant.start), (name("a"), Lsn(210)));
         assert_eq!(grant.timeline, TimelineId(4));
-        assert!(matches!(site.stage(), DemotionStage::Aborted { .. }));
+        std::assert_matches!(site.stage(), DemotionStage::Aborted { .. });
     }
 }
 
@@ -510,7 +510,7 @@ fn a_handoff_restarts_if_the_confirmed_state_cannot_be_verified() {
     for mut site in [later_timeline, lost_participant] {
         site.waits();
         let resolution = step(&mut site, HandoffStep::Resolution);
-        assert!(matches!(resolution, Some(StepState::Failed { .. })));
+        std::assert_matches!(resolution, Some(StepState::Failed { .. }));
         assert_eq!(step(&mut site, HandoffStep::Confirmation), None);
         assert!(!site.state().site.is_frozen());
     }
@@ -553,6 +553,6 @@ fn an_unpaired_site_stays_passive_if_its_target_is_promoted_too_early() {
     assert_eq!(site.waits(), "site-demotion");
     probe(&mut site, true, false, end(11, 205));
     site.waits();
-    assert!(matches!(site.stage(), DemotionStage::Aborted { .. }));
+    std::assert_matches!(site.stage(), DemotionStage::Aborted { .. });
     assert!(site.state().settings.standby_cluster.is_some());
 }

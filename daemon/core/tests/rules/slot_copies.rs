@@ -80,7 +80,7 @@ fn is_replaced(plan: &SlotPlan) -> bool {
 fn a_copy_is_staged_until_it_is_installed_and_then_advanced() {
     for mut standby in standbys() {
         let plan = standby.plan(&[]);
-        assert!(matches!(&plan.steps[..], [SlotStep::Stage { .. }]));
+        std::assert_matches!(&plan.steps[..], [SlotStep::Stage { .. }]);
         assert!(plan.reports[0].needs_restart && plan.reports[0].trouble.is_none());
         let plan = standby.plan(&[slot(15)]);
         assert_eq!(plan.steps, [decode(20)]);

@@ -126,7 +126,7 @@ fn physical_slot_is_on_every_member_and_advances_with_primary() {
     let mut known = SlotRecords::new();
     for role in [Role::Primary, Role::Standby] {
         let plan = plan_slots(&state, role, &[], &[], &mut known);
-        assert!(matches!(&plan.steps[..], [SlotStep::Create(name, _)] if name == "receiver"));
+        std::assert_matches!(&plan.steps[..], [SlotStep::Create(name, _)] if name == "receiver");
     }
     let primary = [SlotReport {
         name: "receiver".to_owned(),
@@ -172,7 +172,7 @@ fn logical_slot_is_never_silently_recreated() {
     set(&mut again, "slots.cdc", "");
     set(&mut again, "slots.cdc", "logical app pgoutput");
     let plan = plan_slots(&again, Role::Primary, &[], &[], &mut known);
-    assert!(matches!(&plan.steps[..], [SlotStep::Create(name, _)] if name == "cdc"));
+    std::assert_matches!(&plan.steps[..], [SlotStep::Create(name, _)] if name == "cdc");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn logical_slot_is_created_only_if_no_earlier_primary_can_have_created_it() {
     assert_eq!(steps_of_b(rewound), [], "a had the slot");
 
     let never = report(&after, Role::Standby, &[], &mut SlotRecords::new());
-    assert!(matches!(&steps_of_b(never)[..], [SlotStep::Create(..)]));
+    std::assert_matches!(&steps_of_b(never)[..], [SlotStep::Create(..)]);
 }
 
 #[test]

@@ -93,10 +93,10 @@ fn snapshot_completes_with_unreachable_member_listed_as_missing() {
     assert_eq!(part_status(&state, 1, "a"), (PartStatus::Processing, None));
     must_apply(&mut state, part(1, "a"));
     let early = commit(&mut state, complete(1, "b"));
-    assert!(matches!(early, Err(Rejected::Refused(_))), "{early:?}");
+    std::assert_matches!(early, Err(Rejected::Refused(_)));
     must_apply(&mut state, part(1, "b"));
     let other = commit(&mut state, complete(1, "a"));
-    assert!(matches!(other, Err(Rejected::Refused(_))), "{other:?}");
+    std::assert_matches!(other, Err(Rejected::Refused(_)));
     must_apply(&mut state, complete(1, "b"));
     assert_eq!(commit(&mut state, complete(1, "b")), Ok(Applied::Unchanged));
     for (member, status, reason) in [
@@ -113,7 +113,7 @@ fn snapshot_completes_with_unreachable_member_listed_as_missing() {
     assert_eq!(part_status(&state, 1, "nobody").0, PartStatus::Missing);
     // A failure reported by a lagging member undoes nothing. A lost file has its own command.
     let behind = commit(&mut state, fail_snapshot(1));
-    assert!(matches!(behind, Err(Rejected::Refused(_))), "{behind:?}");
+    std::assert_matches!(behind, Err(Rejected::Refused(_)));
     assert_eq!(part_status(&state, 1, "a"), (PartStatus::Completed, None));
     let gone = Command::LoseSnapshot {
         id: id(1),
@@ -129,7 +129,7 @@ fn snapshot_completes_with_unreachable_member_listed_as_missing() {
         "the file is already lost"
     );
     let late = commit(&mut state, part(1, "c"));
-    assert!(matches!(late, Err(Rejected::Refused(_))), "{late:?}");
+    std::assert_matches!(late, Err(Rejected::Refused(_)));
 }
 
 #[test]
@@ -161,10 +161,7 @@ fn epoch_change_aborts_running_snapshot() {
     let next = grant(&state, "b", rule(2, 2, 1, &["c"]), both);
     assert_eq!(commit_grant(&mut state, next), Ok(Applied::Changed));
     let rejected = commit(&mut state, complete(1, "b"));
-    assert!(
-        matches!(rejected, Err(Rejected::WrongEpoch { .. })),
-        "{rejected:?}"
-    );
+    std::assert_matches!(rejected, Err(Rejected::WrongEpoch { .. }));
 }
 
 #[test]
@@ -286,10 +283,10 @@ fn compatible_snapshot_settings_are_restored() {
     settings.members.insert(name("long-gone"), own);
     state.initializer = None;
     let early = commit(&mut state, restored("a", settings.clone()));
-    assert!(matches!(early, Err(Rejected::InvalidState(_))), "{early:?}");
+    std::assert_matches!(early, Err(Rejected::InvalidState(_)));
     must_apply(&mut state, Command::Initialize { member: name("a") });
     let other = commit(&mut state, restored("b", settings.clone()));
-    assert!(matches!(other, Err(Rejected::InvalidState(_))), "{other:?}");
+    std::assert_matches!(other, Err(Rejected::InvalidState(_)));
     must_apply(&mut state, restored("a", settings.clone()));
     assert_eq!(state.settings.mode, Mode::Sync);
     assert_eq!(state.settings.maximum_lag_on_failover_bytes, 5);
@@ -312,7 +309,7 @@ fn compatible_snapshot_settings_are_restored() {
     must_apply(&mut state, data);
     state.origin = None;
     let late = commit(&mut state, restored("a", Settings::default()));
-    assert!(matches!(late, Err(Rejected::InvalidState(_))), "{late:?}");
+    std::assert_matches!(late, Err(Rejected::InvalidState(_)));
 }
 
 /// If the settings need more members than exist, the initial settings stay and the data is still

@@ -82,7 +82,7 @@ fn standby_leader_streams_from_remote_and_others_from_it() {
     assert_eq!(from, name("a"));
     // As the new standby leader, b detaches from a and then streams from the remote cluster.
     must_apply(&mut state, leads("b"));
-    assert!(matches!(ask(&state, &follows("a")), Action::Detach { .. }));
+    std::assert_matches!(ask(&state, &follows("a")), Action::Detach { .. });
     assert_eq!(ask(&state, &follows(REMOTE)), Action::Idle);
     // The remote cluster may be on any timeline by now.
     let mut sealed = standby(200);
@@ -126,7 +126,7 @@ fn a_report_from_an_earlier_term_does_not_replace_the_standby_leader() {
     fixture.leading_for = fixture.state.settings.times().lease;
     assert_eq!(fixture.verdict().0, Verdict::Pass);
     fixture.leading_for += Duration::from_millis(1);
-    assert!(matches!(fixture.verdict().0, Verdict::Propose(..)));
+    std::assert_matches!(fixture.verdict().0, Verdict::Propose(..));
 }
 
 #[test]
@@ -292,11 +292,11 @@ fn standby_unable_to_stream_for_long_detaches_to_be_reverified() {
         member_b(&state, own, None, false, &fixture_for(&state).reports).action
     };
     let asked = ask(&own);
-    assert!(matches!(asked, Action::Detach { .. }), "{asked:?}");
+    std::assert_matches!(asked, Action::Detach { .. });
     // With an archive available, the standby stays attached so that replay continues.
     if let PostgresStatus::Standby(own) = &mut own {
         own.archive_silent_for_ms = Some(0);
     }
     let asked = ask(&own);
-    assert!(matches!(asked, Action::Attach { .. }), "{asked:?}");
+    std::assert_matches!(asked, Action::Attach { .. });
 }

@@ -80,7 +80,7 @@ fn a_standby_cluster_records_the_feature_version_before_it_loses_a_member() {
     let Verdict::Propose(record, _) = fixture.with_view(&[], advance_handoff) else {
         panic!("the version is not recorded");
     };
-    assert!(matches!(*record, Command::Site(_)));
+    std::assert_matches!(*record, Command::Site(_));
     must_apply(&mut fixture.state, *record);
     assert_eq!(fixture.with_view(&[], advance_handoff), Verdict::Pass);
     fixture.reports.remove(&name("c"));

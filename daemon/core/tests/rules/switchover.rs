@@ -260,7 +260,7 @@ fn switchover_target_fetches_missing_wal() {
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    assert!(matches!(&*command, Command::FastForward(payload) if payload.member == name("c")));
+    std::assert_matches!(&*command, Command::FastForward(payload) if payload.member == name("c"));
     must_apply(&mut fixture.state, *command);
     fixture.sealed("c", 200);
     let (verdict, _) = fixture.verdict();

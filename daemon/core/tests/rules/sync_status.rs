@@ -443,7 +443,7 @@ fn a_missing_synchronous_standby_is_a_failure_only_if_tags_allow_one() {
     }
     assert!(!status_of(&fixture).is_settling);
     for check in ["synchronous-standbys", "failover"] {
-        assert!(matches!(outcome(&fixture, "", check), Outcome::Warning(_)));
+        std::assert_matches!(outcome(&fixture, "", check), Outcome::Warning(_));
     }
 }
 

@@ -105,11 +105,8 @@ fn parse_csv(line: &str) -> Option<Entry> {
         c == ',' && !is_quoted
     });
     let mut fields = fields.skip(CSV_SEVERITY).map(|field| {
-        let field = field.strip_prefix('"').unwrap_or(field);
-        field
-            .strip_suffix('"')
-            .unwrap_or(field)
-            .replace("\"\"", "\"")
+        let field = field.trim_prefix('"');
+        field.trim_suffix('"').replace("\"\"", "\"")
     });
     Some(Entry {
         severity: fields

@@ -189,7 +189,7 @@ pub(crate) fn logins(postmaster: i32, superuser: &str) -> Vec<i32> {
 
 fn is_client_login(title: &str, superuser: &str) -> bool {
     const PHASES: [&str; 3] = [" initializing", " authentication", " startup"];
-    let title = title.strip_suffix(" waiting").unwrap_or(title);
+    let title = title.trim_suffix(" waiting");
     let is_own = title.starts_with(&format!("{superuser} ")) && title.contains(" [local] ");
     is_client(title) && !is_own && PHASES.iter().any(|phase| title.ends_with(phase))
 }

@@ -237,7 +237,7 @@ fn read_command_line(data_dir: &Path) -> Vec<String> {
     let mut words = line.split(" \"");
     let program = words.next().unwrap_or_default().to_owned();
     std::iter::once(program)
-        .chain(words.map(|word| word.strip_suffix('"').unwrap_or(word).to_owned()))
+        .chain(words.map(|word| word.trim_suffix('"').to_owned()))
         .collect()
 }
 

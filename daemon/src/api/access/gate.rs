@@ -215,7 +215,7 @@ impl Rules {
         let (rule, name) = match self.protocol {
             Protocol::Http => (table::route(method, path), format!("{method} {path}")),
             Protocol::Grpc => {
-                let name = path.strip_prefix("/clusterd.v1.").unwrap_or(path);
+                let name = path.trim_prefix("/clusterd.v1.");
                 (table::rpc(path), name.to_owned())
             }
         };

@@ -191,10 +191,7 @@ mod tests {
         let files = [(started_marker(&id()), 0)];
         assert_eq!(ask("b", &described, &files, true), None);
         let failed_step = ask("b", &described, &files, false);
-        assert!(
-            matches!(failed_step, Some(Step::Fail(..))),
-            "{failed_step:?}"
-        );
+        std::assert_matches!(failed_step, Some(Step::Fail(..)));
     }
 
     #[test]

@@ -216,7 +216,7 @@ impl Validator<'_> {
     }
 
     fn directory(&mut self, key: &str, path: &Path) {
-        if path.as_os_str().is_empty() {
+        if path.is_empty() {
             self.problem(key, "missing (expected the absolute path of a directory)");
         } else if self.absolute(key, path) && path.exists() && !path.is_dir() {
             self.problem(key, format!("{} is not a directory", path.display()));

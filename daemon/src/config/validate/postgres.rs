@@ -231,7 +231,7 @@ impl Validator<'_> {
         }
         self.directory("postgres.data_dir", &table.data_dir);
         let reason = "a clone or rewind replaces the contents of that directory";
-        if !table.data_dir.as_os_str().is_empty() && state_dir.starts_with(&table.data_dir) {
+        if !table.data_dir.is_empty() && state_dir.starts_with(&table.data_dir) {
             self.problem(
                 "state_dir",
                 format!("must not be inside postgres.data_dir ({reason})"),

@@ -184,9 +184,7 @@ fn every_request_kind_round_trips() {
             kind: kind.clone(),
             by: "tester".to_owned(),
         });
-        assert!(
-            matches!(decode_command(version, &body), Ok(Command::Ask { kind: k, .. }) if k == kind)
-        );
+        std::assert_matches!(decode_command(version, &body), Ok(Command::Ask { kind: k, .. }) if k == kind);
     }
     assert!(decode_kind(None).is_err());
     let failover = v1::request_kind::Kind::Failover(v1::Failover {

@@ -13,7 +13,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     if let Some(parent) = path.parent()
-        && !parent.as_os_str().is_empty()
+        && !parent.is_empty()
     {
         create_dir(parent)?;
     }

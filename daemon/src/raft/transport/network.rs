@@ -277,6 +277,7 @@ impl PeerClient {
         acknowledged.is_some() && *acknowledged == SentEntries::of(message)
     }
 
+    #[expect(clippy::result_large_err, reason = "the error type is openraft's")]
     async fn call<Q, A, E>(
         &self,
         method: Method,

@@ -157,7 +157,7 @@ impl ActionExecutor {
         let lease = || {
             let holder = self.lease.holder();
             // The guard refuses a deadline that has passed.
-            let until = Some(holder.valid_until).filter(|_| holder.epoch == epoch);
+            let until = (holder.epoch == epoch).then_some(holder.valid_until);
             let until = until.unwrap_or_default();
             FirstDeadline {
                 epoch: epoch.0,

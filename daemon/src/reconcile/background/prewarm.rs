@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(check(&missing("a"), &[]), None);
         assert_eq!(check(&missing("a"), &missing("b")), None);
         let result = check(&missing("a"), &missing("a"));
-        assert!(matches!(result, Some(CheckResult::Failed(_))));
+        std::assert_matches!(result, Some(CheckResult::Failed(_)));
         assert_eq!(check(&[], &missing("a")), Some(CheckResult::Passed));
     }
 

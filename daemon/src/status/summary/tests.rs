@@ -66,10 +66,7 @@ fn a_dissolved_cluster_has_no_remedy_but_to_leave() {
         ..Default::default()
     });
     let problems = summarize(&status).problems;
-    assert!(
-        matches!(&problems[..], [only] if only.remedy.contains("unmanage --standby")),
-        "{problems:?}"
-    );
+    std::assert_matches!(&problems[..], [only] if only.remedy.contains("unmanage --standby"));
 }
 
 #[test]

@@ -97,9 +97,7 @@ pub fn has_units(config: &Path) -> bool {
 pub fn former_command(saved: &Path) -> Result<Vec<String>, CliError> {
     let line = files::read(&saved.join(OPTIONS))?.unwrap_or_default();
     let words = line.trim_end().split(" \"");
-    Ok(words
-        .map(|word| word.strip_suffix('"').unwrap_or(word).to_owned())
-        .collect())
+    Ok(words.map(|word| word.trim_suffix('"').to_owned()).collect())
 }
 
 fn path_of(config: &Path) -> PathBuf {

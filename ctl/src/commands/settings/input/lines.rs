@@ -81,7 +81,7 @@ fn entry(line: &str, is_tsv: bool) -> Result<Entry, String> {
     if key.is_empty() || rest.is_empty() || rest.starts_with('#') {
         return Err(format!("`{}` is not KEY = VALUE", line.trim_end()));
     }
-    let text = rest.strip_prefix('=').unwrap_or(rest).trim_start();
+    let text = rest.trim_prefix('=').trim_start();
     // Free text and a line of `pg_hba.conf` keep a `#`, as in release 0.1.0. The comment after a
     // quoted value is skipped when the quotes are removed.
     let keeps_hash = is_free_text || key::is_access_line(&entry.key);

@@ -115,7 +115,7 @@ impl Reader {
             for (field, value) in self.fields("members", member) {
                 // `priority` is computed from the settings and the member's config file.
                 if field != "member" && field != "priority" {
-                    let field = field.strip_suffix("_set").unwrap_or(&field);
+                    let field = field.trim_suffix("_set");
                     self.field(&scope, field, value);
                 }
             }

@@ -99,7 +99,7 @@ async fn a_quorum_recovery_excludes_the_lost_hosts() -> Result<()> {
     let (_directory, repository) =
         repository(&["owner/7.00000002.prod.0000000000000005.json"]).await?;
     let refused = check(&repository, &cluster("prod", 3)?, Entitlement::TakeOver).await;
-    assert!(matches!(refused, Err(Error::EarlierGeneration)));
+    std::assert_matches!(refused, Err(Error::EarlierGeneration));
     Ok(())
 }
 

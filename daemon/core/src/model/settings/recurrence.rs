@@ -142,7 +142,7 @@ fn time_of_day(words: &[&str]) -> Option<u64> {
 
 /// Parses `sun`, `sunday` or `sundays` into days after Thursday.
 fn weekday(word: &str) -> Option<u64> {
-    let word = word.strip_suffix('s').unwrap_or(word);
+    let word = word.trim_suffix('s');
     let found = (0..)
         .zip(DAYS)
         .find(|(_, name)| word.len() >= 3 && name.starts_with(word));

@@ -24,6 +24,6 @@ pub fn run(socket: &Path, name: &str) -> anyhow::Result<()> {
     match reply.trim() {
         "ok" => Ok(()),
         "" => anyhow::bail!("clusterd closed the connection without a reply"),
-        error => anyhow::bail!("{}", error.strip_prefix("error ").unwrap_or(error)),
+        error => anyhow::bail!("{}", error.trim_prefix("error ")),
     }
 }

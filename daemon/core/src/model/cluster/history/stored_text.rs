@@ -123,7 +123,7 @@ pub fn is_success(text: &str) -> bool {
 
 pub(super) fn actor(kind: EventKind, text: &str) -> Option<&str> {
     let after = |separator: &str| text.split_once(separator).map(|(_, by)| by);
-    let between = |prefix: &str, suffix: &str| text.strip_prefix(prefix)?.strip_suffix(suffix);
+    let between = |prefix: &str, suffix: &str| text.strip_circumfix(prefix, suffix);
     match kind {
         EventKind::MaintenanceEnded if text == Maintenance::BY_EXPIRY => None,
         EventKind::Paused
