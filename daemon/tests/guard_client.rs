@@ -23,9 +23,7 @@ use clusterd_guard::protocol::{
 const LIMIT: Duration = Duration::from_secs(20);
 
 fn guard_program() -> PathBuf {
-    let own = std::env::current_exe().expect("this test");
-    let directory = own.parent().and_then(Path::parent).expect("target/debug");
-    let program = directory.join("clusterd-guard");
+    let program = Path::new(env!("CARGO_BIN_EXE_clusterd")).with_file_name("clusterd-guard");
     assert!(
         program.exists(),
         "{} is missing: cargo build -p clusterd-guard",

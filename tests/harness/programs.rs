@@ -12,19 +12,13 @@ pub fn binary_path(name: &str) -> Result<PathBuf> {
     Ok(build_folder(name)?.join(name))
 }
 
-/// The directory in which Cargo has built the binary `name`: that of the running executable, or the
-/// one above it for a test executable.
+/// The directory in which Cargo has built the binary `name`. Test executables are below it.
 pub fn build_folder(name: &str) -> Result<PathBuf> {
     let executable = std::env::current_exe().context("find the running executable")?;
-    let folder = executable
-        .parent()
-        .context("the executable has no parent directory")?;
-    for directory in [folder, folder.parent().unwrap_or(folder)] {
-        if existing(directory.join(name)).is_ok() {
-            return Ok(directory.to_owned());
-        }
-    }
-    bail!("{name} is not built (cargo build -p clusterd -p clusterd-guard -p clusterctl)")
+    let found = executable.ancestors().find(|it| it.join(name).is_file());
+    found.map(Path::to_owned).with_context(|| {
+        format!("{name} is not built (cargo build -p clusterd -p clusterd-guard -p clusterctl)")
+    })
 }
 
 /// The path of the S3 mock server.

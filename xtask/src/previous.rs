@@ -1,6 +1,6 @@
 //! Builds the binaries of earlier releases for the upgrade tests and the idle benchmark.
 //!
-//! The build uses its own target directory, seeded with the dependencies that are already compiled.
+//! The releases share a target directory, because they have most dependencies in common.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,6 @@ fn build(commit: &str, variable: &str, programs: &Path) -> Result<()> {
          or set {variable} to a directory with that release's binaries"
     );
     export_source(commit, &work)?;
-    seed(&work.join("build"));
     compile(&work)?;
     fs::create_dir_all(programs)
         .with_context(|| format!("could not create {}", programs.display()))?;
@@ -60,7 +59,7 @@ fn build(commit: &str, variable: &str, programs: &Path) -> Result<()> {
         fs::copy(&built, programs.join(name))
             .with_context(|| format!("could not copy {}", built.display()))?;
     }
-    fs::remove_dir_all(&work).with_context(|| format!("could not remove {}", work.display()))
+    Ok(())
 }
 
 /// Builds the previous release with its own `cargo xtask dist` profile, and returns the directory of
@@ -112,13 +111,10 @@ fn export_source(commit: &str, folder: &Path) -> Result<()> {
 }
 
 fn compile(folder: &Path) -> Result<()> {
-    // With `--examples` (there are none), cargo resolves dependency features as it does for tests,
-    // so the seeded dependencies are not recompiled.
-    let mut build = cargo(&["build", "--locked", "--workspace", "--examples"]);
+    let mut build = cargo(&["build", "--locked", "--workspace"]);
     for program in PROGRAMS {
         build.args(["--bin", program]);
     }
-    // These affect only the workspace's crates, so the seeded dependencies stay fresh.
     build.args(["--config", "profile.dev.debug=false"]);
     build.args(["--config", "profile.dev.package.cluster-core.opt-level=0"]);
     build
@@ -126,42 +122,4 @@ fn compile(folder: &Path) -> Result<()> {
         .env("CARGO_TARGET_DIR", folder.join("build"))
         .env("CARGO_INCREMENTAL", "0");
     run(build).context("could not build the earlier release")
-}
-
-/// Seeds the target directory with the compiled dependencies. Errors are ignored, because cargo
-/// rebuilds whatever is missing.
-fn seed(build: &Path) {
-    let (from, to) = (target_folder().join("debug"), build.join("debug"));
-    if to.exists() || !from.exists() {
-        return;
-    }
-    let _ = fs::create_dir_all(&to);
-    // Cargo modifies these files in place, so copy them, preserving the mtimes that it uses for
-    // freshness.
-    let mut copy = Command::new("cp");
-    copy.arg("--archive")
-        .args([from.join(".fingerprint"), from.join("build")]);
-    let _ = copy.arg(&to).status();
-    let _ = seed_libraries(&from.join("deps"), &to.join("deps"));
-}
-
-/// Hard-links the libraries, which cargo replaces but never modifies in place.
-fn seed_libraries(from: &Path, to: &Path) -> std::io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)?.flatten() {
-        let (path, destination) = (entry.path(), to.join(entry.file_name()));
-        match path.extension().and_then(|extension| extension.to_str()) {
-            Some("rlib" | "rmeta" | "so") => fs::hard_link(&path, &destination)?,
-            Some("d") => {
-                let time = entry.metadata()?.modified()?;
-                fs::copy(&path, &destination)?;
-                fs::File::options()
-                    .write(true)
-                    .open(&destination)?
-                    .set_modified(time)?;
-            }
-            Some(_) | None => {}
-        }
-    }
-    Ok(())
 }
