@@ -22,6 +22,9 @@ const MAX_EXITED: usize = 16;
 pub struct Tool {
     /// The status reported to clients.
     pub status: ToolStatus,
+    /// How its first process ended. The status shows that once no descendant can be mistaken for
+    /// the postmaster's.
+    reaped: Option<ToolEnd>,
     group: Option<Group>,
 }
 
@@ -34,7 +37,11 @@ pub struct Tools {
 impl Tools {
     /// Registers a started tool.
     pub fn add(&mut self, status: ToolStatus, group: Option<Group>) {
-        self.all.push(Tool { status, group });
+        self.all.push(Tool {
+            status,
+            reaped: None,
+            group,
+        });
     }
 
     /// The status of all tools.
@@ -66,16 +73,20 @@ impl Tools {
             .collect()
     }
 
-    /// Handles a reaped child. If it was a tool, kills its remaining descendants and returns its
-    /// status.
-    pub fn on_child_exit(&mut self, pid: i32, exit: Exit, at_ns: u64) -> Option<ToolStatus> {
-        let tool = self
-            .all
-            .iter_mut()
-            .find(|tool| tool.status.pid == pid && tool.status.ended.is_none())?;
-        tool.status.ended = Some(ToolEnd { exit, at_ns });
-        tool.kill_all();
-        let status = tool.status.clone();
+    /// Handles a reaped child that is not the postmaster. Kills the descendants of tools that have
+    /// exited, and returns the tools that have now ended.
+    pub fn on_child_exit(&mut self, pid: i32, exit: Exit, at_ns: u64) -> Vec<ToolStatus> {
+        let mut newly_ended = Vec::new();
+        for tool in self.all.iter_mut().filter(|it| it.status.ended.is_none()) {
+            if tool.status.pid == pid {
+                tool.reaped.get_or_insert(ToolEnd { exit, at_ns });
+            }
+            // The guard adopts the descendants, so it gets here again when the last one is dead.
+            if tool.reaped.is_some() && !tool.kill_descendants() {
+                tool.status.ended = tool.reaped;
+                newly_ended.push(tool.status.clone());
+            }
+        }
         let ended = self
             .all
             .iter()
@@ -87,7 +98,7 @@ impl Tools {
                 self.all.remove(oldest).forget();
             }
         }
-        Some(status)
+        newly_ended
     }
 
     /// Removes a tool whose exit a client has acknowledged.
@@ -113,12 +124,17 @@ impl Tool {
     pub fn kill_all(&self) {
         // A newly forked child has not joined its group or session yet, so signal it directly. That
         // is safe only until it is reaped, after which its pid may be reused.
-        if self.status.ended.is_none()
+        if self.reaped.is_none()
             && let Some(pid) = rustix::process::Pid::from_raw(self.status.pid)
             && let Err(error) = rustix::process::kill_process(pid, rustix::process::Signal::KILL)
         {
             log_line!(Error, "could not kill tool {}: {error}", self.status.id);
         }
+        self.kill_descendants();
+    }
+
+    /// Returns whether it found any that no control group tells from the postmaster's processes.
+    fn kill_descendants(&self) -> bool {
         if let Some(group) = &self.group {
             if let Err(error) = group.kill() {
                 log_line!(
@@ -127,15 +143,20 @@ impl Tool {
                     self.status.id
                 );
             }
-            return;
+            return false;
         }
-        match processes::scan(&[], Depth::All) {
-            Ok(all) => all
-                .iter()
-                .filter(|process| process.session == self.status.pid)
-                .for_each(Process::kill),
-            Err(error) => log_line!(Error, "could not scan for the processes of a tool: {error}"),
-        }
+        let mut found = processes::scan(&[], Depth::All).unwrap_or_else(|error| {
+            log_line!(Error, "could not scan for the processes of a tool: {error}");
+            Vec::new()
+        });
+        found.retain(|process| process.session == self.status.pid);
+        found.iter().for_each(Process::kill);
+        !found.is_empty()
+    }
+
+    /// Whether its first process has been reaped, so that its pid must not be signalled.
+    pub fn is_reaped(&self) -> bool {
+        self.reaped.is_some()
     }
 
     fn forget(self) {

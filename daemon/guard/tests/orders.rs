@@ -504,6 +504,28 @@ fn tools_run_as_the_user_and_are_reported() {
 
 #[test]
 #[ignore = "needs root: use cargo xtask test"]
+fn postgres_can_start_as_soon_as_a_tool_with_children_has_ended() {
+    for cgroup in ["auto", "none"] {
+        let scratch = Scratch::new();
+        let data = scratch.data("data");
+        put_standby_signal(&data);
+        let guard = TestGuard::start(&scratch, &data, cgroup);
+        let mut connection = guard.connect();
+        // The child takes a while to die, because it has much memory to release.
+        let script = "dd if=/dev/zero bs=1G count=1 | (head -c 1; kill $$; sleep 61)";
+        let output = scratch.path("tool.log");
+        let request = tool(Path::new("/bin/sh"), &["-c", script], &output);
+        connection.call(Request::RunTool(request)).expect("started");
+        wait_until("the tool ends", || {
+            let status = connection.status().map_err(|error| format!("{error:?}"))?;
+            status.tools[0].ended.ok_or_else(|| "running".to_owned())
+        });
+        start_standby(&mut connection, &data, &scratch);
+    }
+}
+
+#[test]
+#[ignore = "needs root: use cargo xtask test"]
 fn malformed_request_gets_a_reply_and_connection_stays_open() {
     let scratch = Scratch::new();
     let guard = TestGuard::start(&scratch, &scratch.path("data"), "none");

@@ -281,9 +281,13 @@ impl Guard {
                 .is_some_and(|postmaster| postmaster.pid == pid);
             if is_postmaster {
                 self.on_postmaster_exit(pid, exit, at_ns);
-            } else if let Some(ended) = self.tools.on_child_exit(pid, exit, at_ns) {
-                log_line!("tool {} (pid {pid}) {exit}", ended.id);
-                self.publish(&Event::ToolExited(ended));
+                continue;
+            }
+            for tool in self.tools.on_child_exit(pid, exit, at_ns) {
+                if let Some(end) = tool.ended {
+                    log_line!("tool {} (pid {}) {}", tool.id, tool.pid, end.exit);
+                }
+                self.publish(&Event::ToolExited(tool));
             }
         }
     }

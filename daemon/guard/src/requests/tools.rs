@@ -66,7 +66,7 @@ impl Guard {
             return refuse(RefusalCode::NoSuchTool, format!("there is no tool {id}"));
         };
         let pid = tool.status.pid;
-        if tool.status.ended.is_some() {
+        if tool.is_reaped() {
             // Idempotent: the tool has already exited.
             return Ok(Answer::Signalled { pid });
         }
