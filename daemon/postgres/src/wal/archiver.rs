@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_core::model::backup::archive_position::{ArchivePosition, Inheritance};
 use cluster_core::model::site::WalEnd;
 use cluster_core::model::{Epoch, Lsn};
-use cluster_host::wal::{SegmentName, history_timeline, segments_in};
+use cluster_host::wal::{SegmentName, segments_in};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -25,8 +25,9 @@ SELECT (extract(epoch FROM last_archived_time) * 1000)::int8, \
 ready.file, (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'archiver'), \
 pg_walfile_name(flushed + 1), pg_size_bytes(current_setting('wal_segment_size')), \
 extract(epoch FROM current_setting('archive_timeout')::interval)::int8, pg_current_snapshot()::text, \
-ready.segment FROM pg_stat_archiver, pg_current_wal_flush_lsn() flushed, LATERAL (\
-SELECT left(min(name COLLATE \"C\"), -6) AS file, left(min(name COLLATE \"C\") FILTER (WHERE length(name) = 30), -6) AS segment \
+ready.segment, ready.history FROM pg_stat_archiver, pg_current_wal_flush_lsn() flushed, LATERAL (\
+SELECT left(min(name COLLATE \"C\"), -6) AS file, left(min(name COLLATE \"C\") FILTER (WHERE length(name) = 30), -6) AS segment, \
+left(min(name COLLATE \"C\") FILTER (WHERE name LIKE '%.history.ready'), -6) AS history \
 FROM pg_ls_dir('pg_wal/archive_status') name WHERE name LIKE '%.ready' AND flushed IS NOT NULL) ready";
 
 /// What PostgreSQL knows about its calls of `archive_command`.
@@ -40,6 +41,8 @@ pub struct ArchiverStatus {
     pub waiting: Option<String>,
     /// The oldest such segment.
     pub waiting_segment: Option<String>,
+    /// The oldest such history file.
+    pub waiting_history: Option<String>,
     /// The archiver process, if it is running.
     pub pid: Option<i32>,
     /// The segment that is being written.
@@ -62,10 +65,12 @@ impl ArchiverStatus {
             .unwrap_or(current)
             .min(current);
         let first = SegmentName::parse(name)?;
-        let is_history = |file: &str| file < name && history_timeline(file).is_some();
+        let history = self.waiting_history.as_deref();
         Some(ArchivePosition {
             epoch,
-            timeline: (!self.waiting.as_deref().is_some_and(is_history)).then_some(first.timeline),
+            timeline: history
+                .is_none_or(|file| file > name)
+                .then_some(first.timeline),
             start: first.start(self.segment_bytes)?,
             since,
             is_late: name < earlier,
@@ -141,6 +146,7 @@ impl Sessions {
             has_failed: row.get(1),
             waiting: row.get(2),
             waiting_segment: row.get(8),
+            waiting_history: row.get(9),
             pid: row.get(3),
             current: row.get(4),
             segment_bytes: unsigned(row.get(5)),

@@ -128,6 +128,7 @@ mod tests {
             has_failed: false,
             waiting: Some("00000002.history".to_owned()),
             waiting_segment: None,
+            waiting_history: None,
             pid: Some(7),
             current: "000000020000000000000005".to_owned(),
             segment_bytes: 16 << 20,
