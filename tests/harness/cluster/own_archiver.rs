@@ -23,7 +23,7 @@ pub enum OwnArchiver {
 
 impl Cluster {
     /// Lines of `[postgres.parameters]`. The archive is [`Cluster::repository`]. Like the example in
-    /// PostgreSQL's manual, the command refuses a file that exists.
+    /// PostgreSQL's manual, the command refuses a file that exists. It needs `%p` to be relative.
     pub(super) fn own_archiver_parameters(&self) -> Result<String> {
         let Some(kind) = self.builder.own_archiver else {
             return Ok(String::new());
@@ -32,7 +32,7 @@ impl Cluster {
         chown_to_postgres(&self.repository())?;
         let file = format!("{}/%f.gz", self.repository().display());
         let mut lines = format!(
-            "archive_command = 'test ! -f {file} && gzip -1 <%p >{file}$$ && mv {file}$$ {file}'\n"
+            "archive_command = 'test ! -f {file} && gzip -1 <./%p >{file}$$ && mv {file}$$ {file}'\n"
         );
         if kind == OwnArchiver::Readable {
             lines += &format!("restore_command = '{}'\n", self.own_restore_command());

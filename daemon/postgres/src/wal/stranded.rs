@@ -205,8 +205,10 @@ impl Postgres {
         let (tool, limit) = ("archive_command".to_owned(), DELIVERY_LIMIT);
         let log = self.state_dir().join(LOG_FILE);
         let mut command = tool::command(Path::new(program), self.owner());
-        command.args(arguments).arg(&segment.path);
-        command.current_dir(&self.options().data_dir);
+        // Commands rely on `%p` being relative to the data directory, as in PostgreSQL.
+        let data = &self.options().data_dir;
+        let path = relative_to(data, &segment.path).map_err(Error::file("find", &segment.path))?;
+        command.args(arguments).arg(path).current_dir(data);
         // Asynchronous archivers take their work from this directory.
         let status = segment.path.with_file_name(STATUS_DIR);
         durable_file::make_directory(&status, self.owner())?;
@@ -250,6 +252,18 @@ impl WalDir {
         };
         copy().map_err(Error::file("copy", source))
     }
+}
+
+fn relative_to(directory: &Path, file: &Path) -> io::Result<PathBuf> {
+    let (directory, file) = (directory.canonicalize()?, file.canonicalize()?);
+    let mut up = PathBuf::new();
+    for ancestor in directory.ancestors() {
+        if let Ok(down) = file.strip_prefix(ancestor) {
+            return Ok(up.join(down));
+        }
+        up.push("..");
+    }
+    Ok(file)
 }
 
 /// The WAL in a segment's file.
