@@ -7,7 +7,7 @@ use cluster_core::model::settings::secrets::mask_value;
 
 use crate::datadir::state::AUTO_CONF;
 use crate::session::Text;
-use crate::{Error, Postgres, limits};
+use crate::{ConfigInputs, Error, Postgres, limits};
 
 /// The values that take precedence over our file ($1), and their sources: another file, a file that
 /// has lost the line but was not reloaded, or a role other than the members' ($2) or a database.
@@ -63,7 +63,12 @@ impl Postgres {
             .await?;
         let mut found = Overrides::default();
         let mut sources = Vec::new();
-        let mut written = self.config().wanted_parameters(&self.config().inputs());
+        // The hold on scheduled jobs is temporary, and has a finding of its own.
+        let inputs = ConfigInputs {
+            holds_jobs: false,
+            ..self.config().inputs()
+        };
+        let mut written = self.config().wanted_parameters(&inputs);
         // These lists are combined, so neither overrides the other.
         written.remove(cluster_core::model::settings::libraries::PARAMETER);
         for (name, value) in written {
