@@ -54,7 +54,8 @@ pub enum InvalidSetup {
     #[error("backup_copies: {0} is the repository itself or a pgBackRest stanza")]
     Copy(String),
     #[error(
-        "backup_repository: recipients, copies and a stream interval are not supported with pgBackRest"
+        "backup_repository: recipients, copies and a stream interval are not supported with pgBackRest \
+         (reset backup_recipients, backup_copies and backup_stream_interval)"
     )]
     PgBackRest,
 }
