@@ -91,6 +91,9 @@ pub enum RestoreError {
     /// A signal or the store ended the run, and another may continue it.
     #[error("{0}")]
     Interrupted(String),
+    /// It failed after it may have changed the running database.
+    #[error("{0}")]
+    Incomplete(String),
     #[error("{message}")]
     NoSpace {
         message: String,

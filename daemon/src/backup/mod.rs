@@ -44,7 +44,7 @@ use archiving::progress::ArchiveProgress;
 use archiving::streamer::Streamer;
 pub use cli::BackupCli;
 pub use drills::CopyDrills;
-pub(crate) use error::BackupError;
+pub(crate) use error::{BackupError, RestoreError};
 pub use handoff::{ProtectionError, Protector};
 pub(crate) use identity::access_remedy;
 pub use inheritance::Inheritance;

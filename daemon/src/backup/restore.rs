@@ -32,7 +32,7 @@ use crate::status::model::{LocalStatus, Propose};
 use super::cli::BackupCli;
 use super::error::RestoreError;
 use super::restore_worker::{self, Rebuild};
-use super::sandboxes::{self, Sandbox, Sandboxes};
+use super::sandboxes::{self, CopyProcess, Sandbox, Sandboxes};
 
 /// Delay before retrying a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -112,6 +112,14 @@ impl RestorePlanner {
         Ok((id, command))
     }
 
+    fn start_copy(
+        &self,
+        command: tokio::process::Command,
+        id: &str,
+    ) -> Result<CopyProcess, RestoreError> {
+        CopyProcess::spawn(command, self.cli.sandboxes().join(id)).map_err(RestoreError::Spawn)
+    }
+
     fn command(
         &self,
         database: u64,
@@ -157,16 +165,15 @@ impl RestoreControl for RestorePlanner {
         let (id, mut command) = self.temporary_copy("sandbox", target, backup).await?;
         command.args(databases.iter().map(|it| format!("--only-database={it}")));
         command.args(["--keep-for", &format!("{}s", keep_for.as_secs())]);
-        let mut child = command.spawn().map_err(RestoreError::Spawn)?;
+        let mut process = self.start_copy(command, &id)?;
         tracing::info!(%target, by, "starting a standalone restore");
-        // If this future is dropped, the child's standard input closes and it removes its copy.
-        let outcome = restore_worker::follow(&mut child, drop).await?;
+        let outcome = restore_worker::follow(process.child(), drop).await?;
         let RestoreMessage::Stands(copy) = outcome else {
             return Err(RestoreError::UnexpectedResult);
         };
         let until = Timestamp::now() + keep_for;
         let sandbox = Sandbox { id, copy, until };
-        self.sandboxes.add(sandbox.clone(), child);
+        self.sandboxes.add(sandbox.clone(), process);
         Ok(sandbox)
     }
 
@@ -182,7 +189,7 @@ impl RestoreControl for RestorePlanner {
         tables: &[String],
         show: &(dyn Fn(RestoreProgress) + Sync),
     ) -> Result<RestoredTables, RestoreError> {
-        let (_, mut command) = self.temporary_copy("tables", target, backup).await?;
+        let (id, mut command) = self.temporary_copy("tables", target, backup).await?;
         let of_app = self
             .postgres
             .options()
@@ -195,10 +202,10 @@ impl RestoreControl for RestorePlanner {
         ));
         command.args(tables.iter().map(|name| format!("--table={name}")));
         command.args(["--server", &self.cli.server]);
-        let mut child = command.spawn().map_err(RestoreError::Spawn)?;
-        let outcome = restore_worker::follow(&mut child, show).await?;
+        let mut process = self.start_copy(command, &id)?;
+        let outcome = restore_worker::follow(process.child(), show).await?;
         // It removes its copy before it exits.
-        let _ = child.wait().await;
+        let _ = process.child().wait().await;
         match outcome {
             RestoreMessage::Tables(restored) => Ok(restored),
             _ => Err(RestoreError::UnexpectedResult),

@@ -114,7 +114,9 @@ pub(super) async fn follow(
             RestoreMessage::Done(_) | RestoreMessage::Stands(_) | RestoreMessage::Tables(_) => {
                 return Ok(message);
             }
-            RestoreMessage::Interrupted | RestoreMessage::NoSpace { .. } => cause = Some(message),
+            RestoreMessage::Interrupted
+            | RestoreMessage::Incomplete
+            | RestoreMessage::NoSpace { .. } => cause = Some(message),
             RestoreMessage::Progress(progress) => show(progress),
             RestoreMessage::Step(text) => show(RestoreProgress {
                 text,
@@ -143,6 +145,7 @@ fn failure(cause: Option<RestoreMessage>, stderr: &[u8]) -> RestoreError {
         .to_owned();
     match cause {
         Some(RestoreMessage::Interrupted) => RestoreError::Interrupted(message),
+        Some(RestoreMessage::Incomplete) => RestoreError::Incomplete(message),
         Some(RestoreMessage::NoSpace { needs, available }) => RestoreError::NoSpace {
             message,
             needs,

@@ -1,12 +1,13 @@
 //! The sandboxes that are running on this member.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 
 use cluster_backup::format::restore_messages::RunningSandbox;
 use cluster_host::files;
 use jiff::Timestamp;
-use tokio::process::{Child, ChildStdin};
+use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::watch;
 
 use super::restore_worker::STOP_LIMIT;
@@ -22,24 +23,55 @@ pub struct Sandbox {
     pub until: Timestamp,
 }
 
+/// A process that works on a temporary copy. Dropping it ends the process, and then removes the copy.
+pub(super) struct CopyProcess {
+    /// `None` only during the drop.
+    child: Option<Child>,
+    dir: PathBuf,
+}
+
+impl CopyProcess {
+    pub fn spawn(mut command: Command, dir: PathBuf) -> io::Result<CopyProcess> {
+        let child = Some(command.spawn()?);
+        Ok(CopyProcess { child, dir })
+    }
+
+    pub fn child(&mut self) -> &mut Child {
+        self.child.as_mut().expect("it has not been dropped")
+    }
+}
+
+impl Drop for CopyProcess {
+    fn drop(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            let dir = std::mem::take(&mut self.dir);
+            tokio::spawn(async move {
+                // Waiting closes its standard input.
+                let _ = child.wait().await;
+                // Files that were being unpacked may have appeared after its own cleanup.
+                let _ = tokio::fs::remove_dir_all(dir).await;
+            });
+        }
+    }
+}
+
 /// Each sandbox by ID, with the standard input of its process. Closing that ends it.
 #[derive(Clone, Default)]
 pub struct Sandboxes(watch::Sender<BTreeMap<String, (Sandbox, Option<ChildStdin>)>>);
 
 impl Sandboxes {
     /// Lists the sandbox until its process has exited.
-    pub(super) fn add(&self, sandbox: Sandbox, mut child: Child) {
+    pub(super) fn add(&self, sandbox: Sandbox, mut process: CopyProcess) {
         let (all, id, dir) = (
             self.0.clone(),
             sandbox.id.clone(),
             sandbox.copy.folder.clone(),
         );
-        all.send_modify(|all| drop(all.insert(id.clone(), (sandbox, child.stdin.take()))));
+        all.send_modify(|all| {
+            drop(all.insert(id.clone(), (sandbox, process.child().stdin.take())))
+        });
         tokio::spawn(async move {
-            let _ = child.wait().await;
-            // Files that were being unpacked at shutdown may have appeared after the child's own
-            // cleanup.
-            let _ = tokio::fs::remove_dir_all(&dir).await;
+            let _ = process.child().wait().await;
             all.send_modify(|all| drop(all.remove(&id)));
             tracing::info!(dir, "removed the standalone restore");
         });

@@ -23,6 +23,11 @@ CREATE SCHEMA "Odd's" AUTHORIZATION clerk;
 CREATE TABLE "Odd's"."é *\:x" (n int GENERATED ALWAYS AS IDENTITY, customer int REFERENCES customers);
 INSERT INTO "Odd's"."é *\:x" (customer) VALUES (2);
 ALTER DEFAULT PRIVILEGES IN SCHEMA "Odd's" GRANT SELECT ON TABLES TO clerk;
+CREATE DOMAIN blob AS oid;
+CREATE TABLE documents (body blob, other oid);
+INSERT INTO documents VALUES (lo_from_bytea(0, 'text'), 7);
+CREATE TABLE of_extension ();
+ALTER EXTENSION plpgsql ADD TABLE of_extension;
 CREATE TYPE mood AS ENUM ('fine');
 CREATE TABLE moods (mood mood);
 CREATE UNLOGGED TABLE cache ()"#;
@@ -57,15 +62,29 @@ fn tables_return_under_their_names_or_beside_the_current_ones() -> Result<()> {
         Ok(())
     };
 
-    site.sql("DELETE FROM orders WHERE id > 100")?;
-    let output = restore(&["early", "orders"])?;
+    site.sql("DELETE FROM orders WHERE id > 100; REVOKE SELECT ON orders FROM PUBLIC")?;
+    let output = restore(&["early", "orders", "documents"])?;
     let copy = word_after(&output, "public.orders with 1000 rows as ")?.trim_end_matches(',');
     assert_eq!(site.sql(&format!("SELECT count(*) FROM {copy}"))?, "1000");
     assert_eq!(site.sql("SELECT count(*) FROM orders")?, "100");
     require(
         &output,
-        &["Not restored: the foreign key orders_customer_fkey"],
+        &[
+            "Not restored: the foreign key orders_customer_fkey",
+            "large objects that public.documents.body refers to (1)",
+        ],
     )?;
+    ensure!(!output.contains("documents.other"), "{output}");
+    let read_as = |role| {
+        site.sql(&format!(
+            "DO $$ BEGIN SET LOCAL ROLE {role}; PERFORM FROM {copy}; END $$; SELECT 1"
+        ))
+    };
+    read_as("clerk")?;
+    let error = read_as("pg_monitor")
+        .err()
+        .context("a revoked grant is back")?;
+    require(&format!("{error:#}"), &["permission denied"])?;
 
     site.sql(r#"DROP TABLE orders CASCADE; DROP SCHEMA "Odd's" CASCADE; DELETE FROM customers WHERE id = 2"#)?;
     site.sql("DROP TABLE moods; DROP TYPE mood")?;
@@ -73,6 +92,7 @@ fn tables_return_under_their_names_or_beside_the_current_ones() -> Result<()> {
     require(&error, &["nothing was restored"])?;
     assert_eq!(site.sql("SELECT to_regclass('orders') IS NULL")?, "t");
     refusal(restore(&["cache"]), "unlogged")?;
+    refusal(restore(&["of_extension"]), "belongs to an extension")?;
     refusal(restore(&["ordres"]), "no table ordres")?;
 
     site.sql(WIDEN_DEFAULTS)?;
@@ -102,7 +122,8 @@ fn tables_return_under_their_names_or_beside_the_current_ones() -> Result<()> {
     restore(&["late"])?;
     assert_eq!(site.sql("SELECT count(*) FROM orders")?, "1000");
     site.sql("DROP TABLE late; ALTER TABLE orders ADD note text")?;
-    refusal(restore(&["late"]), "a parent lacks their rows")?;
+    let error = refusal(restore(&["late"]), "a parent lacks their rows")?;
+    require(&error, &["exit status: 7"])?;
 
     let started = site.0.ctl(&["restore", "--sandbox", "--to", &before])?;
     let id = word_after(&started, "stop-sandbox ")?;

@@ -57,6 +57,9 @@ pub(super) async fn restore(context: &Context, args: &Restore) -> Result<(), Cli
     };
     match tokio::time::timeout(args.timeout, following).await {
         Ok(Ok(reply)) if !reply.tables.is_empty() => context.write(&report(&reply)),
+        Ok(Err(error)) if error.code() == tonic::Code::Aborted => {
+            Err(CliError::new(ExitKind::Failed, error.message()))
+        }
         Ok(Err(error)) if !is_broken_connection(&error) => Err(CliError::from_status(&error)),
         Ok(_) => Err(CliError::new(
             ExitKind::Failed,

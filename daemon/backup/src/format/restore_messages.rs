@@ -27,6 +27,8 @@ pub enum RestoreMessage {
     },
     /// The run fails because of a signal or the store. Repeating it continues the work.
     Interrupted,
+    /// The run fails after it may have changed the running database.
+    Incomplete,
     /// The run fails because the copy does not fit on a volume.
     NoSpace {
         /// Bytes needed.

@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
+use crate::backup::RestoreError;
 use crate::backup::control::RestoreControl;
 use crate::backup::sandboxes::Sandbox;
 use crate::ops::handle::ClusterHandle;
@@ -297,9 +298,10 @@ impl v1::restores_server::Restores for RestoreService {
                 () = sender.closed() => return,
             };
             // The error can quote the user's data, so it is not logged.
-            let reply = outcome
-                .map(tables_reply)
-                .map_err(|error| OpError::Refused(error.to_string()).into());
+            let reply = outcome.map(tables_reply).map_err(|error| match error {
+                RestoreError::Incomplete(message) => Status::aborted(message),
+                error => OpError::Refused(error.to_string()).into(),
+            });
             let _ = sender.send(reply).await;
         });
         Ok(Response::new(ReceiverStream::new(receiver)))

@@ -9,6 +9,8 @@ const FAMILY: &str = "
 WITH RECURSIVE family(oid) AS (SELECT $1::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = family.oid)
 SELECT oid, oid::regclass::text, CASE
     WHEN relkind NOT IN ('r', 'p') THEN 'is not an ordinary or partitioned table'
+    WHEN oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')
+        THEN 'belongs to an extension, so read it in a sandbox'
     WHEN relkind = 'r' AND relpersistence <> 'p' THEN 'is unlogged, so no backup has its rows' END
 FROM family JOIN pg_class USING (oid)";
 
@@ -72,17 +74,25 @@ FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE inhrelid = ANY ($1) A
 ORDER BY 1";
 
 /// For each schema of the tables: the statements that move them to the schema with the suffix `$2`, and
-/// one that creates that schema with the same owner and privileges unless it exists.
+/// one that creates that schema with the same owner unless it exists. Only without a suffix does it get the
+/// same privileges.
 const SCHEMAS: &str = "
 SELECT format('CREATE SCHEMA IF NOT EXISTS %I', name)
         || ARRAY(SELECT format('ALTER TABLE %s SET SCHEMA %I', oid::regclass, name) FROM pg_class WHERE oid = ANY ($1) AND relnamespace = n.oid),
     format(E'DO %L;\\n', format('BEGIN IF pg_catalog.to_regnamespace(%L) IS NULL THEN CREATE SCHEMA %2$I; ALTER SCHEMA %2$I OWNER TO %s; %s END IF; END',
         quote_ident(name), name, nspowner::regrole,
         (SELECT string_agg(format('GRANT %s ON SCHEMA %I TO %s;', privilege_type, name, coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC')), ' ')
-         FROM aclexplode(nspacl))))
+         FROM aclexplode(nspacl) WHERE $2::text IS NULL)))
 FROM pg_namespace n, LATERAL (SELECT coalesce(
     CASE WHEN octet_length(nspname) <= 38 THEN nspname::text ELSE n.oid::text END || $2::text, nspname::text)) AS _(name)
 WHERE n.oid IN (SELECT relnamespace FROM pg_class WHERE oid = ANY ($1))";
+
+/// The columns that can refer to large objects, and a query for each that counts those.
+const LARGE_OBJECTS: &str = "
+WITH RECURSIVE reference(type) AS (SELECT 'oid'::regtype::oid UNION SELECT oid FROM pg_type JOIN reference ON typbasetype = type)
+SELECT format('%s.%I', attrelid::regclass, attname),
+    format('SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN (SELECT %I FROM ONLY %s)', attname, attrelid::regclass)
+FROM pg_attribute WHERE attrelid = ANY ($1) AND attnum > 0 AND atttypid IN (TABLE reference) ORDER BY 1";
 
 /// A superuser's session in the copy.
 pub struct Source(pub Client);
@@ -190,6 +200,35 @@ impl Source {
             .query(DEPENDENTS, &[&members(families), &schemas])
             .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    /// Describes the large objects that the rows refer to. They are not part of a table.
+    pub async fn large_objects(&self, families: &[Family]) -> Result<Vec<String>> {
+        let mut found = Vec::new();
+        for row in self.0.query(LARGE_OBJECTS, &[&members(families)]).await? {
+            let (column, query): (&str, &str) = (row.get(0), row.get(1));
+            let count: i64 = self.0.query_one(query, &[]).await?.get(0);
+            if count > 0 {
+                found.push(format!(
+                    "the large objects that {column} refers to ({count})"
+                ));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The statement that admits the present owner of a table to the schema of its copy. Others stay out,
+    /// because the copy has grants and policies that may have been tightened since.
+    pub async fn admit_owner(&self, family: &Family, live: &Client) -> Result<String> {
+        let query = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = $1";
+        let schema: String = self.0.query_one(query, &[&family.root]).await?.get(0);
+        let query = "SELECT relowner::pg_catalog.regrole::pg_catalog.text FROM pg_catalog.pg_class \
+            WHERE oid OPERATOR(pg_catalog.=) pg_catalog.to_regclass($1)";
+        let owner = live.query_opt(query, &[&family.name]).await?;
+        Ok(owner.map_or_default(|owner| {
+            let owner: &str = owner.get(0);
+            format!("GRANT USAGE ON SCHEMA {schema} TO {owner};\n")
+        }))
     }
 
     pub async fn links(&self, families: &[Family]) -> Result<Vec<Link>> {

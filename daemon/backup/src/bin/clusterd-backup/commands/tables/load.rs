@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio_postgres::Config;
 use tokio_postgres::config::Host;
 
-use super::OPTIONS;
+use super::{OPTIONS, RestoreMessage, emit};
 use crate::tool::require_success;
 
 /// The transaction is rolled back unless [`Loader::finish`] commits it.
@@ -124,6 +124,7 @@ impl Loader {
         let loaded = require_success("psql", &output);
         // Exit code 2 is a lost connection.
         if sent.is_ok() && output.status.code() == Some(2) {
+            emit(&RestoreMessage::Incomplete)?;
             return loaded.context(
                 "the commit may have succeeded, so look for the tables before you try again",
             );

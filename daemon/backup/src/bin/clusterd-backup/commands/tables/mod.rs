@@ -7,7 +7,7 @@
 mod catalog;
 mod load;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cluster_backup::Repository;
 use cluster_backup::format::restore_messages::{
     PROGRESS_INTERVAL, RestoreMessage, RestoredTable, RestoredTables,
@@ -112,7 +112,9 @@ async fn transfer(flags: &Flags, copy: &Config, server: &Config) -> Result<Resto
     let (source, live) = (Source(connect(copy).await?), connect(server).await?);
     let found = source.families(&flags.table).await;
     let (mut returning, mut copies) = (Vec::new(), Vec::new());
-    for family in found.with_context(|| format!("database {} at the target", flags.dbname))? {
+    let families = found.with_context(|| format!("database {} at the target", flags.dbname))?;
+    let large_objects = source.large_objects(&families).await?;
+    for family in families {
         match source.is_taken(&family, &live).await? {
             true => copies.push(family),
             false => returning.push(family),
@@ -122,6 +124,7 @@ async fn transfer(flags: &Flags, copy: &Config, server: &Config) -> Result<Resto
         left_out: source.dependents(&returning, &live).await?,
         ..RestoredTables::default()
     };
+    result.left_out.extend(large_objects);
     // A copy must not add rows to a parent, or keep a referenced row from being deleted.
     let omitted = source.links(&copies).await?.into_iter();
     result.left_out.extend(omitted.map(|link| {
@@ -143,6 +146,11 @@ async fn transfer(flags: &Flags, copy: &Config, server: &Config) -> Result<Resto
                     .extend(send(&source, copy, &mut loader, families, suffix).await?);
             }
         }
+        for family in &copies {
+            loader
+                .send(&source.admit_owner(family, &live).await?)
+                .await?;
+        }
         Ok(())
     };
     let sent = sent.await;
@@ -154,11 +162,13 @@ async fn transfer(flags: &Flags, copy: &Config, server: &Config) -> Result<Resto
             result.left_out.push(format!("{}: {why}", link.description));
         }
     }
-    ensure!(
-        !is_detached,
-        "the tables are loaded, but a parent lacks their rows. Not restored: {}",
-        result.left_out.join(". Not restored: ")
-    );
+    if is_detached {
+        emit(&RestoreMessage::Incomplete)?;
+        bail!(
+            "the tables are loaded, but a parent lacks their rows. Not restored: {}",
+            result.left_out.join(". Not restored: ")
+        );
+    }
     Ok(result)
 }
 
