@@ -22,7 +22,7 @@ impl WalRepository for Backups {
             let repository = verifier.repository().await?;
             if let Some(stanza) = repository.stanza() {
                 let data_dir = &verifier.postgres.options().data_dir;
-                return Ok(stanza.push_detached(data_dir, &segment.path).await?);
+                return Ok(stanza.push(data_dir, &segment.path).await?);
             }
             wal::push(&repository, database, segment.epoch, &name, &segment.path).await?;
             Ok(())
