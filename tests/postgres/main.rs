@@ -5,6 +5,7 @@
 
 mod access;
 mod analyze;
+mod archiver;
 mod basebackup;
 mod config_files;
 mod confirmations;
