@@ -312,7 +312,7 @@ mod tests {
         };
 
         let signer = Signer::open(&authority, &secret("one")).unwrap();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let client = signer.client("alice", key.public_key_raw(), now, DAY);
         let client = client.unwrap();
         assert!(is_accepted(&client));
