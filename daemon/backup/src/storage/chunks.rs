@@ -67,24 +67,10 @@ impl FileWriter {
         }
     }
 
-    /// Leaves the first piece for [`Self::finish_with_head`].
-    pub(crate) fn reserving_head(self) -> FileWriter {
-        FileWriter { number: 1, ..self }
-    }
-
     /// Stores the rest of the file.
     pub fn finish(mut self) -> Result<Uploaded, Error> {
         let number = (self.number > 0).then_some(self.number);
-        self.end_piece(&[], number).map_err(self.failed())?;
-        self.wait()
-    }
-
-    /// Stores the rest of the file, and `head` before all that was written.
-    pub(crate) fn finish_with_head(mut self, head: &[u8]) -> Result<Uploaded, Error> {
-        self.end_piece(&[], Some(self.number))
-            .map_err(self.failed())?;
-        self.end_piece(head, Some(0)).map_err(self.failed())?;
-        self.ended.rotate_right(1);
+        self.end_piece(number).map_err(self.failed())?;
         self.wait()
     }
 
@@ -115,9 +101,8 @@ impl FileWriter {
         })
     }
 
-    fn end_piece(&mut self, rest: &[u8], number: Option<u64>) -> io::Result<()> {
-        let mut piece = self.take_piece()?;
-        piece.write(rest)?;
+    fn end_piece(&mut self, number: Option<u64>) -> io::Result<()> {
+        let piece = self.take_piece()?;
         let stored = piece.frames.finish()?.finish()?;
         let (bytes, sha256) = (piece.bytes, hex::encode(piece.hash.finish()));
         self.ended
@@ -148,7 +133,7 @@ impl Write for FileWriter {
             .as_ref()
             .is_some_and(|piece| piece.bytes == limit)
         {
-            self.end_piece(&[], Some(self.number))?;
+            self.end_piece(Some(self.number))?;
         }
         let piece = self.take_piece()?;
         let taken = (limit - piece.bytes).min(bytes.len() as u64) as usize;

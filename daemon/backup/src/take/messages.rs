@@ -44,23 +44,10 @@ pub struct Request {
     pub settings: RecoverySettings,
     /// The usable backups, in case the credentials cannot read the repository.
     pub catalog: Vec<CataloguedBackup>,
-    /// Who else must be able to read the backup.
-    pub readers: Readers,
     /// Whether an interrupted backup may be continued.
     pub may_resume: bool,
     /// Why an earlier attempt could not use its parent.
     pub full_because: Option<String>,
-}
-
-/// Whether the members and the paired site can read manifest format 3.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Readers {
-    /// All of them can.
-    Current,
-    /// This one cannot.
-    Older(String),
-    /// This member has not reported its version.
-    Unknown(MemberName),
 }
 
 /// The later lines to the worker, in this order.

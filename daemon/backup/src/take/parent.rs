@@ -7,7 +7,7 @@ use cluster_core::model::{CataloguedBackup, Lsn, TimelineId};
 use cluster_host::clock::{millis, now_signed_ms};
 use cluster_host::error_chain;
 
-use super::messages::{Readers, Request};
+use super::messages::Request;
 use super::policy::{self, RequestedBackupType};
 use crate::blocks::{Capture, Destination};
 use crate::format::manifest::BackupType;
@@ -46,15 +46,7 @@ pub(super) async fn open(to: &Destination, request: &Request) -> Result<Capture,
             }),
         )
     };
-    let interrupted = to.interrupted();
-    // Put-only credentials cannot tell, and a lost member must not make all their backups full.
-    let has_packed = interrupted.is_some()
-        || usable.is_none() && !entries.is_empty()
-        || known.iter().any(|it| it.packed.is_some());
-    if let Some(why) = needs_tar(&request.readers, has_packed) {
-        return Capture::begin_tar(to, full(Some(why))).await;
-    }
-    if let Some((mut unfinished, idle)) = interrupted {
+    if let Some((mut unfinished, idle)) = to.interrupted() {
         // Pruning removes an unfinished backup that another has superseded.
         let is_newest = entries
             .iter()
@@ -113,7 +105,7 @@ async fn usable(to: &Destination, request: &Request) -> Result<Option<Vec<Manife
     let is_full = request.requested == RequestedBackupType::Full
         || request.requested == RequestedBackupType::Auto
             && !policy::uses_parents(&request.settings);
-    if is_full && !matches!(request.readers, Readers::Unknown(_)) {
+    if is_full {
         return Ok(None);
     }
     match usability::survey(&to.reader, Some(request.database)).await {
@@ -142,20 +134,6 @@ fn choose_chain(request: &Request, usable: &[CataloguedBackup]) -> Vec<String> {
         .flat_map(|it| it.builds_on.iter().chain([&it.id]))
         .cloned()
         .collect()
-}
-
-/// Why the backup must have format 1. An older member could not audit, verify or prune a repository
-/// with format 3. One that is down matters only until the repository has that format.
-fn needs_tar(readers: &Readers, has_packed: bool) -> Option<String> {
-    match readers {
-        Readers::Older(name) => Some(format!(
-            "{name} must be upgraded before it can read block-level backups"
-        )),
-        Readers::Unknown(name) if !has_packed => {
-            Some(format!("{name} has not reported its version"))
-        }
-        Readers::Current | Readers::Unknown(_) => None,
-    }
 }
 
 fn template(request: &Request, extent: Extent) -> Manifest {

@@ -1,6 +1,5 @@
 //! Streams a data directory in backup mode to the repository.
 
-mod archives;
 mod packs;
 mod pages;
 mod parent;
@@ -8,7 +7,7 @@ mod scan;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use cluster_host::atomic_file::Options;
 use futures_util::future::try_join_all;
@@ -27,7 +26,6 @@ use crate::storage::chunks::{self, FileWriter, Uploaded};
 use crate::storage::tasks::{ABORTED, Queue, blocking};
 use crate::unpack::tablespaces;
 use crate::{Error, Manifest, Put, Repository, StoredFile};
-use archives::{Archiver, Archives};
 use packs::{Documents, Packer};
 use pages::Pages;
 pub use pages::Scan;
@@ -38,22 +36,18 @@ use scan::Scanner;
 pub struct Capture {
     documents: Documents,
     backup: Manifest,
-    /// `None` for format 1.
-    parent: Option<Parent>,
+    parent: Parent,
 }
 
 /// A backup that lacks only what the end of backup mode provides.
 pub struct Scanned {
-    capture: Box<Capture>,
+    documents: Documents,
+    /// As it was before the scan.
+    backup: Manifest,
     tree: Tree,
     control: Vec<u8>,
-    rest: Rest,
-}
-
-enum Rest {
     /// The task that is storing the last packs.
-    Packs(Queue<Manifest>),
-    Archives(Box<Archives>),
+    packer: Queue<Manifest>,
 }
 
 /// The server's state at the end of backup mode.
@@ -100,29 +94,6 @@ impl Capture {
         Box::pin(Capture::add_layer(to, interrupted, known)).await
     }
 
-    /// Starts a full backup that every release reads. It can be neither marked nor resumed.
-    pub async fn begin_tar(to: &Destination, mut template: Manifest) -> Result<Capture, Error> {
-        template.findings.clear();
-        Capture::new(
-            to,
-            Box::pin(chunks::begin(&to.writer, template)).await?,
-            None,
-        )
-    }
-
-    fn new(to: &Destination, backup: Manifest, parent: Option<Parent>) -> Result<Capture, Error> {
-        let documents = Documents {
-            to: to.clone(),
-            key: chunks::data_key(&backup)?,
-            copies: None,
-        };
-        Ok(Capture {
-            documents,
-            backup,
-            parent,
-        })
-    }
-
     async fn add_layer(
         to: &Destination,
         mut backup: Manifest,
@@ -138,11 +109,19 @@ impl Capture {
             .get_or_insert_default()
             .layers
             .push(Layer::default());
-        let mut capture = Capture::new(to, backup, Some(parent?))?;
-        capture.documents.copies = (!can_read).then(|| to.dir(&capture.backup.id));
+        let parent = parent?;
+        let documents = Documents {
+            to: to.clone(),
+            key: chunks::data_key(&backup)?,
+            copies: (!can_read).then(|| to.dir(&backup.id)),
+        };
         // Durable, so that no later attempt uses this one's object names.
-        cache::save_manifest(to.journal(), &capture.backup, Options::private()).await?;
-        Ok(capture)
+        cache::save_manifest(to.journal(), &backup, Options::private()).await?;
+        Ok(Capture {
+            documents,
+            backup,
+            parent,
+        })
     }
 
     /// The backup as far as it is known.
@@ -165,7 +144,7 @@ impl Capture {
     /// # Errors
     /// [`Error::InvalidPage`] for a damaged page; the files; the store; a damaged index.
     pub async fn scan(self, scan: Scan, meter: &Meter) -> Result<Scanned, Error> {
-        let mut capture = Box::new(self);
+        let (documents, backup) = (self.documents.clone(), self.backup.clone());
         let (source, control) = (scan.source.clone(), scan.source.data.join(CONTROL));
         let tree = blocking(move || source.tree()).await?;
         meter.set_total(tree.list.files.iter().map(|file| file.size).sum());
@@ -173,29 +152,27 @@ impl Capture {
             scan,
             finding: OnceLock::new(),
         };
-        let (tree, rest) = match capture.parent.take() {
-            Some(parent) => Box::pin(capture.write_layer(parent, tree, pages, meter)).await?,
-            None => capture.write_archives(tree, pages, meter).await?,
-        };
+        let (tree, packer) = Box::pin(self.write_layer(tree, pages, meter)).await?;
         // Last: its minimum recovery point is where a standby's backup becomes consistent.
         let control =
             blocking(move || pages::read_control(&control).map_err(failed("read", &control)))
                 .await?;
         Ok(Scanned {
-            capture,
+            documents,
+            backup,
             tree,
             control,
-            rest,
+            packer,
         })
     }
 
     async fn write_layer(
-        &self,
-        parent: Parent,
+        self,
         mut tree: Tree,
         pages: Pages,
         meter: &Meter,
-    ) -> Result<(Tree, Rest), Error> {
+    ) -> Result<(Tree, Queue<Manifest>), Error> {
+        let parent = self.parent;
         let mut files = std::mem::take(&mut tree.list.files);
         files.retain(|file| {
             let before = parent.list.file(&file.path);
@@ -234,40 +211,23 @@ impl Capture {
         tree.list
             .files
             .sort_by(|one, other| one.path.cmp(&other.path));
-        Ok((tree, Rest::Packs(packer)))
+        Ok((tree, packer))
     }
+}
 
-    async fn write_archives(
-        &self,
-        tree: Tree,
-        pages: Pages,
-        meter: &Meter,
-    ) -> Result<(Tree, Rest), Error> {
-        let waiting = Arc::new(());
-        let archiver = Archiver {
-            pages,
-            meter: meter.clone(),
-            caller: Arc::downgrade(&waiting),
-        };
-        let (repository, backup) = (self.documents.to.writer.clone(), self.backup.clone());
-        blocking(move || {
-            let archives = archiver.run(&repository, &backup, &tree)?;
-            Ok((tree, Rest::Archives(Box::new(archives))))
-        })
-        .await
-    }
-
+impl Documents {
     async fn store_document(
         &self,
+        backup: &Manifest,
         name: &str,
         content: &impl Serialize,
     ) -> Result<Uploaded, Error> {
-        let object = self.backup.piece_object(name, None);
+        let object = backup.piece_object(name, None);
         let text = serde_json::to_vec(content)
             .map_err(io::Error::from)
             .map_err(Error::stream("store", &object))?;
         let bytes = text.len() as u64;
-        let piece = Box::pin(self.documents.clone().store(object, text)).await?;
+        let piece = Box::pin(self.clone().store(object, text)).await?;
         Ok(Uploaded {
             file: StoredFile::of(
                 name,
@@ -281,7 +241,7 @@ impl Capture {
     }
 
     async fn complete(&self, backup: &Manifest) -> Result<(), Error> {
-        let Documents { to, copies, .. } = &self.documents;
+        let Documents { to, copies, .. } = self;
         if backup.layers().len() > 1 {
             // A prune may have been under way when this attempt began.
             require_objects(to, backup).await?;
@@ -302,10 +262,11 @@ impl Scanned {
     /// [`Error::TablespacesChanged`]; the store.
     pub async fn finish(self, ended: Ended) -> Result<Manifest, Error> {
         let Scanned {
-            capture,
+            documents,
+            backup,
             tree,
             control,
-            rest,
+            mut packer,
         } = self;
         if !tablespaces::parse(&ended.tablespace_map)
             .keys()
@@ -324,32 +285,21 @@ impl Scanned {
             wal_ranges: ended.wal_ranges,
             databases: databases(&tree, ended.databases),
         };
-        let (mut backup, files) = match rest {
-            Rest::Packs(mut packer) => {
-                let (backup, summary, list) = tokio::try_join!(
-                    packer.pop(),
-                    capture.store_document(SUMMARY, &summary),
-                    capture.store_document(FILE_LIST, &tree.list),
-                )?;
-                let mut backup = backup.ok_or(ABORTED)?;
-                backup.packed.get_or_insert_default().sizes =
-                    restored_sizes(&tree, ended.wal.file.bytes);
-                (backup, vec![summary, list])
-            }
-            Rest::Archives(archives) => (
-                capture.backup.clone(),
-                blocking(move || archives.finish(&summary, &control)).await?,
-            ),
-        };
-        for Uploaded { file, stored } in files.into_iter().chain([ended.wal]) {
-            if let Some(packed) = &mut backup.packed {
-                packed.stored.insert(file.name.clone(), stored);
-            }
+        let (packed, summary, list) = tokio::try_join!(
+            packer.pop(),
+            documents.store_document(&backup, SUMMARY, &summary),
+            documents.store_document(&backup, FILE_LIST, &tree.list),
+        )?;
+        let mut backup = packed.ok_or(ABORTED)?;
+        let packed = backup.packed.get_or_insert_default();
+        packed.sizes = restored_sizes(&tree, ended.wal.file.bytes);
+        for Uploaded { file, stored } in [summary, list, ended.wal] {
+            packed.stored.insert(file.name.clone(), stored);
             backup.files.push(file);
         }
         (backup.timeline, backup.start, backup.end) = (last.timeline, first.start, last.end);
         backup.ended_unix_ms = ended.ended_unix_ms;
-        Box::pin(capture.complete(&backup)).await?;
+        Box::pin(documents.complete(&backup)).await?;
         Ok(backup)
     }
 }

@@ -148,50 +148,43 @@ fn transient_files_are_omitted() {
 }
 
 #[tokio::test]
-async fn both_writers_keep_tablespaces_odd_names_and_modes() {
-    for is_tar in [false, true] {
-        let mut server = Server::new(true);
-        fs::create_dir(server.path("space")).unwrap();
-        fs::create_dir(server.path("data/pg_tblspc")).unwrap();
-        symlink(server.path("space"), server.path("data/pg_tblspc/9")).unwrap();
-        server.tablespace_map = "9 /space\n".to_owned();
-        for name in [
-            TABLE,
-            "pg_tblspc/9/PG_15_1/1/20",
-            "\0ff/\0fe",
-            &"long \"\n".repeat(30),
-        ] {
-            server.write(name, &blocks(&[5; 40])[3..]);
-        }
-        fs::set_permissions(
-            server.path("data").join(TABLE),
-            fs::Permissions::from_mode(0o700),
-        )
-        .unwrap();
-        let capture = if is_tar {
-            Capture::begin_tar(&server.to, server.template()).await
-        } else {
-            server.begin().await
-        };
-        let backup = server
-            .complete(capture.unwrap(), server.scan())
-            .await
-            .unwrap();
-        assert_eq!(backup.format, if is_tar { 1 } else { 3 });
-        let copy = server.placement("copy");
-        let layout = tablespaces::TablespaceLayout::Standalone;
-        let found =
-            tablespaces::destinations(&server.repository, &backup, &copy.into, layout).await;
-        assert_eq!(found.unwrap(), copy.tablespaces);
-        server.chain.push(backup);
-        assert_eq!(server.problems().await, "");
-        server.restore_exactly(&copy).await;
-        assert_eq!(server.restore_exactly(&copy).await > 0, is_tar);
-        assert_eq!(
-            copy.into.join(TABLE).metadata().unwrap().mode() & 0o777,
-            0o700
-        );
+async fn a_backup_keeps_tablespaces_odd_names_and_modes() {
+    let mut server = Server::new(true);
+    fs::create_dir(server.path("space")).unwrap();
+    fs::create_dir(server.path("data/pg_tblspc")).unwrap();
+    symlink(server.path("space"), server.path("data/pg_tblspc/9")).unwrap();
+    server.tablespace_map = "9 /space\n".to_owned();
+    for name in [
+        TABLE,
+        "pg_tblspc/9/PG_15_1/1/20",
+        "\0ff/\0fe",
+        &"long \"\n".repeat(30),
+    ] {
+        server.write(name, &blocks(&[5; 40])[3..]);
     }
+    fs::set_permissions(
+        server.path("data").join(TABLE),
+        fs::Permissions::from_mode(0o700),
+    )
+    .unwrap();
+    let capture = server.begin().await;
+    let backup = server
+        .complete(capture.unwrap(), server.scan())
+        .await
+        .unwrap();
+    assert_eq!(backup.format, 3);
+    let copy = server.placement("copy");
+    let layout = tablespaces::TablespaceLayout::Standalone;
+    let found = tablespaces::destinations(&server.repository, &backup, &copy.into, layout).await;
+    assert_eq!(found.unwrap(), copy.tablespaces);
+    server.chain.push(backup);
+    assert_eq!(server.problems().await, "");
+    server.restore_exactly(&copy).await;
+    assert_eq!(server.restore_exactly(&copy).await, 0);
+    assert_eq!(
+        copy.into.join(TABLE).metadata().unwrap().mode() & 0o777,
+        0o700
+    );
 }
 
 #[tokio::test]

@@ -11,10 +11,9 @@ use cluster_backup::storage::chain::BackupType;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
 use cluster_backup::storage::{manifest, usability};
-use cluster_backup::take::messages::{Cause, Readers, Request, Stored};
+use cluster_backup::take::messages::{Cause, Request, Stored};
 use cluster_backup::take::{interrupted_at, policy};
 use cluster_backup::{Manifest, Repository};
-use cluster_core::change::feature::STREAMED_BACKUPS;
 use cluster_core::decide::leader::runner::CopyJob;
 use cluster_core::model::backup::run::FailedBackup;
 use cluster_core::model::operations::open::ManualJob;
@@ -41,8 +40,6 @@ use worker::Worker;
 const CACHE: &str = "backup-previous";
 /// For failures that another attempt can overcome at once.
 const MAX_RETRIES: u32 = 3;
-/// After a restart or an election, the members' versions take a moment to arrive.
-const REPORTS_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long a retry waits for the end of a switchover, failover or restart.
 const SETTLE_LIMIT: Duration = Duration::from_secs(300);
@@ -140,10 +137,6 @@ impl Backups {
                 ..taken.into()
             });
         }
-        let mut status = self.status.clone();
-        let reported = status.wait_for(|status| !matches!(readers(status), Readers::Unknown(_)));
-        let _ = tokio::time::timeout(REPORTS_LIMIT, reported).await;
-        let readers = readers(&self.status.borrow());
         let request = Request {
             repository: self.verifier.location().to_owned(),
             repository_id: self.verifier.await_verified().await?,
@@ -160,7 +153,6 @@ impl Backups {
             requested,
             settings: state.settings.recovery.clone(),
             catalog: state.catalogue.clone(),
-            readers,
             may_resume: true,
             full_because: None,
         };
@@ -299,30 +291,6 @@ impl Backups {
             tracing::warn!(why, "retrying the base backup");
         }
     }
-}
-
-fn readers(status: &LocalStatus) -> Readers {
-    let site = status
-        .other_site
-        .of(&status.state)
-        .and_then(|site| site.last.as_ref());
-    if site.is_some_and(|site| site.report.feature_version < Some(STREAMED_BACKUPS)) {
-        return Readers::Older("the paired site".to_owned());
-    }
-    let mut readers = Readers::Current;
-    for name in status
-        .state
-        .members
-        .keys()
-        .filter(|name| **name != status.me)
-    {
-        match status.reports.get(name) {
-            Some(seen) if seen.report.health.feature_version >= Some(STREAMED_BACKUPS) => {}
-            Some(_) => return Readers::Older(name.to_string()),
-            None => readers = Readers::Unknown(name.clone()),
-        }
-    }
-    readers
 }
 
 #[async_trait]
