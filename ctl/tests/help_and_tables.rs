@@ -865,9 +865,7 @@ fn a_healthy_status_is_short_and_verbose_adds_the_detail() {
     assert!(short.human.lines().count() <= 15, "{}", short.human);
     assert_eq!(short.data["summary"]["verdict"], "healthy");
 
-    // Release 0.1.0 sends no summary.
-    let old = healthy_cluster();
-    let detail = status::render_short(&old, None, NOW, Paint::plain());
+    let detail = status::render(&healthy_cluster(), None, NOW, Paint::plain());
     let verbose = status::render(&view, None, NOW, Paint::plain());
     assert_eq!(verbose.human, format!("{verdict}\n{}", detail.human));
     assert_eq!(short.rows, detail.rows);

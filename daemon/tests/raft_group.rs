@@ -1177,7 +1177,7 @@ async fn probe(
     reply.await.map(tonic::Response::into_inner)
 }
 
-/// Sends a vote request for `term`, authenticated with the static proof of older versions.
+/// Sends a vote request for `term`.
 async fn ask_for_vote(
     host: &Host,
     cluster: (&str, u64),
@@ -1186,14 +1186,14 @@ async fn ask_for_vote(
 ) -> Result<(), tonic::Status> {
     let (cluster_id, generation) = cluster;
     let vote = openraft::raft::VoteRequest::new(openraft::Vote::new(term, from), None);
-    let proof = ClusterSecret::new(SECRET).proof(&raft::transport::handshake::Call {
+    let call = raft::transport::handshake::Call {
         cluster_id,
         generation,
         from: &from.to_string(),
         to: &to.to_string(),
         method: "Vote",
-    });
-    let mut request = tonic::Request::new(cluster_proto::v1::RaftRequest {
+    };
+    let message = cluster_proto::v1::RaftRequest {
         cluster_id: cluster_id.to_owned(),
         generation,
         from,
@@ -1201,14 +1201,19 @@ async fn ask_for_vote(
         mark: None,
         seen: None,
         payload: raft::storage::codec::to_json(&vote).unwrap(),
-    });
-    let proof = proof.parse().unwrap();
-    request
-        .metadata_mut()
-        .insert(raft::transport::handshake::PROOF_KEY, proof);
+    };
     let address = format!("http://{}", host.address);
-    let client = cluster_proto::v1::raft_client::RaftClient::connect(address).await;
-    client.unwrap().vote(request).await.map(drop)
+    let client = cluster_proto::v1::raft_client::RaftClient::connect(address.clone()).await;
+    let (secret, recipient) = (
+        ClusterSecret::new(SECRET),
+        (client.unwrap(), address.as_str()),
+    );
+    let send = |mut client: cluster_proto::v1::raft_client::RaftClient<_>, request| async move {
+        client.vote(request).await
+    };
+    clusterd::peer::handshake::call(&secret, recipient, call, message, send)
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::fixtures::{self, RELEASES};
+use crate::fixtures::{self, PREVIOUS, RELEASES};
 use crate::{formats, samples};
 
 /// A log in which a cluster forms, fails over and handles requests.
@@ -36,7 +36,7 @@ fn variant(stamp: &StampedCommand) -> Result<String> {
 fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
     RELEASES
         .iter()
-        .try_for_each(|(release, _)| check_outcomes(release))
+        .try_for_each(|release| check_outcomes(release))
 }
 
 fn check_outcomes(release: &str) -> Result<()> {
@@ -90,10 +90,7 @@ fn names(value: Value) -> Vec<String> {
 
 #[test]
 fn every_command_has_a_released_fixture_or_a_newer_feature_version() -> Result<()> {
-    RELEASES.into_iter().try_for_each(check_feature_versions)
-}
-
-fn check_feature_versions((release, feature_version): (&str, u32)) -> Result<()> {
+    let (release, feature_version) = (PREVIOUS, cluster_core::change::feature::OLDEST);
     let mut known = fixtures::Names::new();
     for stamp in released::<StampedCommand>(release, "command")? {
         ensure!(

@@ -6,8 +6,19 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-/// Each release and its cluster feature version, oldest first.
-pub const RELEASES: [(&str, u32); 4] = [("0.1.0", 1), ("0.2.0", 6), ("0.3.0", 12), ("0.4.0", 16)];
+/// Each release, oldest first. The data that it stored must still open.
+pub const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+
+/// The release whose programs and scripts must work with this one.
+pub const PREVIOUS: &str = RELEASES[RELEASES.len() - 1];
+
+/// Its names that were removed on purpose, with all that follows them. The changelog lists them.
+const REMOVED: [&str; 4] = [
+    "clusterctl dr drill cancel",
+    "clusterctl handoff cancel",
+    "clusterctl site abort",
+    "clusterd.v1.Raft/AppendEntries",
+];
 
 /// Names in the public interface, one per line of a fixture.
 pub type Names = BTreeSet<String>;
@@ -38,17 +49,16 @@ pub fn lines(name: &str, record: impl FnOnce() -> Result<Vec<String>>) -> Result
     Ok(text.lines().map(str::to_owned).collect())
 }
 
-/// Fails if a name in any release's fixture is not in `current`. Additional names are allowed.
+/// Fails if a name in the previous release's fixture is not in `current`. Additional names are allowed.
 pub fn require_no_removals(name: &str, current: &Names) -> Result<()> {
-    for (release, _) in RELEASES {
-        let record = || Ok(current.iter().cloned().collect());
-        let mut removed = lines(&format!("{release}/{name}"), record)?;
-        removed.retain(|line| !current.contains(line));
-        ensure!(
-            removed.is_empty(),
-            "removed or changed since {release} ({name}):\n{}",
-            removed.join("\n")
-        );
-    }
+    let record = || Ok(current.iter().cloned().collect());
+    let mut removed = lines(&format!("{PREVIOUS}/{name}"), record)?;
+    removed
+        .retain(|line| !current.contains(line) && !REMOVED.iter().any(|it| line.starts_with(it)));
+    ensure!(
+        removed.is_empty(),
+        "removed or changed since {PREVIOUS} ({name}):\n{}",
+        removed.join("\n")
+    );
     Ok(())
 }

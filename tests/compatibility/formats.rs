@@ -83,7 +83,7 @@ macro_rules! formats {
     ($($name:ident: $type:ty, $policy:ident $(, since $since:literal)?;)*) => {$(
         #[test]
         fn $name() -> Result<()> {
-            let releases = fixtures::RELEASES.map(|(release, _)| release).into_iter();
+            let releases = fixtures::RELEASES.into_iter();
             $(let releases = releases.skip_while(|release| *release != $since);)?
             releases
                 .map(|release| format!("{release}/{}", stringify!($name)))
@@ -95,7 +95,7 @@ macro_rules! formats {
 formats! {
     command: change::StampedCommand, Exact;
     cluster_state: model::ClusterState, Exact;
-    member_report: model::MemberReport, Extensible;
+    member_report: model::MemberReport, Extensible, since "0.4.0";
     raft_identity: raft::Identity, Exact;
     raft_store_mark: raft::storage::mark::StoreMark, Exact;
     raft_snapshot_meta: raft::types::SnapshotMeta, Exact;
@@ -124,12 +124,12 @@ formats! {
     audit_entry: model::security::audit::AuditEntry, Exact, since "0.2.0";
     backup_prune_reply: backup::retention::reply::PruneReply, Extensible, since "0.2.0";
     integrity: model::operations::integrity::IntegrityReport, Extensible, since "0.2.0";
-    site_report: model::site::SiteReport, Extensible, since "0.2.0";
+    site_report: model::site::SiteReport, Extensible, since "0.4.0";
 
     backup_database_change: model::backup::succession::DatabaseChange, Exact, since "0.3.0";
     backup_final_wal: backup::storage::succession::FinalWal, Extensible, since "0.3.0";
-    backup_server_event: backup::take::messages::ServerEvent, Extensible, since "0.3.0";
-    backup_worker_event: backup::take::messages::WorkerEvent, Extensible, since "0.3.0";
+    backup_server_event: backup::take::messages::ServerEvent, Extensible, since "0.4.0";
+    backup_worker_event: backup::take::messages::WorkerEvent, Extensible, since "0.4.0";
     inherited_backup: config::inherited::Inherited, Extensible, since "0.3.0";
     job_record: model::operations::job::JobRecord, Extensible, since "0.3.0";
     loaded_config: config::loaded::LoadRecord, Extensible, since "0.3.0";
@@ -143,7 +143,6 @@ formats! {
 fn feature_version_3() -> Result<()> {
     check::<change::StampedCommand>("feature-3/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-3/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-3/member_report", Policy::Extensible)?;
     check::<model::operations::integrity::IntegrityReport>(
         "feature-3/integrity",
         Policy::Extensible,
@@ -154,30 +153,24 @@ fn feature_version_3() -> Result<()> {
 fn feature_version_4() -> Result<()> {
     check::<change::StampedCommand>("feature-4/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-4/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-4/member_report", Policy::Extensible)?;
-    check::<model::cluster::view::DurableState>("feature-4/member_record", Policy::Extensible)?;
-    check::<model::site::SiteReport>("feature-4/site_report", Policy::Extensible)
+    check::<model::cluster::view::DurableState>("feature-4/member_record", Policy::Extensible)
 }
 
 #[test]
 fn feature_version_5() -> Result<()> {
     check::<change::StampedCommand>("feature-5/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-5/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-5/member_report", Policy::Extensible)?;
-    check::<model::site::SiteReport>("feature-5/site_report", Policy::Extensible)
+    check::<model::ClusterState>("feature-5/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_6() -> Result<()> {
     check::<change::StampedCommand>("feature-6/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-6/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-6/member_report", Policy::Extensible)?;
     check::<model::security::audit::AuditEntry>("feature-6/audit_entry", Policy::Exact)
 }
 
 #[test]
 fn feature_version_7() -> Result<()> {
-    check::<model::MemberReport>("feature-7/member_report", Policy::Extensible)?;
     check::<model::cluster::view::DurableState>("feature-7/member_record", Policy::Extensible)
 }
 
@@ -185,30 +178,25 @@ fn feature_version_7() -> Result<()> {
 fn feature_version_8() -> Result<()> {
     check::<change::StampedCommand>("feature-8/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-8/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-8/member_report", Policy::Extensible)?;
     check::<config::inherited::Inherited>("feature-8/inherited_backup", Policy::Extensible)
 }
 
 #[test]
 fn feature_version_10() -> Result<()> {
     check::<change::StampedCommand>("feature-10/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-10/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-10/member_report", Policy::Extensible)?;
-    check::<model::site::SiteReport>("feature-10/site_report", Policy::Extensible)
+    check::<model::ClusterState>("feature-10/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_11() -> Result<()> {
     check::<change::StampedCommand>("feature-11/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-11/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-11/member_report", Policy::Extensible)
+    check::<model::ClusterState>("feature-11/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_14() -> Result<()> {
     check::<change::StampedCommand>("feature-14/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-14/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-14/member_report", Policy::Extensible)?;
     check::<guard::RequestLine>("feature-14/guard_request", Policy::Exact)?;
     check::<guard::GuardLine>("feature-14/guard_reply", Policy::Extensible)
 }
@@ -230,9 +218,7 @@ fn plain_defaults_of_feature_version_17() -> Result<()> {
 #[test]
 fn direct_addresses_of_feature_version_15() -> Result<()> {
     check::<change::StampedCommand>("feature-15/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-15/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-15/member_report", Policy::Extensible)?;
-    check::<model::site::SiteReport>("feature-15/site_report", Policy::Extensible)
+    check::<model::ClusterState>("feature-15/cluster_state", Policy::Exact)
 }
 
 #[test]
@@ -240,7 +226,6 @@ fn feature_version_13() -> Result<()> {
     use model::backup::origin::{RestoreSource, SavedConfiguration};
     check::<change::StampedCommand>("feature-13/command", Policy::Exact)?;
     check::<model::ClusterState>("feature-13/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-13/member_report", Policy::Extensible)?;
     check::<RestoreSource>("feature-13/restore_source", Policy::Extensible)?;
     check::<SavedConfiguration>("feature-13/saved_configuration", Policy::Extensible)
 }
@@ -248,13 +233,11 @@ fn feature_version_13() -> Result<()> {
 #[test]
 fn feature_version_12() -> Result<()> {
     check::<change::StampedCommand>("feature-12/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-12/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-12/member_report", Policy::Extensible)
+    check::<model::ClusterState>("feature-12/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_9() -> Result<()> {
-    check::<model::MemberReport>("feature-9/member_report", Policy::Extensible)?;
     check::<backup::Manifest>("feature-9/backup_manifest", Policy::Extensible)?;
     check::<backup::snapshot::Document>("feature-9/snapshot_document", Policy::Extensible)
 }

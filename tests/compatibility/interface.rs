@@ -222,21 +222,3 @@ fn settings_keys() {
         }
     }
 }
-
-#[test]
-fn backup_flags_read_a_comma_as_a_decimal_separator_with_a_warning() -> Result<()> {
-    for (text, meaning) in [
-        ("1,500s", "1.5s"),
-        ("1h 0,250m", "3615s"),
-        ("PT1,500H", "5400s"),
-    ] {
-        let mut prune = Command::new(programs::binary_path("clusterd-backup")?);
-        let output = prune
-            .args(["prune", "--keep-window", text, "--help"])
-            .output()?;
-        let stderr = String::from_utf8(output.stderr)?;
-        assert!(output.status.success(), "{stderr}");
-        assert!(stderr.contains(&format!("read as {meaning}")), "{stderr}");
-    }
-    Ok(())
-}

@@ -85,7 +85,7 @@ async fn record(archive: &Path) -> Result<()> {
 fn released_raft_store_opens_with_its_vote_log_and_snapshot() -> Result<()> {
     fixtures::RELEASES
         .iter()
-        .try_for_each(|(release, _)| check(&format!("{release}/raft_store.tar.gz")))
+        .try_for_each(|release| check(&format!("{release}/raft_store.tar.gz")))
 }
 
 fn check(fixture: &str) -> Result<()> {

@@ -30,6 +30,18 @@ macro_rules! from_each_release {
     };
 }
 
+/// Like [`from_each_release`], for the only release from which a rolling upgrade is possible.
+macro_rules! from_previous_release {
+    ($test:ident) => {
+        mod $test {
+            #[test]
+            fn from_0_4_0() -> anyhow::Result<()> {
+                super::$test(&crate::release::Release::find("0_4_0")?)
+            }
+        }
+    };
+}
+
 #[allow(dead_code, reason = "shared with the scenarios, which use the rest")]
 #[path = "../scenarios/drill.rs"]
 mod drill;
@@ -44,3 +56,4 @@ mod release;
 mod rolling;
 mod security;
 mod stored_data;
+mod too_old;

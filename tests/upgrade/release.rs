@@ -11,7 +11,6 @@ use cluster_tests::{Cluster, Member, programs};
 /// A release that has been built.
 pub struct Release {
     folder: PathBuf,
-    has_verdict: bool,
 }
 
 impl Release {
@@ -27,19 +26,7 @@ impl Release {
                 != programs::binary_path("clusterd")?.canonicalize()?,
             "{variable} names the binaries under test"
         );
-        Ok(Release {
-            folder,
-            has_verdict: version != "0_1_0",
-        })
-    }
-
-    /// Ends a test in which some members still run the release.
-    pub fn finish(&self, cluster: Cluster) -> Result<()> {
-        if self.has_verdict {
-            cluster.finish()
-        } else {
-            cluster.remove()
-        }
+        Ok(Release { folder })
     }
 
     /// The directory that holds the binaries.

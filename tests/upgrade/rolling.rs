@@ -30,7 +30,7 @@ fn wait_work_mem(cluster: &Cluster, expected: &str) -> Result<()> {
     })
 }
 
-from_each_release!(rolling_upgrade_under_load_loses_nothing_and_causes_no_failover);
+from_previous_release!(rolling_upgrade_under_load_loses_nothing_and_causes_no_failover);
 fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover(
     release: &Release,
 ) -> Result<()> {
@@ -68,7 +68,7 @@ fn rolling_upgrade_under_load_loses_nothing_and_causes_no_failover(
     cluster.finish()
 }
 
-from_each_release!(new_cluster_includes_founders_that_are_not_upgraded);
+from_previous_release!(new_cluster_includes_founders_that_are_not_upgraded);
 fn new_cluster_includes_founders_that_are_not_upgraded(release: &Release) -> Result<()> {
     let mut cluster = ClusterBuilder::new("upgrade-form")
         .programs(release.folder())
@@ -80,10 +80,10 @@ fn new_cluster_includes_founders_that_are_not_upgraded(release: &Release) -> Res
     cluster.members[2].start()?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.require_running(&cluster.members[1], &["daemon", "guard"])?;
-    release.finish(cluster)
+    cluster.finish()
 }
 
-from_each_release!(mixed_cluster_fails_over_in_both_directions_without_loss);
+from_previous_release!(mixed_cluster_fails_over_in_both_directions_without_loss);
 fn mixed_cluster_fails_over_in_both_directions_without_loss(release: &Release) -> Result<()> {
     let wanted = ClusterBuilder::new("upgrade-mixed")
         .members(2, 1)
@@ -106,10 +106,10 @@ fn mixed_cluster_fails_over_in_both_directions_without_loss(release: &Release) -
     release.require_running(&cluster.members[old], &["daemon", "guard"])?;
     release.require_running(&cluster.members[new], &[])?;
     drill.end_complete(&cluster)?;
-    release.finish(cluster)
+    cluster.finish()
 }
 
-from_each_release!(unreachable_leader_yields_to_members_that_are_not_upgraded);
+from_previous_release!(unreachable_leader_yields_to_members_that_are_not_upgraded);
 fn unreachable_leader_yields_to_members_that_are_not_upgraded(release: &Release) -> Result<()> {
     const WITNESS: usize = 2;
     let wanted = ClusterBuilder::new("upgrade-yield").members(2, 1);
@@ -128,5 +128,5 @@ fn unreachable_leader_yields_to_members_that_are_not_upgraded(release: &Release)
         close_port(&cluster, WITNESS, "drop")
     })?;
     drill.end_complete(&cluster)?;
-    release.finish(cluster)
+    cluster.finish()
 }

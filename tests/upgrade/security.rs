@@ -76,7 +76,7 @@ fn rotate_secret(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-from_each_release!(upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential);
+from_previous_release!(upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential);
 fn upgraded_cluster_moves_to_mutual_tls_and_rotates_every_credential(
     release: &Release,
 ) -> Result<()> {

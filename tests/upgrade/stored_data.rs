@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::cluster::member::chown_to_postgres;
-use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, programs, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT, programs, wait_until};
 
 use crate::release::Release;
 
@@ -35,6 +35,17 @@ fn upgrade_backup_tool(cluster: &Cluster) -> Result<()> {
     let staged = cluster.folder.join("clusterd-backup.new");
     fs::copy(programs::binary_path("clusterd-backup")?, &staged)?;
     Ok(fs::rename(staged, cluster.backup_program())?)
+}
+
+/// Stops every host, and starts it with the current binaries. Returns the primary.
+fn upgrade_together(cluster: &mut Cluster) -> Result<usize> {
+    cluster.members.iter_mut().try_for_each(Member::kill_host)?;
+    upgrade_backup_tool(cluster)?;
+    cluster
+        .members
+        .iter_mut()
+        .try_for_each(Member::start_upgraded)?;
+    cluster.wait_replicating(WAIT_TIMEOUT)
 }
 
 /// Takes a snapshot and returns its UUID once it is complete.
@@ -121,21 +132,7 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade(
     cluster.sql(primary, "INSERT INTO kept VALUES (2)")?;
     cluster.wait_archived()?;
 
-    upgrade_backup_tool(&cluster)?;
-    // The primary first, which is the order that the rolling upgrade test does not cover.
-    for offset in 0..3 {
-        let member = (primary + offset) % 3;
-        let postmaster = cluster.members[member].postmaster_pid()?;
-        cluster.members[member].upgrade()?;
-        ensure!(
-            cluster.wait_replicating(WAIT_TIMEOUT)? == primary,
-            "unexpected failover"
-        );
-        ensure!(
-            cluster.members[member].postmaster_pid()? == postmaster,
-            "PostgreSQL was restarted"
-        );
-    }
+    let primary = upgrade_together(&mut cluster)?;
     wait_settings(&cluster, primary)?;
     cluster.sql(primary, "INSERT INTO kept VALUES (3)")?;
     cluster.wait_archived()?;
@@ -152,10 +149,20 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade(
 }
 
 /// Changes some rows and takes a backup, whose description must contain `kind`. Returns its ID.
-fn back_up(cluster: &Cluster, primary: usize, flags: &[&str], kind: &str) -> Result<String> {
+fn back_up(
+    cluster: &Cluster,
+    by: Option<&Release>,
+    primary: usize,
+    flags: &[&str],
+    kind: &str,
+) -> Result<String> {
     cluster.sql(primary, "UPDATE wide SET body = md5(body) WHERE n % 7 = 0")?;
     let name = &cluster.members[primary].name;
-    let output = cluster.ctl(&[&["backup", "create", "--member", name], flags].concat())?;
+    let arguments = [&["backup", "create", "--member", name], flags].concat();
+    let output = match by {
+        Some(release) => release.ctl(cluster, &arguments)?,
+        None => cluster.ctl(&arguments)?,
+    };
     ensure!(output.contains(kind), "{output}");
     Ok(output.split(' ').nth(1).context("no backup ID")?.to_owned())
 }
@@ -168,24 +175,13 @@ fn incremental_backups_from_0_1_0_restore_and_that_release_leaves_new_ones_alone
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;
     create_objects(&cluster, primary)?;
-    back_up(&cluster, primary, &[], "(full)")?;
-    let released = back_up(&cluster, primary, &[], "(since ")?;
+    back_up(&cluster, Some(&release), primary, &[], "(full)")?;
+    let released = back_up(&cluster, Some(&release), primary, &[], "(since ")?;
 
     let old_tool = cluster.folder.join("clusterd-backup.old");
     fs::copy(cluster.backup_program(), &old_tool)?;
-    upgrade_backup_tool(&cluster)?;
-    cluster.members[primary].upgrade()?;
-    cluster.wait_replicating(WAIT_TIMEOUT)?;
-    back_up(&cluster, primary, &[], "must be upgraded")?;
-    for member in [2, 1 - primary] {
-        cluster.members[member].upgrade()?;
-        cluster.wait_replicating(WAIT_TIMEOUT)?;
-    }
-    // The new versions take a moment to be reported.
-    let blocks = wait_until("a block-level backup", 2 * WAIT_TIMEOUT, || {
-        back_up(&cluster, primary, &["--differential"], "(since ")
-            .map_err(|error| error.to_string())
-    })?;
+    let primary = upgrade_together(&mut cluster)?;
+    let blocks = back_up(&cluster, None, primary, &["--differential"], "(since ")?;
     cluster.wait_archived()?;
 
     let mut prune = cluster.clients.command_as_postgres(&old_tool);
@@ -221,7 +217,7 @@ fn released_snapshot_starts_a_current_cluster(release: &Release) -> Result<()> {
         download.stdout(File::create(&file)?).status()?.success(),
         "the download failed"
     );
-    release.finish(old)?;
+    old.remove()?;
 
     fs::copy(
         programs::binary_path("clusterd-backup")?,
@@ -268,16 +264,11 @@ fn restores_and_extends_a_chain(release: &Release) -> Result<()> {
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     release.ctl(&cluster, &["settings", "set", "incrementals=9"])?;
     create_objects(&cluster, primary)?;
-    back_up(&cluster, primary, &[], "")?;
-    let released = back_up(&cluster, primary, &[], "(since ")?;
+    back_up(&cluster, Some(release), primary, &[], "")?;
+    let released = back_up(&cluster, Some(release), primary, &[], "(since ")?;
 
-    upgrade_backup_tool(&cluster)?;
-    // The primary is last, so that it has no report of an older version.
-    for member in [2, 1 - primary, primary] {
-        cluster.members[member].upgrade()?;
-        cluster.wait_replicating(WAIT_TIMEOUT)?;
-    }
-    let extended = back_up(&cluster, primary, &[], &format!("(since {released}"))?;
+    let primary = upgrade_together(&mut cluster)?;
+    let extended = back_up(&cluster, None, primary, &[], &format!("(since {released}"))?;
     cluster.wait_archived()?;
     for id in [released, extended] {
         let restored = cluster.restore("copy", &["--backup", &id])?;

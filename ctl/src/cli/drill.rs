@@ -26,8 +26,6 @@ pub enum DrillCommand {
     Site(DrillArgs),
     /// List the running drill and earlier results
     List,
-    /// End the running drill as failed and undo its fault
-    Cancel,
 }
 
 /// Arguments of `dr drill failover`.

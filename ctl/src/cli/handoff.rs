@@ -39,8 +39,6 @@ pub enum HandoffCommand {
     Protect(Box<Protect>),
     /// Run the remaining steps in order, once the state is resolved
     Finish(StepArgs),
-    /// Abandon a handoff that has not promoted a member
-    Cancel(StepArgs),
 }
 
 /// Options of every command that changes a handoff.

@@ -31,9 +31,6 @@ pub const ALTERNATIVES: &[(&str, &str)] = &[
     ("topology", "list"),
     ("events", "history"),
     ("flush", "cancel"),
-    ("site abort", "cancel"),
-    ("handoff cancel", "cancel"),
-    ("dr drill cancel", "cancel"),
 ];
 
 /// Command lines. Each appears in the help of every command that it starts with.

@@ -12,8 +12,6 @@ use crate::units::parse_duration;
 pub enum SiteRoleCommand {
     /// Make the paired site active and this one passive, without data loss; run on the active site
     Switchover(SiteRoleArgs),
-    /// Abort a site switchover or demotion, so that this site accepts writes again
-    Abort(SiteRoleArgs),
     /// Let this site accept writes although it cannot ask the paired site whether that was promoted
     ConfirmActive(SiteRoleArgs),
     /// Remove the copies of diverged data that members kept when this site rejoined

@@ -12,7 +12,6 @@ use super::cluster::{schedule, site_role};
 use super::request::requester;
 use super::{Context, backup, drill, handoff};
 use crate::cli::handoff::StepArgs;
-use crate::cli::site_role::{SiteRoleArgs, SiteRoleCommand};
 use crate::cli::{Cancel, Format};
 use crate::client::Admin;
 use crate::exit::{CliError, ExitKind};
@@ -59,10 +58,7 @@ pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
         Kind::Restore(_) => backup::restore::undo(context, &change).await,
         Kind::Snapshot => return cancel_snapshot(context, &open.id, reason).await,
         Kind::Drill => drill::cancel(context, reason).await,
-        Kind::Demotion => {
-            let abort = SiteRoleCommand::Abort(SiteRoleArgs { change, timeout });
-            site_role::run(context, &abort).await
-        }
+        Kind::Demotion => site_role::abort(context, &change, timeout).await,
         Kind::Handoff(_) => handoff::cancel(context, &StepArgs { change, timeout }).await,
         Kind::Schedule => {
             let scheduled = status.schedules.iter().find(|it| it.id == open.id);
@@ -89,7 +85,7 @@ pub(super) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
         | Kind::Pause
         | Kind::Maintenance => Err(not_cancellable(open)),
     }?;
-    // The equivalent command has shown the resulting state, which is the only JSON document.
+    // It has shown the resulting state, which is the only JSON document.
     if context.global.output == Format::Table {
         context.write(&cancelled(&open.description, ""))?;
     }

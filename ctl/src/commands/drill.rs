@@ -31,7 +31,6 @@ pub async fn run(context: &Context, command: &DrillCommand) -> Result<(), CliErr
         DrillCommand::List => {
             return context.write(&list_report(&list(context).await?, context.paint));
         }
-        DrillCommand::Cancel => return cancel(context, None).await,
         DrillCommand::Failover(args) => {
             message.fault.clone_from(&args.fault);
             message.accept_data_loss = args.accept_data_loss;

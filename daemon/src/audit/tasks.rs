@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use cluster_core::change::command::SecurityCommand;
 use cluster_core::change::command::security::audit::AuditCommand;
-use cluster_core::change::feature;
 use cluster_core::model::security::audit::{AuditChain, AuditRecord};
 use cluster_host::atomic_file;
 use cluster_host::files::if_exists;
@@ -136,12 +135,9 @@ async fn close_windows(log: AuditLog) {
     }
 }
 
-/// A leader of an older version cannot decode the command, and one without a quorum would keep
-/// every attempt in its log.
+/// A leader without a quorum would keep every attempt in its log.
 fn can_append(status: &LocalStatus) -> bool {
-    status.state.identity.is_some()
-        && topology::is_current(status, now())
-        && feature::check(feature::SECURITY, &status.state, &status.reports).is_ok()
+    status.state.identity.is_some() && topology::is_current(status, now())
 }
 
 fn has_applied(status: &LocalStatus, record: &AuditRecord) -> bool {

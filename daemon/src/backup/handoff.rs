@@ -48,14 +48,13 @@ impl BackupCli {
         database: u64,
         major: u32,
         from: WalEnd,
-        is_streamed: bool,
         limit: Duration,
     ) -> Result<Option<SurvivingWal>, CliError> {
         let mut command = self.command("replayable", self.read_credentials.as_ref(), database);
         command.args(["--major", &major.to_string()]);
         command.args(["--timeline", &from.timeline.0.to_string()]);
         command.args(["--from", &from.lsn.to_string()]);
-        command.args(is_streamed.then_some("--streamed"));
+        command.arg("--streamed");
         run(command.kill_on_drop(true), limit).await
     }
 }

@@ -3,20 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::feature::SITE_CONTINUITY;
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::finding::Code;
 use cluster_postgres::PostgresOptions;
 use tokio::sync::watch;
 
-use crate::fencing::lease::now;
 use crate::reconcile::background::Findings;
 use crate::status::model::LocalStatus;
 use crate::sys::timers::interval;
 use crate::sys::tls::Tls;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const REMEDY: &str = "upgrade and pair both sites and run `clusterctl tls enable` at each, or put the \
+const REMEDY: &str = "pair both sites and run `clusterctl tls enable` at each, or put the \
                       other site's CA in standby_cluster.ssl_ca and run `clusterctl reload`";
 
 /// Maintains the check until the runtime ends.
@@ -31,18 +29,9 @@ pub async fn watch(
         tick.tick().await;
         let status = Arc::clone(&status.borrow());
         let problems = problems(&status, postgres.as_ref(), tls.is_enabled());
-        let is_reported = !problems.is_empty() && !has_older_member(&status);
-        let result = is_reported.then(|| CheckResult::of(&problems, REMEDY));
+        let result = (!problems.is_empty()).then(|| CheckResult::of(&problems, REMEDY));
         findings.set_check(Code::SiteTls, result);
     }
-}
-
-/// An earlier release would not know that the check is only a warning.
-fn has_older_member(status: &LocalStatus) -> bool {
-    status.with_view(now(), |view| {
-        let mut reports = view.reports.values();
-        reports.any(|it| it.report.health.feature_version < Some(SITE_CONTINUITY))
-    })
 }
 
 /// Without any TLS there are none: `doctor` advises on that.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cluster_core::change::{Command, Rejected, feature};
+use cluster_core::change::{Command, Rejected};
 use cluster_core::decide::site_role::{self, Progress};
 use cluster_core::model::cluster::check::lease_survives;
 use cluster_core::model::cluster::lease::{BootTime, Preset};
@@ -167,9 +167,6 @@ pub async fn plan(
         problems.extend(validation.problems);
         if before.gains_library(&next) {
             let rule = "shared_preload_libraries: every member must check a new library";
-            let (state, reports) = (&local_status.state, &local_status.reports);
-            let supported = feature::check(feature::CLUSTER_WIDE, state, reports);
-            problems.extend(supported.err().map(|why| format!("{rule}; {why}")));
             problems.extend(
                 validation
                     .unchecked

@@ -186,8 +186,6 @@ enum Unconfirmed {
     Unreachable,
     #[error("PostgreSQL is {0}; the change applies once it runs")]
     NotRunning(&'static str),
-    #[error("its version does not report the effect")]
-    OldVersion,
     #[error("it has not applied the change yet (see `clusterctl status`)")]
     Late,
 }
@@ -206,7 +204,7 @@ fn current_report<'a>(
         return Err(Unconfirmed::NotRunning(report.postgres.as_str()));
     }
     let effect = report.health.settings_effect.as_ref();
-    let effect = effect.ok_or(Unconfirmed::OldVersion)?;
+    let effect = effect.ok_or(Unconfirmed::Late)?;
     if effect.revision < Some(revision) || report.health.pending_restart.is_none() {
         return Err(Unconfirmed::Late);
     }

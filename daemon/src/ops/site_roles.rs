@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use cluster_core::change::Command;
 use cluster_core::change::command::SiteCommand;
-use cluster_core::change::{Command, feature};
 use cluster_core::decide::leader::site::probed_obstacle;
 use cluster_core::decide::member::diverged::lacks_space;
 use cluster_core::decide::site_role::{self, Progress};
@@ -131,12 +131,6 @@ pub(crate) fn demotion(
         Some(to) => to,
         None => checked_target(state, to)?,
     };
-    if let Err(rejected) = feature::check(feature::SITES, state, view.reports) {
-        return Err(OpError::Refused(format!(
-            "{rejected}, or demote without verifying the other site's WAL (`clusterctl \
-             demote-cluster --force`)"
-        )));
-    }
     let mut plan = begin(view, id, to.clone(), false, by)?;
     let mut warning =
         format!("standby_cluster: the primary is demoted and writes stop; all members follow {to}");
@@ -162,8 +156,7 @@ pub(crate) fn forced_demotion(
         to: to.clone(),
         by: by.clone(),
     });
-    let is_supported = feature::check(feature::SITES, state, view.reports).is_ok();
-    if !is_supported || state.system_identifier.is_none() {
+    if state.system_identifier.is_none() {
         let change = SettingsChange {
             standby_cluster: Some(Some(to)),
             ..SettingsChange::default()

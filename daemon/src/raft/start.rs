@@ -21,6 +21,7 @@ use super::leadership::node::Shared;
 use super::leadership::ticker::Ticker;
 use super::membership::formation;
 use super::membership::formation::JoinClient;
+use super::membership::versions::{self, OlderMember};
 use super::membership::{DataDir, GroupError, JoinHandler, Joiner, ListedMember, MemberList};
 use super::results::{MembershipError, Role};
 use super::storage::log_store::LogStore;
@@ -91,6 +92,9 @@ pub enum StartError {
     /// The store cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The cluster still runs a release that is too old.
+    #[error(transparent)]
+    Older(#[from] OlderMember),
     /// openraft returned an error.
     #[error("could not start Raft: {0}")]
     Library(String),
@@ -196,6 +200,14 @@ async fn run(
         join_client,
         was_pristine,
     } = opened;
+    let nodes = Box::pin(stored_nodes(log.clone(), machine.clone())).await?;
+    if !versions::is_recorded(&log, &machine) {
+        let others = nodes.iter().filter(|(id, _)| **id != identity.node_id);
+        let others = Vec::from_iter(others.map(|(_, node)| node));
+        Box::pin(versions::require_supported(&join_client, &others)).await?;
+    }
+    let own = options.members.iter().find(|it| it.name == options.member);
+    let own = own.map_or_default(|own| own.address.clone());
     let quorum_monitor = Arc::new(QuorumMonitor::new(times));
     let links = Arc::new(TransportContext {
         identity: identity.clone(),
@@ -209,7 +221,7 @@ async fn run(
         faults: options.faults.clone(),
         channels: Arc::clone(&join_client.channels),
         streams: AppendStreams::default(),
-        locations: Box::pin(locations(&options, &identity, log.clone(), machine.clone())).await?,
+        locations: Locations::new(options.members.clone(), own, nodes.get(&identity.node_id)),
     });
     let raft = Raft::new(
         identity.node_id,
@@ -288,20 +300,16 @@ async fn run(
 }
 
 /// Reads the stored membership before openraft starts, because a former leader sends at once.
-async fn locations(
-    options: &RaftOptions,
-    identity: &Identity,
+async fn stored_nodes(
     mut log: LogStore,
     mut machine: StateMachine,
-) -> Result<Locations, StartError> {
+) -> Result<BTreeMap<u64, PeerNode>, StartError> {
     let stored = StorageHelper::new(&mut log, &mut machine)
         .get_membership()
         .await;
     let stored = stored.map_err(|error| StartError::Library(error.to_string()))?;
-    let own = options.members.iter().find(|it| it.name == options.member);
-    let own = own.map(|own| own.address.clone()).unwrap_or_default();
-    let known = stored.effective().membership().get_node(&identity.node_id);
-    Ok(Locations::new(options.members.clone(), own, known))
+    let nodes = stored.effective().membership().nodes();
+    Ok(nodes.map(|(id, node)| (*id, node.clone())).collect())
 }
 
 fn config(

@@ -109,11 +109,6 @@ pub(super) fn start_loops(
     });
     components.deferred.set(Arc::clone(&backend));
     let input = (Arc::clone(&backend), components.shutdown.clone());
-    tokio::spawn(auxiliary(
-        "replay protection",
-        input.clone(),
-        |(it, stop)| it.require_replay_protection(stop),
-    ));
     tokio::spawn(auxiliary("feature version", input.clone(), |(it, stop)| {
         it.record_feature_version(stop)
     }));

@@ -175,12 +175,6 @@ impl LocalStatus {
         self.other_site.is_changing_role(&self.state, now)
     }
 
-    /// Whether every member that has reported supports the backup catalog.
-    pub fn all_support_catalog(&self) -> bool {
-        let mut reports = self.reports.values();
-        reports.all(|seen| seen.report.health.knows_catalogue)
-    }
-
     /// The latest archive audit reported by any member, and the member that ran it.
     pub fn audit(&self) -> Option<(&MemberName, ArchiveAudit)> {
         let others = self.reports.iter().filter(|(name, _)| **name != self.me);

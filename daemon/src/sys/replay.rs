@@ -5,7 +5,7 @@
 //! or has too many sessions, its challenge changes, which invalidates every earlier call.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The most sessions, and the most recipients, that are remembered.
@@ -75,7 +75,6 @@ pub struct ReplayGuard {
     /// The challenge of each recipient, by address.
     challenges: Mutex<BTreeMap<String, u128>>,
     received: Mutex<Received>,
-    is_required: AtomicBool,
     node: AtomicU64,
 }
 
@@ -86,7 +85,6 @@ impl Default for ReplayGuard {
             next_counter: AtomicU64::new(1),
             challenges: Mutex::default(),
             received: Mutex::new(Received::new()),
-            is_required: AtomicBool::new(false),
             node: AtomicU64::new(0),
         }
     }
@@ -97,16 +95,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ReplayGuard {
-    /// From now on, static proofs are neither sent nor accepted.
-    pub fn require(&self) {
-        self.is_required.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether [`ReplayGuard::require`] has been called.
-    pub fn is_required(&self) -> bool {
-        self.is_required.load(Ordering::Relaxed)
-    }
-
     /// Sets the Raft node id that this process states in its calls.
     pub fn set_node(&self, node: u64) {
         self.node.store(node, Ordering::Relaxed);
@@ -133,11 +121,6 @@ impl ReplayGuard {
             challenges.clear();
         }
         challenges.insert(address.to_owned(), challenge);
-    }
-
-    /// Forgets the challenge of the process at `address`.
-    pub fn forget(&self, address: &str) {
-        lock(&self.challenges).remove(address);
     }
 
     /// Checks an authenticated nonce without using it up.

@@ -11,9 +11,6 @@ use ring::{hkdf, hmac};
 
 use super::replay::ReplayGuard;
 
-/// gRPC metadata key that carries the static HMAC.
-pub const PROOF_KEY: &str = "clusterd-proof";
-
 /// Minimum length of a secret in bytes.
 pub const MIN_SECRET_LEN: usize = 16;
 
@@ -124,11 +121,6 @@ impl ClusterSecret {
         &self.replay
     }
 
-    /// The static HMAC for `call`, in hex, as feature versions up to 5 expect it.
-    pub fn proof(&self, call: &Call<'_>) -> String {
-        self.sign(&call.to_string())
-    }
-
     /// The HMAC of `text` under the current secret, in hex.
     pub fn sign(&self, text: &str) -> String {
         hex::encode(hmac::sign(&self.current.signing, text.as_bytes()))
@@ -237,7 +229,7 @@ mod tests {
     #[test]
     fn signature_is_valid_only_for_its_call_and_secret() {
         let secret = ClusterSecret::new(b"0123456789abcdef");
-        let proof = secret.proof(&call("1", "Vote"));
+        let proof = secret.sign(&call("1", "Vote").to_string());
         assert!(secret.verify("c1|1|1|2|Vote", &proof));
         assert!(!secret.verify("c1|1|3|2|Vote", &proof));
         assert!(!secret.verify("c1|1|1|2|AppendEntries", &proof));

@@ -319,11 +319,16 @@ impl Member {
         self.reap_daemon()
     }
 
+    /// Starts a stopped daemon with the binary built with this test.
+    pub fn start_upgraded(&mut self) -> Result<()> {
+        self.program = programs::binary_path("clusterd")?;
+        self.start()
+    }
+
     /// Restarts the daemon with the binary built with this test. The guard keeps running.
     pub fn upgrade(&mut self) -> Result<()> {
-        self.program = programs::binary_path("clusterd")?;
         self.terminate_daemon()?;
-        self.start()
+        self.start_upgraded()
     }
 
     /// Waits for the daemon to exit by itself, and returns its exit code.

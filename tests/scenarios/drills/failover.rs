@@ -142,7 +142,7 @@ fn a_drill_is_refused_or_ended_when_the_cluster_is_in_trouble() -> Result<()> {
     ensure!(injections() == 1, "the fault was injected again");
 
     start(&cluster, &options).context("start the second drill")?;
-    let cancelled = json(&cluster, &["dr", "drill", "cancel"])?;
+    let cancelled = json(&cluster, &["cancel", "drill"])?;
     let detail = cancelled["detail"].as_str().unwrap_or_default();
     ensure!(
         cancelled["outcome"] == "failed" && detail.starts_with("cancelled by"),

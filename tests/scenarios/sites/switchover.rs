@@ -179,9 +179,11 @@ fn a_site_stays_active_when_the_other_is_unreachable() -> Result<()> {
     sites.cut_link()?;
     let to = Sites::address(second);
     let impatient = ["demote-cluster", "--to", &to, "--yes", "--timeout", "1s"];
-    expect_failure(first, &impatient, TIMED_OUT, "site abort")?;
-    first.ctl(&["site", "abort", "--yes"]).context("abort")?;
-    expect_failure(first, &impatient, TIMED_OUT, "site abort")?;
+    expect_failure(first, &impatient, TIMED_OUT, "cancel demotion")?;
+    first
+        .ctl(&["cancel", "demotion", "--yes"])
+        .context("abort")?;
+    expect_failure(first, &impatient, TIMED_OUT, "cancel demotion")?;
     first.ctl(&["cancel", "demotion", "--yes"])?;
     expect_failure(first, &impatient[..4], FAILED, "accepts writes")?;
     refuses_put("PUT /config while the link is cut")?;

@@ -54,7 +54,7 @@ impl<'a> Manual<'a> {
         )
     }
 
-    /// Returns a section for each of these commands, such as `site abort`, and for their subcommands.
+    /// Returns a section for each of these commands, such as `flush`, and for their subcommands.
     pub fn sections<'p>(&mut self, paths: impl IntoIterator<Item = &'p str>) -> String {
         let mut sections = Vec::new();
         for path in paths {

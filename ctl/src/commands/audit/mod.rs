@@ -160,14 +160,8 @@ async fn download(
     Ok(())
 }
 
-/// Another member can answer for one that disconnects or runs a version without an audit log.
+/// Another member can answer for one that disconnects.
 fn member_error(status: tonic::Status) -> CliError {
-    if status.code() == tonic::Code::Unimplemented {
-        return CliError::new(
-            ExitKind::Unreachable,
-            "a member has no audit log; upgrade it",
-        );
-    }
     if crate::client::is_broken_connection(&status) {
         return CliError::new(ExitKind::Unreachable, status.message());
     }

@@ -78,9 +78,6 @@ pub(super) async fn call_first_capable_member<M: Clone, T>(
         let response = call(channel, request);
         match tokio::time::timeout(timeout, response).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                refused.push(format!("{} must be upgraded for this command", member.name));
-            }
             Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {
                 return Err(CliError::from_status(&status));
             }

@@ -67,7 +67,7 @@ fn add_verdict(report: &mut Report, status: &v1::Status, paint: Paint) {
 fn add_rehearsals(report: &mut Report, records: &Records, now: u64, paint: Paint) {
     let age = |at: u64| format_duration(now.saturating_sub(at));
     let mut lines: Vec<(&str, String, bool)> = Vec::new();
-    let mut steps = records.handoff.iter().flat_map(|handoff| &handoff.steps);
+    let mut steps = records.handoff.steps.iter();
     let protection = steps.find(|step| step.step == "protection");
     if let Some(step) = protection.filter(|step| matches!(&*step.state, "done" | "failed")) {
         let (state, ago) = (&step.state, age(step.at_unix_ms()));
@@ -76,14 +76,16 @@ fn add_rehearsals(report: &mut Report, records: &Records, now: u64, paint: Paint
         report.data["handoff_protection"] =
             json!({ "state": state, "at_unix_ms": step.at_unix_ms, "detail": step.detail });
     }
-    let latest = records.drills.as_deref().map(latest_drills);
-    match latest.as_deref() {
-        None => lines.push(("Drills", "not supported by this member".to_owned(), false)),
-        Some([]) => lines.push(("Drills", "none has run".to_owned(), false)),
-        Some(drills) => lines.extend(drills.iter().map(|drill| {
-            let text = describe_drill(drill, now);
-            ("Drill", text, drill.outcome == "failed")
-        })),
+    let latest = latest_drills(&records.drills);
+    if latest.is_empty() {
+        lines.push(("Drills", "none has run".to_owned(), false));
+    }
+    for drill in &latest {
+        lines.push((
+            "Drill",
+            describe_drill(drill, now),
+            drill.outcome == "failed",
+        ));
     }
     let drill_json = |drill: &&v1::Drill| {
         json!({
@@ -97,7 +99,7 @@ fn add_rehearsals(report: &mut Report, records: &Records, now: u64, paint: Paint
             "detail": drill.detail,
         })
     };
-    report.data["drills"] = json!(latest.map(|all| all.iter().map(drill_json).collect::<Vec<_>>()));
+    report.data["drills"] = latest.iter().map(drill_json).collect();
     for (label, text, is_bad) in lines {
         let text = if is_bad { paint.bad(&text) } else { text };
         let _ = writeln!(report.human, "{label:<13}{text}");
@@ -458,12 +460,12 @@ mod tests {
             ..v1::Drill::default()
         };
         let records = Records {
-            drills: Some(vec![
+            drills: vec![
                 drill("restore", "failed"),
                 drill("failover", "failed"),
                 drill("restore", "passed"),
                 drill("failover", "skipped"),
-            ]),
+            ],
             ..Records::default()
         };
         let expected = [
@@ -472,12 +474,5 @@ mod tests {
             "Drill        restore: passed 1 min ago, RTO 2.5 s, RPO unknown",
         ];
         assert_eq!(shown(&records).human.trim(), expected.join("\n"));
-    }
-
-    #[test]
-    fn drills_that_are_not_supported_are_not_shown_as_none() {
-        let report = shown(&Records::default());
-        assert!(report.human.contains("not supported"), "{}", report.human);
-        assert!(report.data["drills"].is_null());
     }
 }

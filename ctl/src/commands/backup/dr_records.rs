@@ -6,7 +6,7 @@ use cluster_proto::v1::drills_client::DrillsClient;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
 use cluster_proto::v1::handoffs_client::HandoffsClient;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::client::{Channel, Client};
 use crate::exit::CliError;
@@ -20,10 +20,9 @@ pub(super) struct Records {
     pub status: v1::Status,
     /// The retained history, oldest first. Empty unless it was asked for.
     pub events: Vec<v1::Event>,
-    /// Oldest first. `None` if the member does not support drills.
-    pub drills: Option<Vec<v1::Drill>>,
-    /// `None` if the member does not support handoffs.
-    pub handoff: Option<v1::HandoffStatus>,
+    /// Oldest first.
+    pub drills: Vec<v1::Drill>,
+    pub handoff: v1::HandoffStatus,
 }
 
 /// Reads everything from the same member, preferring one with a quorum.
@@ -41,23 +40,21 @@ async fn read(channel: Channel, with_events: bool) -> Result<Response<Records>, 
         Vec::new()
     };
     let mut drills = DrillsClient::new(channel.clone());
-    let drills = if_supported(drills.list_drills(v1::ListDrillsRequest {}).await)?;
+    let drills = drills
+        .list_drills(v1::ListDrillsRequest {})
+        .await?
+        .into_inner();
     let mut handoffs = HandoffsClient::new(channel);
-    let handoff = if_supported(handoffs.get_handoff(v1::GetHandoffRequest {}).await)?;
+    let handoff = handoffs
+        .get_handoff(v1::GetHandoffRequest {})
+        .await?
+        .into_inner();
     Ok(Response::new(Records {
         status: status.into_inner(),
         events,
-        drills: drills.map(|reply| reply.drills),
+        drills: drills.drills,
         handoff,
     }))
-}
-
-fn if_supported<T>(reply: Result<Response<T>, Status>) -> Result<Option<T>, Status> {
-    match reply {
-        Ok(reply) => Ok(Some(reply.into_inner())),
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        Err(status) => Err(status),
-    }
 }
 
 async fn events(channel: Channel) -> Result<Vec<v1::Event>, Status> {

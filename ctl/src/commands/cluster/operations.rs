@@ -382,18 +382,7 @@ async fn reload_member(
         accept_wal_loss: false,
     };
     let client = direct.as_ref().unwrap_or(&context.client);
-    match request::submit(client, operation, &args.change, args.waiting).await {
-        // Releases up to 0.2.0 refuse it.
-        Err(error)
-            if error.kind == ExitKind::Refused && witness.is_some() && args.members.is_empty() =>
-        {
-            eprintln!(
-                "warning: witness {name} was not reloaded; run `systemctl reload clusterd` there"
-            );
-            Ok(())
-        }
-        result => context.write(&result?),
-    }
+    context.write(&request::submit(client, operation, &args.change, args.waiting).await?)
 }
 
 /// Runs `reinit`.

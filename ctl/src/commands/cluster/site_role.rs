@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster_proto::v1;
 use cluster_proto::v1::DemotionOutcome;
 use cluster_proto::v1::site_roles_client::SiteRolesClient;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::wait;
 use crate::cli::site_role::SiteRoleCommand;
@@ -32,16 +32,6 @@ pub(super) enum Call {
     Discard,
 }
 
-/// The result of [`submit`].
-pub(super) enum Submitted {
-    /// The cluster has accepted the call.
-    Accepted(v1::SiteRoleReply),
-    /// The dry run has succeeded and is printed.
-    DryRun,
-    /// The member's version does not have the call.
-    Unsupported,
-}
-
 /// Runs a subcommand of `site` that changes the role of the site.
 ///
 /// # Errors
@@ -49,18 +39,12 @@ pub(super) enum Submitted {
 pub async fn run(context: &Context, command: &SiteRoleCommand) -> Result<(), CliError> {
     let (call, verb, args) = match command {
         SiteRoleCommand::Switchover(args) => (Call::Switchover, "site switchover", args),
-        SiteRoleCommand::Abort(args) => (Call::Abort, "site abort", args),
         SiteRoleCommand::ConfirmActive(args) => (Call::ConfirmActive, "site confirm-active", args),
         SiteRoleCommand::Discard(args) => (Call::Discard, "site discard", args),
     };
     confirm::require_terminal(context.global.yes || args.change.dry_run, verb)?;
-    let reply = match submit(context, &call, &args.change, verb, args.timeout).await? {
-        Submitted::Accepted(reply) => reply,
-        Submitted::DryRun => return Ok(()),
-        Submitted::Unsupported => {
-            let text = format!("this version of clusterd has no `{verb}`; upgrade every member");
-            return Err(CliError::new(ExitKind::Refused, text));
-        }
+    let Some(reply) = submit(context, &call, &args.change, verb, args.timeout).await? else {
+        return Ok(());
     };
     let (id, deadline) = (&reply.request_id, Deadline::after(args.timeout));
     match command {
@@ -68,14 +52,6 @@ pub async fn run(context: &Context, command: &SiteRoleCommand) -> Result<(), Cli
             let end = follow_demotion(context, id, deadline).await?;
             require_done("the site switchover", &end)?;
             context.write(&outcome_report(id, "done", &end))
-        }
-        SiteRoleCommand::Abort(_) => {
-            let end = follow_demotion(context, id, deadline).await?;
-            if end.outcome() != DemotionOutcome::Aborted {
-                let text = format!("it was too late to abort: {}", end.text);
-                return Err(CliError::new(ExitKind::Failed, text));
-            }
-            context.write(&outcome_report(id, "aborted", &end))
         }
         SiteRoleCommand::ConfirmActive(_) => wait_for_primary(context, args.timeout).await,
         SiteRoleCommand::Discard(_) => {
@@ -85,14 +61,32 @@ pub async fn run(context: &Context, command: &SiteRoleCommand) -> Result<(), Cli
     }
 }
 
-/// Asks for confirmation and sends the call, or prints the result of a dry run.
+/// Ends a site switchover or demotion, so that this site accepts writes again.
+pub async fn abort(
+    context: &Context,
+    change: &ChangeArgs,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let Some(reply) = submit(context, &Call::Abort, change, "cancel", timeout).await? else {
+        return Ok(());
+    };
+    let id = &reply.request_id;
+    let end = follow_demotion(context, id, Deadline::after(timeout)).await?;
+    if end.outcome() != DemotionOutcome::Aborted {
+        let text = format!("it was too late to abort: {}", end.text);
+        return Err(CliError::new(ExitKind::Failed, text));
+    }
+    context.write(&outcome_report(id, "aborted", &end))
+}
+
+/// Asks for confirmation and sends the call, or prints the result of a dry run and returns `None`.
 pub(super) async fn submit(
     context: &Context,
     call: &Call,
     change: &ChangeArgs,
     verb: &str,
     timeout: Duration,
-) -> Result<Submitted, CliError> {
+) -> Result<Option<v1::SiteRoleReply>, CliError> {
     let is_abort = matches!(call, Call::Abort);
     let mut message = v1::SiteRoleRequest {
         request_id: String::new(),
@@ -100,12 +94,10 @@ pub(super) async fn submit(
         dry_run: true,
     };
     if change.dry_run || !context.global.yes {
-        let Some(preview) = send(context, call, &message).await? else {
-            return Ok(Submitted::Unsupported);
-        };
+        let preview = send(context, call, &message).await?;
         if change.dry_run {
             context.write(&changes_report(&preview, true))?;
-            return Ok(Submitted::DryRun);
+            return Ok(None);
         }
         confirm::require_terminal(false, verb)?;
         confirm::prompt(&[preview.changes, preview.warnings].concat().join("\n"))?;
@@ -123,16 +115,15 @@ pub(super) async fn submit(
         Duration::ZERO
     };
     let attempt = async || send(context, call, &message).await;
-    let reply = resend(Duration::ZERO, if_unknown, attempt).await?;
-    Ok(reply.map_or(Submitted::Unsupported, Submitted::Accepted))
+    resend(Duration::ZERO, if_unknown, attempt).await.map(Some)
 }
 
-/// Sends the call once. Returns `None` if the member's version does not have it.
+/// Sends the call once.
 async fn send(
     context: &Context,
     call: &Call,
     message: &v1::SiteRoleRequest,
-) -> Result<Option<v1::SiteRoleReply>, CliError> {
+) -> Result<v1::SiteRoleReply, CliError> {
     let invoke = |channel, request| Box::pin(invoke(call, channel, request));
     context
         .client
@@ -144,9 +135,9 @@ async fn invoke(
     call: &Call,
     channel: Channel,
     request: Request<v1::SiteRoleRequest>,
-) -> Result<Response<Option<v1::SiteRoleReply>>, Status> {
+) -> Result<Response<v1::SiteRoleReply>, Status> {
     let mut client = SiteRolesClient::new(channel);
-    let response = match call {
+    match call {
         Call::Switchover => client.switch_site(request).await,
         Call::Demote { to, force } => {
             let request = request.map(|message| v1::DemoteSiteRequest {
@@ -161,11 +152,6 @@ async fn invoke(
         Call::Abort => client.abort_demotion(request).await,
         Call::ConfirmActive => client.confirm_active(request).await,
         Call::Discard => client.discard_diverged(request).await,
-    };
-    match response {
-        Ok(response) => Ok(response.map(Some)),
-        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-        Err(status) => Err(status),
     }
 }
 
@@ -213,7 +199,7 @@ fn unfinished(id: &str, stage: &str, is_in_doubt: bool) -> String {
         format!(
             "request {id} has not finished ({stage}) and is still running; follow it with \
              `clusterctl site status` on both sites. Until the other site has taken over, \
-             `clusterctl site abort` ends it"
+             `clusterctl cancel demotion` ends it"
         )
     }
 }

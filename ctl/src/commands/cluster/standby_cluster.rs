@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_proto::v1;
 
-use super::site_role::{self, Call, Submitted};
+use super::site_role::{self, Call};
 use super::wait;
 use crate::cli::{ChangeArgs, DemoteCluster, PromoteCluster};
 use crate::client::follow::Deadline;
@@ -59,33 +59,18 @@ pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), CliEr
         to: args.to.clone(),
         force: args.force,
     };
-    let mut remaining = args.timeout;
-    match site_role::submit(context, &call, change, verb, args.timeout).await? {
-        Submitted::DryRun => return Ok(()),
-        Submitted::Accepted(reply) => {
-            let deadline = Deadline::after(args.timeout);
-            if !reply.request_id.is_empty() {
-                let end = site_role::follow_demotion(context, &reply.request_id, deadline).await?;
-                site_role::require_done("the demotion", &end)?;
-            }
-            context.write(&site_role::changes_report(&reply, false))?;
-            remaining = deadline.remaining();
-            remaining = remaining.max(args.timeout.min(STANDBY_LEADER_TIMEOUT));
-        }
-        Submitted::Unsupported if args.force => {
-            settings::change(context, source_change(&current, &args.to, change), verb).await?;
-            if change.dry_run {
-                return Ok(());
-            }
-        }
-        Submitted::Unsupported => {
-            return Err(CliError::new(
-                ExitKind::Refused,
-                "this version of clusterd cannot verify that the other cluster has all WAL; \
-                 upgrade every member, or repeat the command with --force",
-            ));
-        }
+    let Some(reply) = site_role::submit(context, &call, change, verb, args.timeout).await? else {
+        return Ok(());
+    };
+    let deadline = Deadline::after(args.timeout);
+    if !reply.request_id.is_empty() {
+        let end = site_role::follow_demotion(context, &reply.request_id, deadline).await?;
+        site_role::require_done("the demotion", &end)?;
     }
+    context.write(&site_role::changes_report(&reply, false))?;
+    let remaining = deadline
+        .remaining()
+        .max(args.timeout.min(STANDBY_LEADER_TIMEOUT));
     let status = wait::until(context, remaining, |status| match status.standby_leader() {
         Some(_) => Vec::new(),
         None => vec!["a standby leader (see `clusterctl status`)".to_owned()],

@@ -46,7 +46,6 @@ pub async fn run(context: &Context, command: &HandoffCommand) -> Result<(), CliE
         HandoffCommand::Database(args) => return Box::pin(database(context, args)).await,
         HandoffCommand::Finish(args) => return Box::pin(finish(context, args)).await,
         HandoffCommand::Protect(args) => return Box::pin(protect_site(context, args)).await,
-        HandoffCommand::Cancel(args) => return Box::pin(cancel(context, args)).await,
         HandoffCommand::Deprovision(args) => (HandoffStep::Deprovisioning, args),
         HandoffCommand::Promote(args) => (HandoffStep::Promotion, args),
         HandoffCommand::Reprovision(args) => (HandoffStep::Reprovisioning, args),

@@ -12,7 +12,7 @@ use cluster_proto::v1;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
 use serde_json::json;
-use tonic::{Code, Status, Streaming};
+use tonic::Streaming;
 
 use super::story::{self, Row, Story};
 use crate::cli::{Events, Format};
@@ -254,16 +254,9 @@ impl Reader<'_> {
             |text: &str| CliError::new(ExitKind::Unreachable, format!("{address}: {text}"));
         match opened {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(unreachable(&error_message(&status))),
+            Ok(Err(status)) => Err(unreachable(&CliError::from_status(&status).message)),
             Err(_) => Err(unreachable("connected, but no response")),
         }
-    }
-}
-
-fn error_message(status: &Status) -> String {
-    match status.code() {
-        Code::Unimplemented => "this version of clusterd does not support events".to_owned(),
-        _ => CliError::from_status(status).message,
     }
 }
 

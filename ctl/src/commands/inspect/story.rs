@@ -171,7 +171,7 @@ fn activation(entry: &v1::HistoryEntry) -> (&str, String) {
     (title, format!("{result}: {why}\n{}", impact(change)))
 }
 
-/// The kind and the cause of a change of primary. Members of 0.3.0 and earlier send only codes.
+/// The kind and the cause of a change of primary.
 pub(super) fn title_and_cause(change: &v1::PrimaryChange) -> (&str, String) {
     let cause = Cause::from_text(&change.cause);
     let why = non_empty(&change.why)

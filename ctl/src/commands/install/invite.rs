@@ -158,10 +158,6 @@ async fn probe(client: &Client, address: &str) -> Result<Fingerprint, CliError> 
     let mut service = EnrollmentClient::new(client.channel(address).await?);
     let reply = match tokio::time::timeout(PROBE_TIMEOUT, service.enroll(request)).await {
         Ok(Ok(reply)) => reply.into_inner(),
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-            let text = format!("{address}: this version of clusterd does not support joining");
-            return Err(CliError::new(ExitKind::Refused, text));
-        }
         Ok(Err(status)) => return Err(CliError::from_status(&status)),
         Err(_elapsed) => {
             let text = format!("{address}: connected, but no response");

@@ -115,10 +115,6 @@ async fn request(
         Ok(Err(status)) if status.code() == tonic::Code::Aborted => {
             Err(CliError::new(ExitKind::Failed, status.message()))
         }
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-            let text = format!("{address} is too old for this command; upgrade the survivors");
-            Err(CliError::new(ExitKind::Refused, text))
-        }
         Ok(Err(status)) if !client::is_broken_connection(&status) => {
             Err(CliError::from_status(&status))
         }

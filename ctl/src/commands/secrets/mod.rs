@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_proto::v1;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::Context;
 use crate::client::{Channel, Client, is_broken_connection};
@@ -58,9 +58,6 @@ impl Member {
         let error = match tokio::time::timeout(CALL_TIMEOUT, Box::pin(call(channel, request))).await
         {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                refused("it must be upgraded for this command")
-            }
             Ok(Err(status)) if !is_broken_connection(&status) => CliError::from_status(&status),
             Ok(Err(_)) | Err(_) => CliError::new(ExitKind::Unreachable, "it does not respond"),
         };

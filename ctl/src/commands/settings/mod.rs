@@ -7,7 +7,7 @@ pub mod revisions;
 
 use std::fmt::Write as _;
 
-use cluster_core::model::settings::{literal, readable};
+use cluster_core::model::settings::readable;
 use cluster_proto::v1;
 
 use super::Context;
@@ -149,15 +149,13 @@ pub async fn change(
     mut message: v1::ChangeSettingsRequest,
     verb: &str,
 ) -> Result<(), CliError> {
-    let asks = !message.dry_run && !context.global.yes;
-    if asks || message.assignments.iter().any(is_quoted) {
+    if !message.dry_run && !context.global.yes {
         let dry_run_request = v1::ChangeSettingsRequest {
             dry_run: true,
             ..message.clone()
         };
         let preview = send(context, dry_run_request).await?;
-        avoid_stored_quotes(&mut message.assignments, &preview.changes)?;
-        if asks && consent::ask(context, &preview, verb)? {
+        if consent::ask(context, &preview, verb)? {
             // The answer covers only the settings that were shown.
             message.expected_revision.get_or_insert(preview.revision);
         }
@@ -169,40 +167,6 @@ pub async fn change(
         eprintln!("clusterctl: warning: the change is not in effect on {members}");
     }
     context.write(&changed(&reply, is_dry_run))
-}
-
-fn is_quoted(assignment: &v1::Assignment) -> bool {
-    assignment.value.starts_with('\'')
-}
-
-/// If the preview shows that the member would store our quotes, as release 0.1.0 does, removes them
-/// from a value that no release would read as another one, and otherwise refuses the change.
-fn avoid_stored_quotes(
-    assignments: &mut [v1::Assignment],
-    changes: &[String],
-) -> Result<(), CliError> {
-    for assignment in assignments.iter_mut().filter(|one| is_quoted(one)) {
-        let (key, ending) = (&assignment.key, format!(" -> {}", assignment.value));
-        let is_stored = |change: &String| {
-            let changed = change.split(' ').next().unwrap_or_default();
-            changed.ends_with(key.as_str()) && change.ends_with(&ending)
-        };
-        if changes.iter().any(is_stored) {
-            if let Ok(Some(value)) = literal::read(key, &assignment.value)
-                && literal::accept(key, &value)
-                    .is_ok_and(|again| again.value.as_ref() == Some(&value))
-            {
-                assignment.value = value;
-                continue;
-            }
-            let text = format!(
-                "{key}: this value needs quotes, which the member's version would store as part \
-                 of it (upgrade the member first)"
-            );
-            return Err(CliError::new(ExitKind::Refused, text));
-        }
-    }
-    Ok(())
 }
 
 pub(super) async fn send(
@@ -255,27 +219,4 @@ pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
         data["weakens"] = reply.weakens.clone().into();
     }
     Report { human, data, rows }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_member_that_would_store_the_quotes_is_detected() {
-        let assignments = input::read_argument("search_path=''")
-            .expect("valid")
-            .accept();
-        let check =
-            |change: &str| avoid_stored_quotes(&mut assignments.clone(), &[change.to_owned()]);
-        assert!(check("parameters.search_path not set -> ").is_ok());
-        assert!(check("parameters.search_path not set -> ''").is_err());
-
-        let mut list = input::read_argument("search_path=\"a,b\"")
-            .expect("valid")
-            .accept();
-        let change = format!("parameters.search_path not set -> {}", list[0].value);
-        assert!(avoid_stored_quotes(&mut list, &[change]).is_ok());
-        assert_eq!(list[0].value, "\"a,b\"");
-    }
 }

@@ -67,13 +67,6 @@ pub fn duration(text: &str) -> Result<Duration, InvalidQuantity> {
     }
 }
 
-/// The meaning that `clusterd-backup` 0.1.0 gave to text such as `1,500s`, which [`duration`]
-/// refuses: the comma is a decimal separator. `None` for any other text.
-pub fn duration_with_ambiguous_comma(text: &str) -> Option<Duration> {
-    let is_released_form = ambiguity(text) == Some(COMMA) && text.parse::<Span>().is_ok();
-    general_duration(text).ok().filter(|_| is_released_form)
-}
-
 fn general_duration(text: &str) -> Result<Duration, InvalidQuantity> {
     let refused = |cause| InvalidQuantity::DurationBecause(text.to_owned(), cause);
     let lower = text.to_ascii_lowercase();

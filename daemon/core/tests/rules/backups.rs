@@ -777,10 +777,7 @@ fn the_later_outcome_of_a_job_wins_even_with_a_slow_clock() {
 fn a_job_fails_if_the_member_that_must_run_it_lacks_it() {
     let mut cluster = BackupFixture::new("off");
     cluster.record("c", JobKind::ArchiveCommand, JobRecord::default());
-    for (version, is_known) in [(6, false), (8, true)] {
-        cluster.fixture.report("a").health.feature_version = Some(version);
-        assert_eq!(cluster.job(JobKind::ArchiveCommand).is_failing(), is_known);
-    }
+    assert!(cluster.job(JobKind::ArchiveCommand).is_failing());
     cluster.fixture.report("a").health.has_repository = false;
     assert!(cluster.job(JobKind::Archive).is_failing());
 }

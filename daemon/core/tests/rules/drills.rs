@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::change::command::{COMMAND_VERSION, DrillCommand};
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply, feature};
+use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
 use cluster_core::decide::leader::drills::{decide, plan};
 use cluster_core::decide::leader::snapshots::UNREACHABLE_LIMIT;
 use cluster_core::decide::{Reason, Verdict};
@@ -102,8 +102,6 @@ impl Cluster {
             expected: None,
             by: "ann".to_owned(),
         };
-        let is_new = command.feature_version() == feature::DRILLS;
-        assert_eq!(is_new, key.contains("drill"), "{key}");
         assert_eq!(self.commit(command), Ok(Applied::Changed));
     }
 
@@ -280,18 +278,6 @@ fn the_leader_ends_a_drill_that_cannot_finish() {
         assert!(result.detail.contains(expected), "{result:?}");
         assert_eq!(*result, DrillResult::failed(&result.detail));
     }
-}
-
-#[test]
-fn a_drill_can_end_while_the_version_of_a_member_is_unknown() {
-    let mut cluster = Cluster::new();
-    let check = |cluster: &Cluster| {
-        let Fixture { state, reports, .. } = &cluster.fixture;
-        feature::check(feature::DRILLS, state, reports)
-    };
-    assert!(check(&cluster).is_err());
-    cluster.begin(DrillKind::Failover);
-    assert_eq!(check(&cluster), Ok(()));
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::change::feature::WAL_COPY;
 use cluster_core::decide::leader::failover::candidate::assess;
 use cluster_core::decide::leader::requests::switchover_target;
 use cluster_core::decide::limitations::Limitations;
@@ -38,9 +37,6 @@ fn add_slot(fixture: &mut Fixture, member: &str) {
 }
 
 fn lose_primary(fixture: &mut Fixture, b: u64, c: u64) {
-    for member in ["b", "c"] {
-        fixture.report(member).health.feature_version = Some(WAL_COPY);
-    }
     revoke(&mut fixture.state);
     fixture.silent("a").sealed("b", b);
     fixture.sealed("c", c);
@@ -154,9 +150,8 @@ fn a_crashed_primary_recovers_if_no_standby_could_serve_its_databases() {
 
 #[test]
 fn wal_that_would_not_be_fetched_outranks_every_limitation() {
-    let causes: [fn(&mut Fixture); 4] = [
+    let causes: [fn(&mut Fixture); 3] = [
         |fixture| fixture.state.settings.mode = Mode::Async,
-        |fixture| fixture.report("b").health.feature_version = None,
         |fixture| fixture.sealed("b", 1 << 30),
         // Only the lost primary could block this quorum, so the failover has to be forced.
         |fixture| fixture.state.live_quorums[0].k = 0,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::Grant;
-use cluster_core::change::feature::{CLEAN_RESTART, PLAIN_DEFAULTS};
+use cluster_core::change::feature::PLAIN_DEFAULTS;
 use cluster_core::decide::{Action, Verdict, decide_member};
 use cluster_core::model::cluster::lease::{BootTime, Holder};
 use cluster_core::model::cluster::member::{Health, SealReport};
@@ -377,17 +377,7 @@ fn the_leader_revokes_a_restart_only_when_the_primary_does_not_stop_by_itself() 
     };
     let mut fixture = Fixture::new();
     restart(&mut fixture.state);
-    assert!(revoked(&fixture));
-    fixture.report("a").health = held(STARTED, true);
     assert!(!revoked(&fixture), "the primary stops by itself");
-    fixture.report("a").health = Health {
-        feature_version: Some(CLEAN_RESTART),
-        ..Health::default()
-    };
-    assert!(
-        !revoked(&fixture),
-        "the primary stops by itself even with nothing to lower"
-    );
     let late = Duration::from_secs(601);
     fixture.ages.insert(RequestId("r".to_owned()), late);
     assert!(revoked(&fixture), "the primary did not stop in time");

@@ -1,6 +1,5 @@
 //! What a passive site reports about its readiness, and how the settings of two sites are compared.
 
-use cluster_core::change::feature::SITE_CONTINUITY;
 use cluster_core::decide::leader::site::{continuity_warnings, site_differences, site_report};
 use cluster_core::model::cluster::check::CheckResult;
 use cluster_core::model::cluster::finding::Code;
@@ -12,6 +11,7 @@ use cluster_core::model::replication::slots::PermanentSlot;
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::settings::access::AccessList;
+use cluster_core::model::site::SITE_CONTINUITY;
 use cluster_core::model::site::{
     DemotionStage, FileSettings, Impact, Offer, SiteReport, SiteSettings,
 };

@@ -1,11 +1,10 @@
 //! A pairing follows the addresses and CAs of the other site.
 
-use cluster_core::change::feature::SITE_CONTINUITY;
 use cluster_core::decide::leader::site::stale_pairing;
 use cluster_core::model::settings::Mode;
+use cluster_core::model::site::SITE_CONTINUITY;
 use cluster_core::model::site::{AddressList, Location, Pairing};
 
-use crate::cluster::name;
 use crate::sites::Site;
 
 const CA: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
@@ -109,24 +108,4 @@ fn addresses_that_may_be_overrides_are_kept_and_reported_when_stale() {
     let (pairing, stale) = receive(&mut site, 1, location(&["db1", "db2"]));
     assert_eq!(pairing.other_networks, ["db1"]);
     assert!(stale.contains("networks: the pairing lacks db2"), "{stale}");
-}
-
-#[test]
-fn an_earlier_release_at_either_site_needs_a_new_pairing() {
-    let mut site = paired_with(&location(&["db1"]));
-    site.state().site.feature_version = None;
-    let (pairing, stale) = receive(&mut site, 1, location(&["db1", "db2"]));
-    assert!(
-        pairing.tracking.is_none() && stale.contains("db2"),
-        "{stale}"
-    );
-
-    let mut site = paired_with(&location(&["db1"]));
-    site.other();
-    site.waits();
-    assert_eq!(site.ask(stale_pairing), [""; 0]);
-    let member = site.state().members.get_mut(&name("b")).expect("a member");
-    member.addresses.postgres = "moved:5432".to_owned();
-    let stale = site.ask(stale_pairing).concat();
-    assert!(stale.ends_with("does not know moved:5432"), "{stale}");
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_core::change::Command;
 use cluster_core::change::command::{Grant, SiteCommand};
-use cluster_core::change::feature::SITE_CONTINUITY;
 use cluster_core::decide::explain::{Outcome, checks};
 use cluster_core::decide::member::slots::SlotStep;
 use cluster_core::model::backup::objectives::objectives;
 use cluster_core::model::backup::snapshot::Origin;
 use cluster_core::model::settings::{Mode, Role};
+use cluster_core::model::site::SITE_CONTINUITY;
 use cluster_core::model::site::{Confirmation, HandoffStep, RoleSetup, Side, StepState};
 use cluster_core::model::{
     Cause, ClusterId, ClusterState, Epoch, Estimate, Generation, Lsn, NodeId, PostgresStatus,

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use cluster_core::change::command::SiteCommand;
-use cluster_core::change::feature::LIFECYCLE;
 use cluster_core::decide::Action;
 use cluster_core::decide::leader::site::{site_report, survival, upgrade_gap};
 use cluster_core::decide::member::UpgradeStep;
@@ -40,11 +39,10 @@ fn set_binaries(site: &mut Site, member: &str, result: CheckResult) {
     checks.insert(Code::UpgradeBinaries.name().to_owned(), result);
 }
 
-/// A passive site of this feature version that has seen an upgrade at log index 10 of the other.
-fn passive(version: u32, is_unconfirmed: bool) -> Site {
+/// A passive site that has seen an upgrade at log index 10 of the other.
+fn passive(is_unconfirmed: bool) -> Site {
     let mut site = Site::passive(Mode::Sync).paired();
     for member in ["a", "b", "c"] {
-        site.fixture.report(member).health.feature_version = Some(version);
         set_binaries(&mut site, member, CheckResult::Passed);
     }
     let database = upgraded(&mut site, is_unconfirmed);
@@ -61,7 +59,7 @@ fn has_adopted(site: &mut Site) -> bool {
 
 #[test]
 fn an_unconfirmed_upgrade_is_remembered_until_a_later_report_undoes_it() {
-    let mut site = passive(LIFECYCLE, true);
+    let mut site = passive(true);
     assert!(!has_adopted(&mut site));
     assert!(!site.accepts(SiteCommand::AdoptDatabase));
     let obstacle = site.ask(site_report).and_then(|report| report.obstacle);
@@ -77,7 +75,7 @@ fn an_unconfirmed_upgrade_is_remembered_until_a_later_report_undoes_it() {
 
 #[test]
 fn the_last_contact_before_an_upgrade_does_not_measure_the_loss() {
-    let mut site = passive(LIFECYCLE, true);
+    let mut site = passive(true);
     site.waits();
     site.other = None;
     let PostgresStatus::Standby(own) = &site.fixture.report("a").postgres else {
@@ -99,11 +97,7 @@ fn the_last_contact_before_an_upgrade_does_not_measure_the_loss() {
 
 #[test]
 fn a_confirmed_upgrade_is_adopted_once_every_member_can_run_it() {
-    let mut older = passive(LIFECYCLE - 1, false);
-    assert!(!has_adopted(&mut older));
-    assert!(older.ask(upgrade_gap).is_some());
-
-    let mut site = passive(LIFECYCLE, false);
+    let mut site = passive(false);
     set_binaries(&mut site, "c", CheckResult::failed("missing", "install"));
     assert!(!has_adopted(&mut site));
     let gap = site.ask(upgrade_gap).expect("a gap");
@@ -119,7 +113,7 @@ fn a_confirmed_upgrade_is_adopted_once_every_member_can_run_it() {
 
 #[test]
 fn a_site_that_has_not_followed_since_it_was_active_needs_a_discard() {
-    let mut site = passive(LIFECYCLE, false);
+    let mut site = passive(false);
     let former = serving();
     let state = site.state();
     (state.ledger, state.live_quorums) = (former.ledger, former.live_quorums);
@@ -135,7 +129,7 @@ fn a_site_that_has_not_followed_since_it_was_active_needs_a_discard() {
 
 #[test]
 fn an_unrelated_database_is_never_adopted() {
-    let mut site = passive(LIFECYCLE, false);
+    let mut site = passive(false);
     let database = site.other().database.as_mut().expect("reported");
     database.predecessors[0].system_identifier += 1;
     assert!(!has_adopted(&mut site));

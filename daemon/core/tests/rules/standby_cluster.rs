@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_core::change::command::SiteCommand;
 use cluster_core::change::{Applied, Command, Rejected};
 use cluster_core::decide::{Action, Verdict};
 use cluster_core::model::cluster::postgres::Follows;
 use cluster_core::model::replication::standby_cluster::REMOTE;
 use cluster_core::model::settings::Mode;
+use cluster_core::model::site::SITE_CONTINUITY;
 use cluster_core::model::{
     Assignment, Cause, ClusterState, Epoch, PostgresStatus, RequestId, RequestKind, SettingsChange,
     TimelineId,
@@ -33,7 +35,19 @@ fn following() -> ClusterState {
     let mut state = formed(Mode::Sync);
     state.settings.standby_cluster = Some("db1:5432".parse().expect("valid address"));
     must_apply(&mut state, leads("a"));
+    settle(&mut state);
     state
+}
+
+/// Applies what the leader of a standby cluster records first.
+fn settle(state: &mut ClusterState) {
+    let (highest, version) = (state.ledger.highest(), SITE_CONTINUITY);
+    for command in [
+        SiteCommand::ReserveTimelines { highest },
+        SiteCommand::RecordFeatureVersion { version },
+    ] {
+        assert!(commit(state, Command::Site(Box::new(command))).is_ok());
+    }
 }
 
 fn leads(member: &str) -> Command {
@@ -170,6 +184,7 @@ fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(7);
     must_apply(&mut state, Command::SetFirstTimeline { timeline });
+    settle(&mut state);
     fixture.state = state.clone();
     let (Verdict::Propose(command, _), _) = fixture.verdict() else {
         panic!("{:?}", fixture.verdict());
@@ -183,11 +198,7 @@ fn no_primary_until_cluster_promotion_which_adopts_the_timeline() {
     assert_eq!(state.standby_leader, None);
     assert!(commit(&mut state, Command::SetFirstTimeline { timeline }).is_err());
     let result = commit(&mut state, set("db1:5432"));
-    assert_eq!(
-        result,
-        Ok(Applied::Changed),
-        "the cluster can be demoted again"
-    );
+    assert!(result.is_err(), "the promotion has not finished");
 }
 
 /// A stopped server's control file has the timeline of its last checkpoint. In a cluster restored
@@ -268,6 +279,7 @@ fn demotion_stops_primary_and_clears_sync_quorums_once_streaming() {
         Some(name("a")),
         "no member is ahead of a"
     );
+    settle(&mut state);
     // Until it streams, the demotion can be reverted, so the sync quorum stays live.
     fixture.state = state.clone();
     assert_eq!(fixture.verdict().0, Verdict::Pass);

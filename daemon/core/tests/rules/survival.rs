@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_core::change::{Command, feature};
+use cluster_core::change::Command;
 use cluster_core::decide::Verdict;
 use cluster_core::decide::leader::site::{Survival, UnusableMember, advance_handoff, survival};
 use cluster_core::model::site::{SurvivingWal, WalEnd};
@@ -69,23 +69,17 @@ fn a_commit_beyond_the_replayed_wal_does_not_date_it() {
 }
 
 #[test]
-fn a_standby_cluster_records_the_feature_version_before_it_loses_a_member() {
+fn a_standby_cluster_begins_to_track_its_promotions() {
     let mut fixture = Fixture::new();
     fixture.state.settings.standby_cluster = Some("db1:5432".parse().expect("valid address"));
     fixture.state.standby_leader = Some(name("b"));
-    for member in ["a", "b", "c"] {
-        assert_eq!(fixture.with_view(&[], advance_handoff), Verdict::Pass);
-        fixture.report(member).health.feature_version = Some(feature::DRILLS);
-    }
     let Verdict::Propose(record, _) = fixture.with_view(&[], advance_handoff) else {
         panic!("the version is not recorded");
     };
     std::assert_matches!(*record, Command::Site(_));
     must_apply(&mut fixture.state, *record);
     assert_eq!(fixture.with_view(&[], advance_handoff), Verdict::Pass);
-    fixture.reports.remove(&name("c"));
-    let checked = feature::check(feature::DRILLS, &fixture.state, &fixture.reports);
-    assert_eq!(checked, Ok(()));
+    assert!(fixture.state.tracks_promotions());
 }
 
 #[test]

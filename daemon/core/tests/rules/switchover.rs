@@ -289,15 +289,17 @@ fn switchover_waits_for_the_former_primary_to_send_its_last_record() {
         let seal = fixture.report("a").seal.as_mut();
         seal.expect("a has sealed").is_running = is_running;
     };
-    set_running(&mut fixture, false);
     fixture.ended_age = Duration::from_millis(300);
-    assert_eq!(fixture.verdict().1, "sealing");
+    for is_running in [false, true] {
+        set_running(&mut fixture, is_running);
+        assert_eq!(fixture.verdict().1, "fast-forward");
+    }
 
-    set_running(&mut fixture, true);
-    assert_eq!(fixture.verdict().1, "fast-forward");
-
-    // The wait is bounded: a former primary that is slow to recover keeps its WAL and its role.
+    // This is too much to copy from the files of a stopped server.
+    fixture.sealed("a", 1 << 30);
     set_running(&mut fixture, false);
+    assert_eq!(fixture.verdict().1, "sealing");
+    // The wait is bounded: a former primary that is slow to recover keeps its WAL and its role.
     fixture.ended_age = Duration::from_secs(10);
     assert_eq!(fixture.verdict().1, "restart-in-place");
 }

@@ -171,9 +171,7 @@ impl Scrubber {
         let is_alone = others.is_empty();
         // A primary's backups matter most while its standbys are down, so that does not mark them.
         let is_standby = !self.position().await?.is_primary;
-        others.retain(|it| {
-            !it.is_delayed && !it.is_outdated && (is_standby || it.obstacle.is_none())
-        });
+        others.retain(|it| !it.is_delayed && (is_standby || it.obstacle.is_none()));
         if others.is_empty() && !is_alone {
             tracing::warn!(
                 "could not compare relation files, because no other member is available"

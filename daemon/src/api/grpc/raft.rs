@@ -23,7 +23,7 @@ use crate::sys::secret::Call;
 /// Maximum number of messages in flight on one stream. Generous: a leader sends two at a time.
 const STREAM_DEPTH: usize = 64;
 
-/// A member sends its first message at once, and a static proof cannot be verified without it.
+/// A member sends its first message at once.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type ReplySender = mpsc::Sender<Result<v1::AppendStreamReply, Status>>;
@@ -77,9 +77,9 @@ impl RaftService {
             method: method.name(),
         };
         if method == Method::AppendStream {
-            credential.verify(self.inbox.secret(), &call, &())?;
+            credential.verify(&call, &())?;
         } else {
-            credential.verify(self.inbox.secret(), &call, &message)?;
+            credential.verify(&call, &message)?;
         }
         let incoming = Incoming {
             method,
@@ -165,13 +165,6 @@ impl RaftService {
 
 #[tonic::async_trait]
 impl Raft for RaftService {
-    async fn append_entries(
-        &self,
-        request: Request<v1::RaftRequest>,
-    ) -> Result<Response<v1::RaftReply>, Status> {
-        self.handle_unary(Method::AppendEntries, request).await
-    }
-
     type AppendStreamStream = ReceiverStream<Result<v1::AppendStreamReply, Status>>;
 
     async fn append_stream(

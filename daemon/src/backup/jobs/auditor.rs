@@ -199,7 +199,7 @@ impl Auditor {
         database: u64,
         is_due: bool,
     ) -> anyhow::Result<Option<Vec<CataloguedBackup>>> {
-        if pgbackrest::is_stanza_location(&self.cli.repository) || !status.all_support_catalog() {
+        if pgbackrest::is_stanza_location(&self.cli.repository) {
             return Ok(None);
         }
         let (repository, known) = (self.verifier.reader().await?, &status.state.catalogue);

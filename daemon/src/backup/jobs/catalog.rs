@@ -155,10 +155,6 @@ impl CatalogUpdater {
 
     /// Proposes one change and returns whether it was applied.
     async fn propose_change(&self, Change { stored, gone }: Change) -> bool {
-        // A member of an older version would stop at the unknown command.
-        if !self.status.borrow().all_support_catalog() {
-            return false;
-        }
         let result = self
             .propose
             .propose(Command::ReportBackups { stored, gone })

@@ -4,7 +4,7 @@ mod failover;
 pub(crate) mod runner;
 
 use cluster_core::change::command::{COMMAND_VERSION, DrillCommand};
-use cluster_core::change::{Command, StampedCommand, apply, conflicts, feature};
+use cluster_core::change::{Command, StampedCommand, apply, conflicts};
 use cluster_core::decide::leader::drills::plan;
 use cluster_core::model::ClusterState;
 use cluster_core::model::backup::drill::{Drill, DrillFault, DrillKind, DrillRequest};
@@ -35,8 +35,6 @@ pub(crate) async fn start(
         let begin = planned.map_err(|cause| {
             OpError::Refused(format!("the {} cannot start: {cause}", request.title()))
         })?;
-        feature::check(feature::DRILLS, view.state, view.reports)
-            .map_err(ProposeError::Rejected)?;
         Ok::<_, OpError>(Command::Drill(Box::new(begin)))
     })?;
     if is_dry_run {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::feature;
 use cluster_core::decide::leader::site::{
     Survival, UnusableMember, is_source_primary, member_wal, survival,
 };
@@ -145,8 +144,6 @@ struct ArchiveReader {
     position: WalEnd,
     major: Option<u32>,
     has_restore_command: bool,
-    /// Whether its release replays streamed partial segments.
-    replays_streamed: bool,
 }
 
 impl HandoffContext {
@@ -299,13 +296,7 @@ impl HandoffContext {
             let cause = format!("the standby leader, {}, is not reading it", reader.name);
             return Ok(ArchiveWal::Failed(cause));
         };
-        let read = upstream.replayable(
-            database,
-            major,
-            reader.position,
-            reader.replays_streamed,
-            limit,
-        );
+        let read = upstream.replayable(database, major, reader.position, limit);
         Ok(match read.await {
             Ok(Some(wal)) => ArchiveWal::Replayable(wal),
             Ok(None) => ArchiveWal::Behind,
@@ -331,6 +322,5 @@ fn archive_reader(view: &ClusterView) -> Option<ArchiveReader> {
         position: member_wal(view, name).ok()?.replayed.end,
         major: report.server_version.map(|version| version / 10_000),
         has_restore_command: standby.archive_silent_for_ms.is_some(),
-        replays_streamed: report.health.feature_version >= Some(feature::SITE_CONTINUITY),
     })
 }

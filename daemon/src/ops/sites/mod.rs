@@ -9,8 +9,8 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::change::Command;
 use cluster_core::change::command::SiteCommand;
-use cluster_core::change::{Command, feature};
 use cluster_core::model::replication::standby_cluster::RemotePrimary;
 use cluster_core::model::site::{Contact, Location, Pairing, ReportVersion, Side};
 use cluster_core::model::{ClusterState, MemberName, SettingsChange, TimelineId};
@@ -67,12 +67,6 @@ impl SitePairing {
                  first",
                 own.cluster, other.cluster
             )));
-        }
-        let supports =
-            |version| status.with_view(now, |view| feature::check(version, state, view.reports));
-        supports(feature::DRILLS).map_err(ProposeError::Rejected)?;
-        if supports(feature::SITE_CONTINUITY).is_err() {
-            (pairing.other_cas, pairing.tracking) = (Vec::new(), None);
         }
         if let Some(current) = current.filter(|current| is_repeated(current, &pairing)) {
             pairing = current.clone();
@@ -245,10 +239,7 @@ fn is_repeated(current: &Pairing, next: &Pairing) -> bool {
         && current.version.is_some()
     {
         next.version = next.version.min(current.version);
-        // Only an earlier release depends on them.
-        if next.version.is_some() {
-            next.own_endpoints.clone_from(&current.own_endpoints);
-        }
+        next.own_endpoints.clone_from(&current.own_endpoints);
     }
     next == *current
 }

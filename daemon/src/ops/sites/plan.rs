@@ -50,7 +50,7 @@ pub(super) fn pairing(
         },
         other_networks: Vec::new(),
         other_cas: Vec::new(),
-        tracking: Some(tracking(own, other)),
+        tracking: Some(tracking(other)),
     };
     let mut problems = Vec::from_iter(pairing.set_cas(&other.cas).err());
     let given = [&other.peers, &other.postgres, &other.networks];
@@ -64,9 +64,8 @@ pub(super) fn pairing(
     }
 }
 
-fn tracking(own: &SiteDescription, other: &SiteDescription) -> Tracking {
+fn tracking(other: &SiteDescription) -> Tracking {
     let mut tracking = Tracking {
-        own_endpoints: [own.peers.as_slice(), &own.postgres].concat(),
         has_own_ssl: other.has_own_ssl,
         ..Tracking::default()
     };

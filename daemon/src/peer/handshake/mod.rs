@@ -4,9 +4,6 @@
 //! together. The recipient can therefore refuse it before reading the body. A sender that lacks the
 //! recipient's challenge gets it with the refusal and repeats the call at once.
 //!
-//! Feature versions up to 5 know only a static proof, which can be replayed. It is sent and
-//! accepted only until the cluster state records that no member needs it.
-//!
 //! Replies and the messages of an open stream are not signed, so this does not replace TLS.
 
 mod content;
@@ -16,6 +13,7 @@ mod tests;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_core::change::feature::TooOld;
 use cluster_core::model::NodeId;
 use ring::digest;
 use tokio::time::Instant;
@@ -24,7 +22,7 @@ use tonic::service::Interceptor;
 use tonic::{Code, Request, Response, Status};
 
 use crate::sys::replay::{Nonce, NotFresh};
-use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
+use crate::sys::secret::{Call, ClusterSecret};
 
 pub use content::Content;
 
@@ -32,6 +30,8 @@ pub use content::Content;
 pub const TICKET_KEY: &str = "clusterd-ticket";
 /// gRPC metadata key of the challenge, in a refusal with the code `ABORTED`.
 pub const CHALLENGE_KEY: &str = "clusterd-challenge";
+/// What release 0.1.0 sends instead of a ticket.
+const OLD_PROOF_KEY: &str = "clusterd-proof";
 
 /// The first attempt may lack the challenge, and the challenge may change before the second.
 const MAX_ATTEMPTS: u32 = 3;
@@ -70,8 +70,6 @@ where
                 continue;
             }
         } else if status.code() == Code::Unauthenticated {
-            // An older version may have taken the address; the next call includes its proof.
-            secret.replay().forget(address);
             log_refused(address, &status);
         }
         return Err(status);
@@ -103,10 +101,6 @@ pub fn sign<M: Content>(
     let ticket = format!("{}:{fields}", secret.sign(&signed_text(&fields)));
     let mut request = Request::new(message);
     insert(request.metadata_mut(), TICKET_KEY, &ticket)?;
-    // A recipient that has issued a challenge does not need the static proof.
-    if nonce.challenge.is_none() && !replay.is_required() {
-        insert(request.metadata_mut(), PROOF_KEY, &secret.proof(call))?;
-    }
     Ok(request)
 }
 
@@ -119,23 +113,12 @@ pub fn verify<M: Content>(
     request: &Request<M>,
     call: &Call<'_>,
 ) -> Result<Option<NodeId>, Status> {
-    Credential::accept(secret, request.metadata())?.verify(secret, call, request.get_ref())
+    Credential::accept(secret, request.metadata())?.verify(call, request.get_ref())
 }
 
-/// What a caller has presented in the metadata of a call.
+/// A ticket whose signature has been verified.
 #[derive(Clone, Debug)]
-pub struct Credential(Presented);
-
-#[derive(Clone, Debug)]
-enum Presented {
-    /// Its signature has been verified.
-    Ticket(Ticket),
-    /// It can be verified only together with the body.
-    StaticProof(String),
-}
-
-#[derive(Clone, Debug)]
-struct Ticket {
+pub struct Credential {
     nonce: Nonce,
     node: u64,
     digest: String,
@@ -147,11 +130,9 @@ impl Credential {
     /// # Errors
     /// The refusal to return to the caller.
     pub fn accept(secret: &ClusterSecret, metadata: &MetadataMap) -> Result<Credential, Status> {
-        let presented = read(secret, metadata)?;
-        if let Presented::Ticket(ticket) = &presented {
-            secret.replay().accept(ticket.nonce).map_err(not_fresh)?;
-        }
-        Ok(Credential(presented))
+        let ticket = read(secret, metadata)?;
+        secret.replay().accept(ticket.nonce).map_err(not_fresh)?;
+        Ok(ticket)
     }
 
     /// Checks that the credential was made for this call and message, and returns the caller's node
@@ -161,22 +142,15 @@ impl Credential {
     /// The refusal to return to the caller.
     pub fn verify(
         &self,
-        secret: &ClusterSecret,
         call: &Call<'_>,
         message: &impl Content,
     ) -> Result<Option<NodeId>, Status> {
-        match &self.0 {
-            Presented::Ticket(ticket) if ticket.digest == digest_of(call, message) => {
-                Ok((ticket.node != 0).then_some(NodeId(ticket.node)))
-            }
-            Presented::Ticket(_) => Err(Status::unauthenticated(
+        if self.digest != digest_of(call, message) {
+            return Err(Status::unauthenticated(
                 "the request differs from the one that was signed",
-            )),
-            // A stream may have been opened before the requirement.
-            Presented::StaticProof(_) if secret.replay().is_required() => Err(too_old()),
-            Presented::StaticProof(proof) if secret.verify(&call.to_string(), proof) => Ok(None),
-            Presented::StaticProof(_) => Err(mismatch(call.from)),
+            ));
         }
+        Ok((self.node != 0).then_some(NodeId(self.node)))
     }
 }
 
@@ -186,46 +160,44 @@ pub struct Precheck(pub ClusterSecret);
 
 impl Interceptor for Precheck {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        if let Presented::Ticket(ticket) = read(&self.0, request.metadata())? {
-            self.0.replay().check(ticket.nonce).map_err(not_fresh)?;
-        }
+        let ticket = read(&self.0, request.metadata())?;
+        self.0.replay().check(ticket.nonce).map_err(not_fresh)?;
         Ok(request)
     }
 }
 
-fn read(secret: &ClusterSecret, metadata: &MetadataMap) -> Result<Presented, Status> {
+fn read(secret: &ClusterSecret, metadata: &MetadataMap) -> Result<Credential, Status> {
     let Some(ticket) = text(metadata, TICKET_KEY) else {
-        return match text(metadata, PROOF_KEY) {
-            Some(_) if secret.replay().is_required() => Err(too_old()),
-            Some(proof) => Ok(Presented::StaticProof(proof.to_owned())),
-            None => Err(Status::unauthenticated(
+        return Err(if metadata.contains_key(OLD_PROOF_KEY) {
+            too_old()
+        } else {
+            Status::unauthenticated(
                 "only members may make this call; it is not signed with the cluster secret",
-            )),
-        };
+            )
+        });
     };
     let (signature, fields) = ticket.split_once(':').unwrap_or_default();
     if !secret.verify(&signed_text(fields), signature) {
         return Err(mismatch(fields.rsplit(':').next().unwrap_or_default()));
     }
-    let ticket = parse(fields).ok_or_else(|| Status::unauthenticated("the ticket is malformed"))?;
-    Ok(Presented::Ticket(ticket))
+    parse(fields).ok_or_else(|| Status::unauthenticated("the ticket is malformed"))
 }
 
-fn parse(fields: &str) -> Option<Ticket> {
+fn parse(fields: &str) -> Option<Credential> {
     let mut fields = fields.split(':');
     let nonce = Nonce {
         challenge: fields.next()?.parse().ok(),
         session: fields.next()?.parse().ok()?,
         counter: fields.next()?.parse().ok()?,
     };
-    Some(Ticket {
+    Some(Credential {
         nonce,
         node: fields.next()?.parse().ok()?,
         digest: fields.next()?.to_owned(),
     })
 }
 
-/// The prefix keeps the signature of a ticket apart from a static proof.
+/// The prefix keeps the signature of a ticket apart from others made with the secret.
 fn signed_text(fields: &str) -> String {
     format!("ticket 1:{fields}")
 }
@@ -278,13 +250,10 @@ fn too_old() -> Status {
     if LOGGED.is_due() {
         tracing::warn!(
             reason = "member-too-old",
-            "rejected a call without replay protection; a host that joins this cluster needs a clusterd with feature version 6 or later"
+            "rejected a call from another host: {TooOld}"
         );
     }
-    Status::unauthenticated(
-        "this cluster requires replay protection (feature version 6); upgrade clusterd on the \
-         calling host",
-    )
+    Status::unauthenticated(format!("the calling host is refused: {TooOld}"))
 }
 
 fn mismatch(from: &str) -> Status {

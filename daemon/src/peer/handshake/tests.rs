@@ -7,8 +7,8 @@ use cluster_proto::v1;
 use tonic::service::Interceptor as _;
 use tonic::{Code, Request, Response, Status};
 
-use super::{Precheck, TICKET_KEY, call, sign, verify};
-use crate::sys::secret::{Call, ClusterSecret, PROOF_KEY};
+use super::{OLD_PROOF_KEY, Precheck, TICKET_KEY, call, sign, verify};
+use crate::sys::secret::{Call, ClusterSecret};
 
 const ADDRESS: &str = "b.example:8009";
 const PROPOSE: Call<'static> = Call {
@@ -92,19 +92,19 @@ async fn a_captured_call_is_useless() {
 }
 
 #[test]
-fn the_static_proof_is_used_only_until_the_cluster_forbids_it() {
-    let (sender, recipient) = (member(), member());
-    let mut released = signed(&sender);
-    released.metadata_mut().remove(TICKET_KEY);
-    assert_eq!(verify(&recipient, &released, &PROPOSE).ok(), Some(None));
-    let stranger = ClusterSecret::new(b"another secret");
-    assert_eq!(refusal(&stranger, &released).code(), Code::Unauthenticated);
-
-    recipient.replay().require();
+fn the_static_proof_of_the_first_release_is_refused_with_the_remedy() {
+    let (recipient, mut released) = (member(), Request::new(message()));
+    let proof = recipient
+        .sign(&PROPOSE.to_string())
+        .parse()
+        .expect("valid metadata");
+    released.metadata_mut().insert(OLD_PROOF_KEY, proof);
     assert!(!precheck(&recipient, &released));
-    assert!(refusal(&recipient, &released).message().contains("upgrade"));
-    sender.replay().require();
-    assert!(!signed(&sender).metadata().contains_key(PROOF_KEY));
+    assert!(
+        refusal(&recipient, &released)
+            .message()
+            .contains("upgrade to 0.4.0")
+    );
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::change::feature::{self, TooOld};
 use cluster_core::model::cluster::lease::LeaseTimes;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
@@ -42,6 +43,8 @@ pub(crate) enum JoinError {
     OtherIdentity { node_id: u64, cluster_id: String },
     #[error("no response within {}s", ASK_LIMIT.as_secs())]
     TimedOut,
+    #[error(transparent)]
+    TooOld(TooOld),
     #[error("unreachable")]
     Unreachable,
     #[error("{0}")]
@@ -112,10 +115,12 @@ impl JoinClient {
             client.probe(request).await
         };
         let reply = self.call("Probe", (to, address), message, send).await?;
-        if reply.name == to {
-            Ok(reply)
-        } else {
+        if reply.name != to {
             Err(JoinError::OtherMember(reply.name))
+        } else if reply.feature_version < feature::OLDEST {
+            Err(JoinError::TooOld(TooOld))
+        } else {
+            Ok(reply)
         }
     }
 

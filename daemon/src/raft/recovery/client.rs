@@ -36,9 +36,6 @@ pub enum CallError {
     /// The member refused the call, or could not be reached.
     #[error("{0}")]
     Failed(String),
-    /// The member runs a version without quorum recovery.
-    #[error("its clusterd is too old for a quorum recovery; upgrade it")]
-    TooOld,
     /// The member did not answer.
     #[error("no response within {} s", .0.as_secs())]
     TimedOut(Duration),
@@ -209,7 +206,6 @@ async fn within<T>(
 ) -> Result<T, CallError> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Err(CallError::TooOld),
         Ok(Err(status)) => Err(failed(status.message())),
         Err(_elapsed) => Err(CallError::TimedOut(limit)),
     }

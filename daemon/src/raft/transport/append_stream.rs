@@ -1,33 +1,27 @@
 //! A long-lived gRPC stream to each peer that carries all appends and their replies.
 //!
 //! A separate RPC per heartbeat costs the leader five times as many writes and wake-ups. Messages
-//! are never retried: one whose stream ends has failed, and the next opens a new stream. A peer
-//! running an older version without streams gets unary calls, and is tried again later.
+//! are never retried: one whose stream ends has failed, and the next opens a new stream.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_host::clock::millis;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Streaming};
+use tonic::{Request, Streaming};
 
 use crate::peer::handshake;
-use crate::raft::boottime;
 use crate::sys::secret::{Call, ClusterSecret};
 
 /// The maximum number of messages queued for one peer. A leader normally has two in flight;
 /// messages to a slow peer must fail instead of piling up.
 const QUEUE_DEPTH: usize = 64;
-/// How long to wait before retrying a peer without stream support, which may have been upgraded.
-const UNSUPPORTED_RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// An idle stream is closed after one to two of these intervals. A former leader has nothing to
 /// send, and an open stream is pinged every election timeout.
@@ -87,27 +81,18 @@ struct QueuedMessage {
 #[derive(Clone, Debug)]
 pub struct AppendStream {
     queue: mpsc::Sender<QueuedMessage>,
-    /// The earliest time, in milliseconds since boot, to try opening a stream again.
-    not_before: Arc<AtomicU64>,
 }
 
 impl AppendStream {
     fn start(opening: StreamTarget) -> AppendStream {
         let (queue, inbox) = mpsc::channel(QUEUE_DEPTH);
-        let not_before = Arc::new(AtomicU64::new(0));
         let task = StreamTask {
             target: opening,
-            not_before: Arc::clone(&not_before),
             waiting: BTreeMap::new(),
             next: 1,
         };
         tokio::spawn(task.run(inbox));
-        AppendStream { queue, not_before }
-    }
-
-    /// Whether the peer is assumed to support streams.
-    pub fn is_supported(&self) -> bool {
-        millis(boottime().0) >= self.not_before.load(Ordering::Relaxed)
+        AppendStream { queue }
     }
 
     /// Sends a message and waits for its reply. The caller applies the timeout.
@@ -138,7 +123,6 @@ impl AppendStream {
 /// The background task that drives a stream.
 struct StreamTask {
     target: StreamTarget,
-    not_before: Arc<AtomicU64>,
     waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
     next: u64,
 }
@@ -153,10 +137,6 @@ impl StreamTask {
                 Ok((sender, answers)) => self.forward(&mut inbox, &sender, answers).await,
                 Err(status) => status,
             };
-            if end_status.code() == Code::Unimplemented {
-                let until = millis(boottime().0 + UNSUPPORTED_RETRY_AFTER);
-                self.not_before.store(until, Ordering::Relaxed);
-            }
             for answer in std::mem::take(&mut self.waiting).into_values() {
                 // The caller may have stopped waiting.
                 let _ = answer.send(Err(io::Error::other(end_status.clone())));
@@ -264,39 +244,12 @@ impl StreamTask {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
-    use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::transport::{Endpoint, Server};
+    use tonic::transport::Endpoint;
 
     use super::*;
 
-    async fn stream_to_a_server_that_knows_no_raft() -> AppendStream {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("bound");
-        let (_, health) = tonic_health::server::health_reporter();
-        let server = Server::builder().add_service(health);
-        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
-        let opening = StreamTarget {
-            channel: endpoint.connect_lazy(),
-            address: address.to_string(),
-            secret: ClusterSecret::new(b"secret"),
-        };
-        AppendStreams::default().to(1, &address.to_string(), || opening)
-    }
-
-    #[tokio::test]
-    async fn older_version_peer_is_not_retried_immediately() {
-        let stream = stream_to_a_server_that_knows_no_raft().await;
-        assert!(stream.is_supported());
-        let answer = stream.send(v1::RaftRequest::default()).await;
-        assert!(answer.is_err(), "{answer:?}");
-        assert!(!stream.is_supported());
-    }
-
     #[tokio::test]
     async fn abandoned_messages_are_not_sent() {
-        let stream = stream_to_a_server_that_knows_no_raft().await;
         let (answer, answered) = oneshot::channel();
         drop(answered);
         let mut task = StreamTask {
@@ -305,7 +258,6 @@ mod tests {
                 address: "127.0.0.1:1".to_owned(),
                 secret: ClusterSecret::new(b"secret"),
             },
-            not_before: Arc::clone(&stream.not_before),
             waiting: BTreeMap::new(),
             next: 1,
         };

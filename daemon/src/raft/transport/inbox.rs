@@ -131,19 +131,9 @@ impl Inbox {
 
     /// Starts passing messages to `attached`.
     pub fn attach(&self, attached: Attached) {
-        let replay = self.secret.replay();
-        replay.set_node(attached.links.identity.node_id);
-        if requires_replay_protection(&attached.applied.borrow()) {
-            replay.require();
-        } else {
-            let (secret, mut applied) = (self.secret.clone(), attached.applied.clone());
-            tokio::spawn(async move {
-                let required = applied.wait_for(|applied| requires_replay_protection(applied));
-                if required.await.is_ok() {
-                    secret.replay().require();
-                }
-            });
-        }
+        self.secret
+            .replay()
+            .set_node(attached.links.identity.node_id);
         *self
             .attached
             .write()
@@ -324,7 +314,7 @@ impl Attached {
     async fn dispatch(&self, incoming: &Incoming) -> Result<Vec<u8>, Refusal> {
         let stopped = |error: &dyn std::fmt::Display| Refusal::Unavailable(error.to_string());
         match incoming.method {
-            Method::AppendEntries | Method::AppendStream => {
+            Method::AppendStream => {
                 let message: AppendEntriesRequest<TypeConfig> = self.decode(incoming)?;
                 let vote = message.vote;
                 let answer = self
@@ -375,10 +365,6 @@ impl Attached {
             Refusal::Undecodable(cause)
         })
     }
-}
-
-fn requires_replay_protection(applied: &AppliedState) -> bool {
-    applied.state.security.peers.requires_replay_protection
 }
 
 fn encode_reply<T: Serialize>(answer: &T) -> Result<Vec<u8>, Refusal> {

@@ -19,8 +19,8 @@ use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
+use tonic::Request;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
 
 use super::network::TransportContext;
 use crate::peer::handshake;
@@ -51,8 +51,6 @@ pub(in crate::raft) struct Locator {
 enum Answer {
     /// The node that was called.
     Node(v1::LocateReply),
-    /// A release that cannot be asked, and cannot follow a move.
-    EarlierRelease,
     /// Another member of this cluster.
     Other(String),
     Nobody,
@@ -114,11 +112,10 @@ impl Locator {
                             "{name} is at {dialed} but is configured for {announced}, which belongs to {other}"
                         )));
                     }
-                    Answer::Node(_) | Answer::EarlierRelease | Answer::Nobody => {}
+                    Answer::Node(_) | Answer::Nobody => {}
                 }
                 return Ok(());
             }
-            Answer::EarlierRelease => return Ok(()),
             Answer::Other(occupant) => Some(occupant),
             Answer::Nobody => None,
         };
@@ -192,7 +189,7 @@ impl Locator {
             Answer::Node(reply) if !reply.original_at.is_empty() => {
                 self.stop_as_copy(&reply.original_at)
             }
-            Answer::Node(_) | Answer::EarlierRelease => {
+            Answer::Node(_) => {
                 locations.set_cleared_by(id);
                 answer
             }
@@ -245,9 +242,6 @@ impl Locator {
         let limit = CALL_LIMIT * (1 + u32::from(needs_clearance));
         let reply = match timeout(limit, reply).await {
             Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                return Answer::EarlierRelease;
-            }
             Ok(Err(_)) | Err(_) => return Answer::Nobody,
         };
         self.add_hints(reply.node, &reply.addresses);

@@ -7,8 +7,6 @@ use super::append_stream;
 /// A Raft RPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// Entries or a heartbeat.
-    AppendEntries,
     /// Entries or a heartbeat, sent over the append stream.
     AppendStream,
     /// A vote request.
@@ -21,7 +19,6 @@ impl Method {
     /// The method name on the wire.
     pub fn name(self) -> &'static str {
         match self {
-            Method::AppendEntries => "AppendEntries",
             Method::AppendStream => append_stream::METHOD,
             Method::Vote => "Vote",
             Method::InstallSnapshot => "InstallSnapshot",
@@ -30,7 +27,7 @@ impl Method {
 
     pub(super) fn kind(self) -> RPCTypes {
         match self {
-            Method::AppendEntries | Method::AppendStream => RPCTypes::AppendEntries,
+            Method::AppendStream => RPCTypes::AppendEntries,
             Method::Vote => RPCTypes::Vote,
             Method::InstallSnapshot => RPCTypes::InstallSnapshot,
         }

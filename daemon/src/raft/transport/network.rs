@@ -218,7 +218,7 @@ impl PeerClient {
         let sent_at = Instant::now();
         tokio::spawn(async move {
             let answer = peer
-                .call(Method::AppendEntries, &message, ROUND_TRIP_LIMIT)
+                .call(Method::AppendStream, &message, ROUND_TRIP_LIMIT)
                 .await;
             if let Ok(answer) = &answer {
                 peer.record_reply(&message, answer, sent_at);
@@ -229,8 +229,7 @@ impl PeerClient {
         receiver
     }
 
-    /// Sends a heartbeat that needs no reply. Returns false if it could not be sent, for example to
-    /// a peer without stream support.
+    /// Sends a heartbeat that needs no reply. Returns false if it could not be sent.
     pub fn send_one_way_heartbeat(&self, vote: Vote) -> bool {
         if !self
             .links
@@ -243,7 +242,7 @@ impl PeerClient {
         else {
             return false;
         };
-        stream.is_supported() && stream.send_one_way(self.message(payload))
+        stream.send_one_way(self.message(payload))
     }
 
     fn record_reply(
@@ -357,7 +356,7 @@ impl PeerClient {
         }
         let (address, channel, stream) = self.connection()?;
         let message = self.message(payload);
-        if method == Method::AppendEntries && stream.is_supported() {
+        if method == Method::AppendStream {
             return stream.send(message).await;
         }
         let own = &self.links.identity;
@@ -371,12 +370,10 @@ impl PeerClient {
         };
         let send = move |mut client: RaftClient<Channel>,
                          request: tonic::Request<v1::RaftRequest>| async move {
-            match method {
-                Method::AppendEntries | Method::AppendStream => {
-                    client.append_entries(request).await
-                }
-                Method::Vote => client.vote(request).await,
-                Method::InstallSnapshot => client.install_snapshot(request).await,
+            if method == Method::Vote {
+                client.vote(request).await
+            } else {
+                client.install_snapshot(request).await
             }
         };
         let recipient = (RaftClient::new(channel), address.as_str());

@@ -6,7 +6,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::change::feature::WAL_COPY;
 use cluster_core::decide::leader::failover::could_replace_candidate;
 use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::member::SealReport;
@@ -219,10 +218,9 @@ impl ActionExecutor {
                 return false;
             };
             let health = &seen.report.health;
-            health.feature_version < Some(WAL_COPY)
-                || standby.end_of_wal() >= until
-                    && !health.fails(Code::SqlAccess)
-                    && !could_replace_candidate(&context.state, &seen.report)
+            standby.end_of_wal() >= until
+                && !health.fails(Code::SqlAccess)
+                && !could_replace_candidate(&context.state, &seen.report)
         })
     }
 

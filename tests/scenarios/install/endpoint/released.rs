@@ -1,4 +1,4 @@
-//! A rolling upgrade of the package from 0.3.0, while applications use the endpoint.
+//! A rolling upgrade of the package from 0.4.0, while applications use the endpoint.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use cluster_tests::debian::{Machine, PACKAGE};
 use super::planned::unnoticed;
 use super::{NAMES, Site, VIP, eventually, faults};
 
-const COMMIT: &str = "28fe1d92";
+const COMMIT: &str = "40f93d7a";
 const INSTALL: &str = "DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends";
 const REPOSITORY: &str = "/srv/shared/backups";
 const RELEASED_PACKAGE: &str = "/srv/shared/released.deb";
@@ -23,7 +23,9 @@ const BINARIES: [&str; 4] = [
     "clusterctl",
     "clusterd-backup",
 ];
-const UNITS: [&str; 6] = [
+const UNITS: [&str; 8] = [
+    "clusterd-attach.service",
+    "clusterd-vip@.service",
     "clusterd.service",
     "clusterd-guard.service",
     "clusterd-endpoint.socket",
@@ -34,13 +36,13 @@ const UNITS: [&str; 6] = [
 
 /// Builds [`RELEASED_PACKAGE`] from the current one, with the binaries and units of the release.
 fn build_released_package(site: &Site) -> Result<()> {
-    let variable = "MATRIARCH_PROGRAMS_0_3_0";
+    let variable = "MATRIARCH_PROGRAMS_0_4_0";
     let binaries = PathBuf::from(std::env::var_os(variable).context(variable)?);
     let host = &site.application;
     host.sh(&format!(
         "cd /srv/shared; dpkg-deb --raw-extract {PACKAGE} released
          rm released/DEBIAN/md5sums released/lib/systemd/system/*
-         sed -i 's/^Version: .*/Version: 0.3.0/' released/DEBIAN/control"
+         sed -i 's/^Version: .*/Version: 0.4.0/' released/DEBIAN/control"
     ))?;
     let stage = site.machines.shared().join("released");
     for name in BINARIES {
@@ -64,7 +66,7 @@ fn start_released_cluster() -> Result<Site> {
     build_released_package(&site)?;
     for host in site.members.iter().chain([&site.application]) {
         host.sh(&format!(
-            "{INSTALL} {RELEASED_PACKAGE}; clusterd --version | grep -F 0.3.0"
+            "{INSTALL} {RELEASED_PACKAGE}; clusterd --version | grep -F 0.4.0"
         ))?;
     }
     let first = &site.members[0];
@@ -130,16 +132,11 @@ fn confirm_pool_mode(site: &Site) -> Result<()> {
 }
 
 #[test]
-fn an_upgrade_from_0_3_0_keeps_the_endpoint_and_the_backups_working() -> Result<()> {
+fn an_upgrade_from_0_4_0_keeps_the_endpoint_and_the_backups_working() -> Result<()> {
     let site = start_released_cluster()?;
     let dsn = |form| site.dsn(&format!("--pooled --form {form}"));
     let printed = [dsn("libpq")?, dsn("url")?, dsn("jdbc")?];
-    // asyncpg rejects the options in the release's URLs.
-    let start = |[libpq, mut url, jdbc]: [String; 3]| {
-        url.truncate(url.find('?').unwrap_or(url.len()));
-        site.start([libpq, url, jdbc])
-    };
-    let paths = [start(printed)?, start(site.attach("")?)?];
+    let paths = [site.start(printed)?, site.start(site.attach("")?)?];
     site.sql("CREATE TABLE steps (number int)")?;
     let primary = site.primary()?;
     let mut hosts = Vec::from_iter(&site.members);

@@ -38,7 +38,6 @@ pub(super) fn build(records: &Records, period: Period, now_unix_ms: u64) -> Reco
         entries
     };
     let changes = changes::find(records, objectives, now_unix_ms);
-    let drills = records.drills.as_ref();
     let mut report = RecoveryReport {
         cluster: status.cluster.clone(),
         cluster_id: status.cluster_id.clone(),
@@ -53,7 +52,7 @@ pub(super) fn build(records: &Records, period: Period, now_unix_ms: u64) -> Reco
         current: status.objectives.clone(),
         failovers: select(changes.failovers),
         site_operations: select(changes.site_operations),
-        drills: drills.map(|drills| select(drills.iter().map(drill).collect())),
+        drills: select(records.drills.iter().map(drill).collect()),
         restore_tests: select(restore_tests(records, objectives)),
     };
     (report.since_unix_ms, report.until_unix_ms) = covered(&report, records, period);
@@ -65,7 +64,7 @@ pub(super) fn build(records: &Records, period: Period, now_unix_ms: u64) -> Reco
 /// An open end of the period extends to the oldest or the newest record, whose clock may be ahead.
 fn covered(report: &RecoveryReport, records: &Records, period: Period) -> (u64, u64) {
     let sections = report.sections().into_iter();
-    let entries = sections.flat_map(|(_, entries)| entries.unwrap_or_default());
+    let entries = sections.flat_map(|(_, entries)| entries);
     let times: Vec<u64> = entries.map(|entry| entry.what.at_unix_ms).collect();
     let latest = times
         .iter()
@@ -100,12 +99,7 @@ fn caveats(records: &Records, since_unix_ms: u64) -> Vec<String> {
             caveats.push(format!("The history of this cluster begins at {time}."));
         }
     }
-    let Some(drills) = &records.drills else {
-        caveats.push(format!(
-            "Drills are not supported by the release that {member} runs."
-        ));
-        return caveats;
-    };
+    let drills = &records.drills;
     for kind in DrillKind::ALL.map(DrillKind::as_str) {
         for (outcomes, name) in [([PASSED, FAILED], "completed"), (["skipped"; 2], "skipped")] {
             let is_same = |drill: &&v1::Drill| {

@@ -78,7 +78,7 @@ fn history_entry(event: &v1::Event) -> HistoryEntry {
 
 /// The times of the last surviving commit and of the promotion, if `change` is the latest handoff.
 fn handoff_times(records: &Records, change: &PrimaryChange) -> Option<(u64, u64)> {
-    let handoff = records.handoff.as_ref()?;
+    let handoff = &records.handoff;
     let promotion = handoff.steps.iter().find(|it| it.step == "promotion")?;
     let promoted = change.activation?.at_unix_ms;
     (promotion.at_unix_ms == Some(promoted)).then_some((handoff.last_commit_unix_ms?, promoted))

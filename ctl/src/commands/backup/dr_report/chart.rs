@@ -99,7 +99,7 @@ impl Chart {
     pub(super) fn render(&self, report: &RecoveryReport) -> String {
         let mut points: Vec<(&str, &Entry)> = Vec::new();
         for ((_, entries), marker) in report.sections().into_iter().zip(MARKERS) {
-            let entries = entries.unwrap_or_default().iter();
+            let entries = entries.iter();
             let drawn = entries.filter(|entry| entry.what.outcome != "skipped");
             points.extend(drawn.map(|entry| (marker, entry)));
         }

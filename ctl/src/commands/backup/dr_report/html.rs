@@ -76,9 +76,8 @@ pub(super) fn render(report: &RecoveryReport) -> String {
     for (title, entries) in report.sections() {
         let _ = writeln!(html, "<h2>{title}</h2>");
         match entries {
-            None => html += "<p>Not supported by the responding member.</p>\n",
-            Some([]) => html += "<p>None recorded in this period.</p>\n",
-            Some(entries) => html += &table(&ENTRY_COLUMNS, entries.iter().map(entry_cells)),
+            [] => html += "<p>None recorded in this period.</p>\n",
+            entries => html += &table(&ENTRY_COLUMNS, entries.iter().map(entry_cells)),
         }
     }
     html += "<h2>Objectives at the time of this report</h2>\n";

@@ -109,7 +109,7 @@ fn summary(report: &RecoveryReport, paint: Paint) -> Result<Report, CliError> {
     }
     let mut rows = vec![TSV_COLUMNS.map(str::to_owned).to_vec()];
     for (_, entries) in report.sections() {
-        rows.extend(entries.unwrap_or_default().iter().map(|entry| {
+        rows.extend(entries.iter().map(|entry| {
             vec![
                 format_timestamp(entry.what.at_unix_ms),
                 entry.what.kind.clone(),

@@ -29,24 +29,23 @@ pub(super) struct RecoveryReport {
     pub failovers: Vec<Entry>,
     /// Site switchovers, demotions, promotions, handoffs and quorum recoveries.
     pub site_operations: Vec<Entry>,
-    /// `None` if the member does not support drills.
-    pub drills: Option<Vec<Entry>>,
+    pub drills: Vec<Entry>,
     pub restore_tests: Vec<Entry>,
 }
 
-/// The title and the entries of one part of the report. `None` means "not supported".
-pub(super) type Section<'a> = (&'static str, Option<&'a [Entry]>);
+/// The title and the entries of one part of the report.
+pub(super) type Section<'a> = (&'static str, &'a [Entry]);
 
 impl RecoveryReport {
     pub(super) fn sections(&self) -> [Section<'_>; 4] {
         [
-            ("Real failovers", Some(self.failovers.as_slice())),
+            ("Real failovers", &self.failovers),
             (
                 "Site operations and quorum recoveries",
-                Some(self.site_operations.as_slice()),
+                &self.site_operations,
             ),
-            ("Drills", self.drills.as_deref()),
-            ("Restore tests", Some(self.restore_tests.as_slice())),
+            ("Drills", &self.drills),
+            ("Restore tests", &self.restore_tests),
         ]
     }
 
@@ -59,11 +58,6 @@ impl RecoveryReport {
     pub(super) fn totals(&self) -> Vec<Vec<String>> {
         let row = |(title, entries): Section<'_>| {
             let mut cells = vec![title.to_owned()];
-            let Some(entries) = entries else {
-                cells.push("not supported".to_owned());
-                cells.resize(TOTALS.len(), String::new());
-                return cells;
-            };
             cells.push(entries.len().to_string());
             cells.extend(Verdict::ALL.map(|verdict| {
                 let same = entries.iter().filter(|entry| entry.verdict == verdict);

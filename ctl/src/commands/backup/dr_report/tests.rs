@@ -44,8 +44,8 @@ fn records(lines: &[Line<'_>]) -> Records {
             ..v1::Status::default()
         },
         events: lines.iter().map(event).collect(),
-        drills: Some(Vec::new()),
-        handoff: None,
+        drills: Vec::new(),
+        handoff: Default::default(),
     }
 }
 
@@ -221,7 +221,7 @@ fn site_history(at: u64) -> Vec<Line<'static>> {
 #[test]
 fn site_operations_and_quorum_recoveries_are_listed_apart() {
     let mut records = records(&site_history(0));
-    records.handoff = Some(v1::HandoffStatus {
+    records.handoff = v1::HandoffStatus {
         last_commit_unix_ms: Some(START + 3 * DAY - 16_000),
         steps: vec![v1::HandoffStepStatus {
             step: "promotion".to_owned(),
@@ -229,7 +229,7 @@ fn site_operations_and_quorum_recoveries_are_listed_apart() {
             ..v1::HandoffStepStatus::default()
         }],
         ..v1::HandoffStatus::default()
-    });
+    };
     let report = report(&records);
     assert!(report.failovers.is_empty(), "{:?}", report.failovers);
     let expected = [
@@ -304,7 +304,7 @@ fn the_report_says_what_it_cannot_show() {
     };
     assert!(caveats(&records, Some(START)).contains("history of this cluster begins"));
     records.events.resize(HISTORY_KEPT, v1::Event::default());
-    records.drills = Some(vec![drill(DAY, "passed", Some(1)); 50]);
+    records.drills = vec![drill(DAY, "passed", Some(1)); 50];
     let dropped = caveats(&records, None);
     assert!(dropped.contains("retains 500 events"), "{dropped}");
     assert!(
@@ -313,13 +313,11 @@ fn the_report_says_what_it_cannot_show() {
     );
     assert_eq!(caveats(&records, Some(START + 2 * DAY)), "");
 
-    records.drills = None;
     (records.status.voters_up, records.status.voters_total) = (1, 3);
     let report = report(&records);
     assert!(report.is_stale && !report.is_complete);
-    assert!(json!(report)["drills"].is_null());
     let page = html::render(&report);
-    assert!(page.contains("view is stale") && page.contains("Not supported"));
+    assert!(page.contains("view is stale"));
 }
 
 #[test]
@@ -346,12 +344,12 @@ fn hostile_text_stays_text() {
     let status = &mut records.status;
     (status.cluster, status.cluster_id, status.answered_by) = (text(), text(), text());
     (status.voters_total, status.objectives[0].of) = (3, text());
-    records.drills = Some(vec![v1::Drill {
+    records.drills = vec![v1::Drill {
         kind: text(),
         by: text(),
         reason: text(),
         ..drill(3, HOSTILE, None)
-    }]);
+    }];
     let page = html::render(&report(&records));
     assert!(page.contains("&lt;/td&gt;&lt;script&gt;alert(&quot;x&quot;)"));
     for forbidden in [
@@ -367,7 +365,7 @@ fn every_point_is_within_its_chart() {
         let mut records = records(&[]);
         let rto = |number: u64| (number % 7 != 3).then(|| number.pow(3));
         let drills = (0..count).map(|number| drill(number * DAY, "passed", rto(number)));
-        records.drills = Some(drills.collect());
+        records.drills = drills.collect();
         let page = html::render(&build(&records, Period::default(), START));
         assert!(!page.contains("NaN"));
         assert_eq!(page.contains("class=\"objective\""), count > 0);
@@ -408,7 +406,7 @@ fn a_report_with_every_kind_of_entry_is_written() {
         drill(80 * DAY, "failed", None),
         drill(85 * DAY, "skipped", None),
     ];
-    records.drills = Some(passed.chain(others).collect());
+    records.drills = passed.chain(others).collect();
     let report = report(&records);
     assert_eq!(report.totals()[2], ["Drills", "13", "11", "1", "1", "0"]);
     let page = html::render(&report);
@@ -437,13 +435,10 @@ fn a_cancelled_drill_is_not_missed() {
         ("no primary", Verdict::Missed),
     ] {
         let mut records = records(&[]);
-        records.drills = Some(vec![v1::Drill {
+        records.drills = vec![v1::Drill {
             detail: detail.to_owned(),
             ..drill(3, "failed", None)
-        }]);
-        assert_eq!(
-            report(&records).drills.expect("drills")[0].verdict,
-            expected
-        );
+        }];
+        assert_eq!(report(&records).drills[0].verdict, expected);
     }
 }

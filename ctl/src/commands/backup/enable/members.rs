@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_proto::v1::{self, repository_client::RepositoryClient};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::commands::Context;
 use crate::exit::{CliError, ExitKind};
@@ -57,9 +57,6 @@ async fn reply<T>(
 ) -> Result<T, CliError> {
     let mut error = match tokio::time::timeout(CALL_TIMEOUT, Box::pin(call)).await {
         Ok(Ok(reply)) => return Ok(reply.into_inner()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            CliError::new(ExitKind::Refused, "it must be upgraded for this command")
-        }
         Ok(Err(status)) => CliError::from_status(&status),
         Err(_) => CliError::new(
             ExitKind::Unreachable,
@@ -123,12 +120,6 @@ pub(super) async fn test_access(
     for (member, reply) in members.iter().zip(replies) {
         let can_delete = prepare(context, member, test(false, true)).await.is_ok();
         match reply {
-            Ok(reply) if !message.identity.is_empty() && !reply.accepts_identity => {
-                problems.push(format!(
-                    "{}: it must be upgraded for --identity",
-                    member.name
-                ));
-            }
             Ok(reply) => {
                 access.can_read |= reply.can_read;
                 access.can_prune |= reply.can_read && can_delete;

@@ -14,7 +14,6 @@ macro_rules! eprintln {
 
 mod abort;
 mod commands;
-mod duration;
 mod operator;
 mod ownership;
 mod recovery;
@@ -74,7 +73,6 @@ enum Command {
     /// directories.
     Confined(commands::confined::Flags),
     /// Initialize a directory or bucket as a repository. A new cluster does this automatically.
-    #[command(visible_alias = "init-repository")]
     #[command(mut_args(prompt))]
     Init {
         #[command(flatten)]
@@ -164,7 +162,6 @@ enum Command {
     },
     /// Check the WAL archive for gaps since the oldest backup. Exits with 0 only if it finds no
     /// problem.
-    #[command(visible_alias = "audit-archive")]
     #[command(mut_args(prompt))]
     Audit(commands::audit::Flags),
     /// Copy missing objects to another repository, such as an off-site mirror.

@@ -119,30 +119,6 @@ pub enum SiteCommand {
 }
 
 impl SiteCommand {
-    /// Whether this stores a pairing with the networks of the other site.
-    pub(in crate::change) fn stores_networks(&self) -> bool {
-        matches!(self, SiteCommand::Pair { pairing, .. } if !pairing.other_networks.is_empty())
-    }
-
-    /// Whether this stores what sites exchange from feature version 10 on.
-    pub(in crate::change) fn stores_exchange(&self) -> bool {
-        matches!(
-            self,
-            SiteCommand::UpdatePairing { .. }
-                | SiteCommand::RecordSiteOutage { .. }
-                | SiteCommand::RecordSettings(_)
-        ) || matches!(self, SiteCommand::Pair { pairing, .. }
-                if pairing.tracking.is_some() || !pairing.other_cas.is_empty())
-    }
-
-    /// Whether this follows a major upgrade of the other site.
-    pub(in crate::change) fn follows_upgrade(&self) -> bool {
-        matches!(
-            self,
-            SiteCommand::RecordDatabase(_) | SiteCommand::AdoptDatabase
-        )
-    }
-
     /// Whether any member may submit the command, as opposed to only the leader's rules.
     pub fn is_request(&self) -> bool {
         match self {

@@ -76,14 +76,6 @@ impl UpgradeCommand {
         }
     }
 
-    /// Whether it needs the feature version that added the redo.
-    pub(in crate::change) fn involves_redo(&self) -> bool {
-        matches!(
-            self,
-            Self::Redo { .. } | Self::Begin(UpgradeSpec { can_redo: true, .. })
-        )
-    }
-
     /// The texts whose length is limited.
     pub(in crate::change) fn texts(&mut self) -> Vec<&mut String> {
         use UpgradeCommand::*;

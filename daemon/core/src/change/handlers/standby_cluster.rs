@@ -87,7 +87,7 @@ pub(in crate::change) fn check_no_demotion(state: &ClusterState) -> Result<(), R
     match state.site.open_demotion() {
         None => Ok(()),
         Some(_) => Err(Rejected::Refused(
-            "this site is being demoted; wait for that to finish or run `clusterctl site abort`"
+            "this site is being demoted; wait for that to finish or run `clusterctl cancel demotion`"
                 .to_owned(),
         )),
     }

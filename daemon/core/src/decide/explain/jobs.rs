@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::change::feature::SHARED_BACKUP;
 use crate::decide::leader::backups::due_time;
 use crate::decide::leader::drills::{scheduled_since, window_of};
 use crate::model::backup::drill::{DrillKind, DrillOutcome};
@@ -152,8 +151,6 @@ fn archive(view: &ClusterView, primary: Option<&MemberReport>) -> Option<Job> {
 fn declared(view: &ClusterView, kind: JobKind, runner: Option<&MemberReport>) -> Vec<Job> {
     let ids = reports(view).flat_map(|report| report.health.job_records.keys());
     let targets: BTreeSet<&str> = ids.filter_map(|id| id.target(kind)).collect();
-    // An older release does not report its jobs.
-    let runner = runner.filter(|report| report.health.feature_version >= Some(SHARED_BACKUP));
     let job = |target| {
         let (id, mut record) = (kind.id(target), reported(view, kind, target));
         // Members report the addition or removal of a setting at different times.

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use crate::change::Command;
 use crate::change::conflicts::{self, Start};
-use crate::change::{Command, feature};
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::integrity::{CorruptionPolicy, Reference};
 use crate::model::operations::request::Step;
@@ -97,12 +97,9 @@ pub fn references(view: &ClusterView, me: &MemberName) -> Vec<Reference> {
     let is_attached = report(me).is_some_and(|own| is_in_history(view.state, own));
     let mut found = Vec::new();
     for (name, _) in view.state.databases().filter(|(name, _)| *name != me) {
-        let is_outdated = report(name)
-            .is_some_and(|other| other.health.feature_version < Some(feature::STREAMED_BACKUPS));
         let obstacle = match report(name) {
             None => Some("it is unreachable"),
             Some(other) if matches!(other.postgres, PostgresStatus::Empty) => continue,
-            Some(_) if is_outdated => Some("it runs an older version"),
             Some(other) if !is_in_history(view.state, other) => Some("it is not replicating"),
             Some(_) => (!is_attached).then_some("this member is not replicating"),
         };
@@ -114,7 +111,6 @@ pub fn references(view: &ClusterView, me: &MemberName) -> Vec<Reference> {
         found.push(Reference {
             member: name.clone(),
             epoch: view.state.epoch(),
-            is_outdated,
             is_delayed,
             obstacle,
         });
@@ -146,7 +142,7 @@ fn is_in_history(state: &ClusterState, report: &MemberReport) -> bool {
 }
 
 fn update_record(view: &ClusterView) -> Option<Verdict> {
-    let verdict = view.state.databases().find_map(|(name, _)| {
+    view.state.databases().find_map(|(name, _)| {
         let integrity = view.fresh(name)?.integrity()?;
         let member = name.clone();
         if view.state.integrity.corrupt.contains_key(name) {
@@ -164,8 +160,7 @@ fn update_record(view: &ClusterView) -> Option<Verdict> {
             Command::RecordCorruption { member, detail },
             reason,
         ))
-    });
-    verdict.filter(|_| feature::check(feature::INTEGRITY, view.state, view.reports).is_ok())
+    })
 }
 
 /// Ends a reinit that has no acceptable source, and a repair whose clone fails: the old copy is

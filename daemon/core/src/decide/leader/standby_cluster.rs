@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::change::Command;
 use crate::change::command::SiteCommand;
-use crate::change::{Command, feature};
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::standby_cluster::REMOTE;
 use crate::model::{Lsn, MemberName, PostgresStatus, TimelineId};
@@ -27,9 +27,7 @@ pub fn decide(view: &ClusterView) -> Verdict {
 /// Reserves the ledger's timeline ids before it is reset: this cluster's archive may contain them.
 fn reserve_timelines(view: &ClusterView) -> Option<Verdict> {
     let (state, highest) = (view.state, view.state.ledger.highest());
-    let is_due = state.standby_leader.is_some()
-        && state.site.reserved_timeline < Some(highest)
-        && feature::check(feature::SITES, state, view.reports).is_ok();
+    let is_due = state.standby_leader.is_some() && state.site.reserved_timeline < Some(highest);
     is_due.then(|| {
         let reserve = Command::Site(Box::new(SiteCommand::ReserveTimelines { highest }));
         let text = format!("timelines up to {highest} are in use");

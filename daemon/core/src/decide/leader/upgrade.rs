@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::change::Command;
 use crate::change::command::UpgradeCommand;
-use crate::change::{Command, feature};
 use crate::model::cluster::finding::Code;
 use crate::model::cluster::view::ClusterView;
 use crate::model::operations::upgrade::{Upgrade, UpgradeSpec, UpgradeStage};
@@ -106,7 +106,7 @@ pub fn plan(view: &ClusterView, to: u32, copies: bool, by: String) -> Result<Upg
         source: source.clone(),
         keeper,
         relinked: standbys,
-        can_redo: feature::check(feature::REDO_AND_REBUILD, state, view.reports).is_ok(),
+        can_redo: true,
         by,
     })
 }

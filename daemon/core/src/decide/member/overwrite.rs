@@ -1,7 +1,6 @@
 //! The gate before this member's data is replaced or deleted: everything that it has acknowledged must
 //! be known to exist in another complete copy.
 
-use crate::change::feature::WAL_COPY;
 use crate::decide::reason::Reason;
 use crate::model::cluster::view::MemberView;
 use crate::model::settings::Mode;
@@ -36,19 +35,13 @@ fn must_leave_quorum(view: &MemberView, epoch_state: &EpochState) -> bool {
     }
     let is_streaming =
         matches!(view.postgres, PostgresStatus::Standby(standby) if standby.is_streaming());
-    // An older leader does not remove a standby that acknowledges.
-    let has_older = state
-        .members
-        .keys()
-        .filter_map(|name| view.recent(name))
-        .any(|report| report.health.feature_version < Some(WAL_COPY));
     // `strict` keeps a standby that has no replacement, and commits then wait for its new copy.
     let others = state.databases().filter(|(name, _)| {
         *name != view.me && **name != epoch_state.holder && state.sync_priority(name) > 0
     });
     let cannot_leave = state.settings.mode == Mode::Strict
         && (!is_streaming || (others.count() as u64) < u64::from(state.settings.k_min));
-    !(cannot_leave || is_streaming && has_older)
+    !cannot_leave
 }
 
 /// What may happen to the data directory that a clone has replaced.

@@ -10,13 +10,12 @@
 
 use std::time::Duration;
 
-use crate::change::feature::CLEAN_RESTART;
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::parameters::format_pending;
 use crate::model::cluster::postgres::{Primary, Stopped};
 use crate::model::cluster::view::{ClusterView, MemberView};
 use crate::model::operations::request::Step;
-use crate::model::{Cause, EpochState, MemberName, PostgresStatus, Request, RequestKind};
+use crate::model::{Cause, EpochState, MemberName, Request, RequestKind};
 
 use super::{Action, MemberVerdict, act, idle};
 use crate::decide::reason::Reason;
@@ -60,17 +59,8 @@ pub fn stops(view: &ClusterView, request: &Request) -> bool {
     else {
         return false;
     };
-    // The report may be stale: another rule detects an unreachable primary.
-    let will_stop = view.reports.get(&epoch_state.holder).is_none_or(|seen| {
-        let mut pending = seen.report.pending_restart().iter();
-        let lowers = pending.any(|parameter| parameter.is_held)
-            || seen.report.postgres == PostgresStatus::Stopping;
-        seen.report.health.feature_version >= Some(CLEAN_RESTART)
-            || lowers && view.state.never_promoted(&epoch_state.holder).is_none()
-    });
     let age = view.request_ages.get(&request.id);
-    will_stop
-        && age.is_none_or(|age| *age < SHUTDOWN_LIMIT)
+    age.is_none_or(|age| *age < SHUTDOWN_LIMIT)
         && restarts(request, &epoch_state.holder)
         && !view.state.granted_since(request.index)
 }

@@ -204,7 +204,7 @@ pub struct Health {
     /// Whether the member can read the repository: it is unencrypted, or the member has a key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_repository: bool,
-    /// Whether the member's version supports the backup catalog.
+    /// Always true. Members of 0.4.0 update the backup catalog only if every report says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub knows_catalogue: bool,
     /// The restore for which the member keeps an intact pre-restore data directory.

@@ -81,8 +81,6 @@ pub struct Reference {
     pub member: MemberName,
     /// The epoch that both members follow. LSNs are comparable only within its history.
     pub epoch: Epoch,
-    /// Whether its version cannot compare files.
-    pub is_outdated: bool,
     /// Whether it replays WAL late on purpose.
     pub is_delayed: bool,
     /// Why it cannot be compared now.

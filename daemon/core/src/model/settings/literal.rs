@@ -116,8 +116,7 @@ pub fn accept(key: &str, text: &str) -> Result<Accepted, InvalidLiteral> {
     }
 }
 
-/// The text that [`read`] turns into exactly this value. It is quoted only if necessary, because
-/// members of release 0.1.0 do not remove quotes.
+/// The text that [`read`] turns into exactly this value. It is quoted only if necessary.
 pub fn write(key: &str, value: &str) -> String {
     match read(key, value) {
         Ok(Some(same)) if same == value => same,

@@ -6,7 +6,6 @@ use super::access;
 use super::parameters;
 use super::table::SETTINGS;
 use super::{Durability, MAX_SYNC_STANDBYS, Mode, Settings};
-use crate::model::SettingsChange;
 use crate::model::cluster::member::MemberKind;
 use crate::model::ids::MemberName;
 use crate::model::replication::{archive_only, cascade, slots, standby_cluster};
@@ -127,15 +126,6 @@ impl Settings {
         maps
     }
 
-    /// Whether a parameter is set that members of feature version 1 reject.
-    pub fn sets_log_destination(&self) -> bool {
-        let maps = self.parameter_maps();
-        let mut names = maps.iter().flat_map(|(_, map)| map.keys());
-        names.any(|name| {
-            ["log_destination", "logging_collector"].contains(&name.to_ascii_lowercase().as_str())
-        })
-    }
-
     /// Problems that are refused in new input but tolerated in stored settings.
     pub fn input_problems(&self) -> Vec<String> {
         let mut messages = access::input_problems(&self.access);
@@ -180,13 +170,6 @@ impl Settings {
             }
         }
         messages
-    }
-}
-
-impl SettingsChange {
-    /// See [`Settings::sets_log_destination`].
-    pub fn sets_log_destination(&self) -> bool {
-        self.applied_to(&Settings::default()).sets_log_destination()
     }
 }
 

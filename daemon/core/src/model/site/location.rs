@@ -97,7 +97,7 @@ pub struct Tracking {
     pub version: Option<ReportVersion>,
     /// The lists that are never updated, each with the advertised addresses that it stands for.
     pub overridden: BTreeMap<AddressList, Vec<String>>,
-    /// This site's endpoints when it was paired. An earlier release learns of no others.
+    /// Unused. Releases up to 0.4.0 stored this site's endpoints.
     pub own_endpoints: Vec<String>,
     /// The other site's [`Location::has_own_ssl`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]

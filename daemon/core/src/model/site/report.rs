@@ -75,6 +75,14 @@ pub struct SiteReport {
     pub slot_copies: Option<Vec<SlotReport>>,
 }
 
+impl SiteReport {
+    /// Whether one of its members has a feature version below `oldest`.
+    pub fn is_older_than(&self, oldest: u32) -> bool {
+        // A new leader may have no report of a member yet.
+        self.location.is_none() || self.feature_version.is_some_and(|it| it < oldest)
+    }
+}
+
 /// Orders the reports of one site, which arrive late and out of order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

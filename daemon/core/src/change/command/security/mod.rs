@@ -32,13 +32,6 @@ pub enum SecurityCommand {
 }
 
 impl SecurityCommand {
-    pub(crate) fn records_feature_version(&self) -> bool {
-        matches!(
-            self,
-            Self::Peers(peers::PeersCommand::RecordFeatureVersion { .. })
-        )
-    }
-
     /// Whether the leader accepts this command from the member `from`.
     pub fn may_come_from(&self, from: &MemberName) -> bool {
         match self {

@@ -87,7 +87,7 @@ pub(super) fn of_member<'a>(
     {
         let unknown = problem(
             "the member has not reported its checks",
-            "retry in a few seconds; upgrade clusterd if it is an older release",
+            "retry in a few seconds",
         );
         found.push((Code::StateVolume.name(), Outcome::Unknown(unknown)));
     }

@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crate::change::feature::WAL_COPY;
 use crate::decide::limitations::Limitations;
 use crate::decide::rank::Rank;
 use crate::model::cluster::finding::Code;
@@ -447,13 +446,9 @@ pub(super) fn without(
 
 /// Whether one sealed member can copy the WAL that it lacks from the files of another.
 pub(super) fn can_copy(view: &ClusterView, to: &SealReport, from: &SealReport) -> bool {
-    let is_supported = |seal: &SealReport| {
-        view.fresh(&seal.member)
-            .is_some_and(|report| report.health.feature_version >= Some(WAL_COPY))
-    };
     to.is_running
-        && is_supported(to)
-        && is_supported(from)
+        && view.fresh(&to.member).is_some()
+        && view.fresh(&from.member).is_some()
         && WalTail::between((to.timeline, to.end), (from.timeline, from.end)).is_some()
 }
 

@@ -1,7 +1,7 @@
 //! Builds the grant for the chosen candidate: its timeline and first synchronous quorum.
 
+use crate::change::Command;
 use crate::change::command::Grant;
-use crate::change::{Command, feature};
 use crate::model::cluster::member::SealReport;
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::sync_quorum;
@@ -106,7 +106,6 @@ fn last_write(view: &ClusterView, chosen: &SealReport) -> Option<u64> {
     if !state.is_site_promotion() && state.open_recovery().is_none() {
         return None;
     }
-    feature::check(feature::SITE_CONTINUITY, state, view.reports).ok()?;
     let times = state.databases().filter_map(|(name, _)| {
         let report = view.fresh(name)?;
         let PostgresStatus::Standby(standby) = &report.postgres else {

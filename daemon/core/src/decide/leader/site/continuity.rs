@@ -6,7 +6,6 @@ use super::other;
 use super::propose_site;
 use super::readiness::commit_obstacle;
 use crate::change::command::SiteCommand;
-use crate::change::feature;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
 use crate::model::cluster::view::ClusterView;
@@ -15,7 +14,7 @@ use crate::model::text::shortened;
 
 /// Stores the settings of the active site at this passive one, unless they are older than the stored.
 pub(super) fn record_settings(view: &ClusterView, other: &SiteReport) -> Option<Verdict> {
-    let (state, site) = (view.state, &view.state.site);
+    let site = &view.state.site;
     let stored = site.other_settings.as_deref();
     if stored.is_some_and(|stored| other.version < stored.version) {
         return None;
@@ -26,7 +25,6 @@ pub(super) fn record_settings(view: &ClusterView, other: &SiteReport) -> Option<
         stored.is_none_or(|stored| {
             stored.settings != **settings || has_new_schedules && stored.version < other.version
         }) && settings.is_valid()
-            && feature::check(feature::SITE_CONTINUITY, state, view.reports).is_ok()
     };
     let (command, text) = match other.settings.as_ref().filter(is_new) {
         Some(settings) => {

@@ -3,7 +3,6 @@
 
 use super::{other, propose_site};
 use crate::change::command::SiteCommand;
-use crate::change::feature;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
 use crate::model::cluster::check::CheckResult;
@@ -31,7 +30,6 @@ pub(super) fn follow_upgrade(view: &ClusterView, other: &SiteReport) -> Option<V
     if is_late || state.granted().is_some() {
         return None;
     }
-    feature::check(feature::LIFECYCLE, state, view.reports).ok()?;
     let upgraded = other.database.as_ref();
     let upgraded = upgraded.filter(|it| it.upgraded_from(own).is_some());
     let (command, text) = if upgraded != state.awaited_database() {
@@ -145,12 +143,8 @@ pub fn upgrade_gap(view: &ClusterView) -> Option<UpgradeGap> {
 /// What an upgrade of this site to the major version `to` means for the paired one.
 pub fn upgrade_warning(view: &ClusterView, to: u32) -> Option<String> {
     let name = &view.state.site.pairing.as_ref()?.other_name;
-    let release = match other(view) {
-        Some(other) if other.feature_version >= Some(feature::LIFECYCLE) => "",
-        Some(_) | None => " and this release of clusterd",
-    };
     Some(format!(
         "the paired site {name} keeps the old data and receives no commits until the upgrade is \
-         confirmed; it then clones the database, for which its hosts need PostgreSQL {to}{release}"
+         confirmed; it then clones the database, for which its hosts need PostgreSQL {to}"
     ))
 }

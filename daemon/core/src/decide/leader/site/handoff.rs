@@ -9,14 +9,13 @@ use super::propose_site;
 use super::report::end_of;
 use super::term::{is_fenced, other};
 use crate::change::command::SiteCommand;
-use crate::change::feature;
 use crate::decide::leader::absent::Absent;
 use crate::decide::leader::failover::candidate::collect_seals;
 use crate::decide::reason::Reason;
 use crate::decide::verdict::Verdict;
 use crate::model::PostgresStatus;
 use crate::model::cluster::view::ClusterView;
-use crate::model::site::{Confirmation, Contact, Handoff, HandoffStep, WalEnd};
+use crate::model::site::{Confirmation, Contact, Handoff, HandoffStep, SITE_CONTINUITY, WalEnd};
 
 /// How long the participants may take to replay the archive up to the confirmed position.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -80,20 +79,14 @@ pub fn advance_handoff(view: &ClusterView) -> Verdict {
     }
 }
 
-/// Lets a standby cluster or a paired site use newer commands later, when some members may be
-/// unreachable.
+/// Makes a standby cluster or a paired site track its promotions. Log entries from before that
+/// must still be applied without it.
 fn record_feature_version(view: &ClusterView) -> Verdict {
-    let state = view.state;
+    let (state, version) = (view.state, SITE_CONTINUITY);
     let is_site = state.current_standby_leader().is_some() || state.site.pairing.is_some();
-    let is_due = |version: &u32| {
-        is_site
-            && state.site.feature_version < Some(*version)
-            && feature::check(*version, state, view.reports).is_ok()
-    };
-    let versions = [feature::SITE_CONTINUITY, feature::DRILLS];
-    let Some(version) = versions.into_iter().find(is_due) else {
+    if !is_site || state.tracks_promotions() {
         return Verdict::Pass;
-    };
+    }
     let text = format!("every member supports feature version {version}");
     let record = SiteCommand::RecordFeatureVersion { version };
     propose_site(record, Reason::SiteUpdated(text))

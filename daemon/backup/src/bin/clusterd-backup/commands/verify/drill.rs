@@ -47,7 +47,7 @@ pub struct PromoteFlags {
     #[command(flatten)]
     standby: Standby,
     /// Abort after this time ("90s", "30m", "6h").
-    #[arg(long, value_parser = crate::duration::parse)]
+    #[arg(long, value_parser = cluster_core::model::units::duration)]
     timeout: Duration,
 }
 
