@@ -10,7 +10,8 @@ use crate::drill::Drill;
 
 const NEW_SECRET: &str = "the-rotated-secret-0123456789";
 const READY: &str = "clusterd is ready";
-const PROTECTED: &str = "now require replay protection";
+/// From then on, members remember who was removed.
+const RECORDED: &str = "every member supports feature version";
 
 fn times_logged(members: &[Member], text: &str) -> usize {
     let count = |member: &Member| {
@@ -38,7 +39,6 @@ fn cluster_secret_is_rotated_under_load_without_a_failover() -> Result<()> {
     let wanted = ClusterBuilder::new("rotate-secret").members(2, 1);
     let cluster = wanted.start()?;
     let drill = Drill::begin(&cluster)?;
-    wait_logged(&cluster, PROTECTED, 0)?;
     let steps = [
         format!("cluster_secret = \"{SECRET}\""),
         secrets(SECRET, NEW_SECRET),
@@ -67,7 +67,7 @@ fn cluster_secret_is_rotated_under_load_without_a_failover() -> Result<()> {
 fn removed_member_is_refused() -> Result<()> {
     let mut cluster = ClusterBuilder::new("removed").members(2, 1).start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
-    wait_logged(&cluster, PROTECTED, 0)?;
+    wait_logged(&cluster, RECORDED, 0)?;
     let name = cluster.members[2].name.clone();
     cluster.members[2].kill_host()?;
     wait_until("the witness is removed", WAIT_TIMEOUT, || {

@@ -32,6 +32,7 @@ impl Backend {
             if recorded.requires_replay_protection
                 && recorded.feature_version >= Some(FEATURE_VERSION)
             {
+                tracing::info!("every member supports feature version {FEATURE_VERSION}");
                 return;
             }
             let is_joining = state.members.values().any(|it| it.joining.is_some());
