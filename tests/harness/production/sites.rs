@@ -13,7 +13,8 @@ use crate::cluster::member::{GRPC_PORT, POSTGRES_PORT};
 use crate::cluster::{Cluster, ClusterBuilder, write_private};
 use crate::sites::Sites;
 
-const SECOND_TOKEN: &str = "the-token-of-the-second-site-0123456789";
+/// The admin token of the second site.
+pub const SECOND_TOKEN: &str = "the-token-of-the-second-site-0123456789";
 
 /// Gives a host its own volume at the path `$0`.
 const MOUNT: &str = r#"mount -t tmpfs -o mode=0700 matriarch-test "$0" && chown postgres: "$0""#;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::clients::writer::{clock, require_no_overlap};
+use cluster_tests::cluster::config::TOKEN;
 use cluster_tests::production::Profile;
+use cluster_tests::production::sites::SECOND_TOKEN;
 use cluster_tests::{Cluster, Sites, WAIT_TIMEOUT, Writers, wait_until};
 
 use super::history::{ROWS, wait_rows};
@@ -115,6 +117,10 @@ fn adopted_database_with_tls_switches_sites_and_survives_a_disaster() -> Result<
     for expected in ["kept a copy of the data", "rewound the data directory"] {
         ensure!(log.contains(expected), "the log lacks `{expected}`");
     }
+    // Only a caller with a role sees the problems.
+    sites.second.edit_config(0, SECOND_TOKEN, TOKEN)?;
+    sites.second.members[0].terminate_daemon()?;
+    sites.second.members[0].start()?;
     sites.finish_with(&[
         "site-diverged-copy",
         "site-settings-incompatible",
