@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::change::command::SiteCommand;
+use cluster_core::change::feature::OLDEST;
 use cluster_core::decide::leader::site::probed_obstacle;
 use cluster_core::decide::member::diverged::lacks_space;
 use cluster_core::decide::site_role::{self, Progress};
@@ -211,7 +212,12 @@ fn begin(
 ) -> Result<RolePlan, OpError> {
     let state = view.state;
     let obstacle = site_role::target_obstacle(view).filter(|_| repeated(state, &id).is_none());
-    if let (Some(obstacle), Contact::Unreachable) = (&obstacle, view.site.contact) {
+    let is_worth_waiting = match view.site.contact {
+        Contact::Unknown => true,
+        Contact::Unreachable => false,
+        Contact::Report(other) => !other.is_older_than(OLDEST),
+    };
+    if let (Some(obstacle), false) = (&obstacle, is_worth_waiting) {
         return Err(OpError::Refused(obstacle.clone()));
     }
     let text = "this site stays active unless the other one has its final WAL position";

@@ -1,5 +1,6 @@
 //! What the exchange with the paired site has found: faults, differences and outdated addresses.
 
+use cluster_core::change::feature::{OLDEST, TooOld};
 use cluster_core::decide::leader::site::{pairing_problem, site_differences, upgrade_gap};
 use cluster_core::model::cluster::finding::Code;
 use cluster_core::model::cluster::view::ClusterView;
@@ -46,7 +47,11 @@ pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1:
             add(Code::SiteChecksFailed, summary, &cause, &look_there);
         }
     }
-    if let Some(cause) = pairing_problem(view) {
+    if view.site.other().is_some_and(|it| it.is_older_than(OLDEST)) {
+        let summary = format!("The paired site {name} must be upgraded");
+        let remedy = "upgrade the other site";
+        add(Code::SitePairingStale, summary, &TooOld.to_string(), remedy);
+    } else if let Some(cause) = pairing_problem(view) {
         let summary = format!("The pairing with {name} is outdated");
         let remedy = "repeat `clusterctl site pair`, with any address overrides";
         add(Code::SitePairingStale, summary, &cause, remedy);

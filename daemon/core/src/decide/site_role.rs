@@ -6,6 +6,7 @@ use super::leader::site::{advance_demotion, continuity_warnings, remote_probe, u
 use super::leader::switchover_slots::lost_at_other_site;
 use super::reason::Reason;
 use super::verdict::Verdict;
+use crate::change::feature::{OLDEST, TooOld};
 use crate::model::cluster::view::ClusterView;
 use crate::model::replication::slots::PermanentSlot;
 use crate::model::replication::standby_cluster::{REMOTE, RemotePrimary};
@@ -240,6 +241,9 @@ pub fn target_obstacle(view: &ClusterView) -> Option<String> {
     let Some(other) = view.site.other() else {
         return Some(format!("{name} is unreachable"));
     };
+    if other.is_older_than(OLDEST) {
+        return Some(format!("{name} cannot take over: {TooOld}"));
+    }
     let gap = upgrade_gap(view).map(|gap| gap.summary);
     let obstacle = match gap.as_ref().or(other.obstacle.as_ref()) {
         _ if other.term != view.state.site.term => "the sites do not agree which one is active",

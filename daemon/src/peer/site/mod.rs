@@ -5,7 +5,6 @@ mod signing;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use cluster_core::change::feature::TooOld;
 use cluster_core::model::site::{SiteReport, SiteTerm, WalEnd};
 
 pub use client::SiteClient;
@@ -26,9 +25,6 @@ pub enum PollError {
     /// The site has no pairing with this id.
     #[error("it is not paired with this site")]
     NotPaired,
-    /// One of its members runs a release that is too old.
-    #[error("{TooOld}")]
-    TooOld,
     /// A signature could not be verified.
     #[error("the sites' keys do not match, for example because a cluster secret was changed")]
     KeyMismatch,
@@ -61,7 +57,6 @@ impl PollError {
             PollError::NotPaired => {
                 "run `clusterctl site pair` again, or `clusterctl site unpair` on this site"
             }
-            PollError::TooOld => "upgrade the other site",
             PollError::KeyMismatch => "run `clusterctl site pair` again to exchange the keys",
         }
     }

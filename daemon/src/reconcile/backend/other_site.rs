@@ -4,7 +4,6 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::feature::OLDEST;
 use cluster_core::model::Lsn;
 use cluster_core::model::site::{Pairing, SiteReport};
 use cluster_host::clock::now_unix_ms;
@@ -71,7 +70,6 @@ impl Backend {
         loop {
             let asked_at = now();
             match client.fetch().await {
-                Ok(report) if report.is_older_than(OLDEST) => other.error = Some(PollError::TooOld),
                 Ok(mut report) => {
                     if mutants::is_on(Mutant::FinalPositionNotChecked) {
                         falsify_positions(&mut report);

@@ -76,7 +76,8 @@ pub struct SiteReport {
 }
 
 impl SiteReport {
-    /// Whether one of its members has a feature version below `oldest`.
+    /// Whether one of its members has a feature version below `oldest`. The report still counts,
+    /// because its term fences this site.
     pub fn is_older_than(&self, oldest: u32) -> bool {
         // A new leader may have no report of a member yet.
         self.location.is_none() || self.feature_version.is_some_and(|it| it < oldest)
