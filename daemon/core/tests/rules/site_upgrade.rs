@@ -137,10 +137,20 @@ fn an_unrelated_database_is_never_adopted() {
 }
 
 #[test]
-fn a_passive_site_of_an_older_release_cannot_take_over_after_an_upgrade() {
+fn a_passive_site_cannot_take_over_with_an_old_release_or_old_data() {
     let mut site = Site::unpaired(serving()).paired();
     (site.other().is_passive, site.other().end) = (true, Some(end(2, 200)));
-    assert_eq!(site.ask(target_obstacle), None);
+    // Before version 10, a report has no location.
+    for (location, version, is_too_old) in [
+        (None, None, true),
+        (Some(Default::default()), Some(12), true),
+        (Some(Default::default()), None, false),
+        (Some(Default::default()), Some(16), false),
+    ] {
+        (site.other().location, site.other().feature_version) = (location, version);
+        let names_release = site.ask(target_obstacle).map(|it| it.contains("0.4.0"));
+        assert_eq!(names_release, is_too_old.then_some(true), "{version:?}");
+    }
     let new = upgraded(&mut site, false);
     let state = site.state();
     (state.upgrades.major, state.upgrades.predecessors) = (new.major, new.predecessors);

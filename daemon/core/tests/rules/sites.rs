@@ -291,7 +291,8 @@ fn a_switchover_waits_until_every_candidate_of_the_other_site_has_the_logical_sl
             has_logical_wal: true,
         });
         site.other().end = Some(end(2, 200));
-        site.other().slot_copies = passive.ask(site_report).and_then(|it| it.slot_copies);
+        let report = passive.ask(site_report).expect("a report");
+        (site.other().slot_copies, site.other().location) = (report.slot_copies, report.location);
         assert_eq!(site.ask(target_obstacle).is_none(), may_stop);
         site.begin_demotion(true);
         assert_eq!(site.waits(), "site-demotion");
