@@ -146,6 +146,30 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
         };
         return (verdict, assess(view));
     }
+    after_loss(view, |view| {
+        let verdict = match succession(view) {
+            // There is no data yet, or this is a standby cluster without a leader.
+            Verdict::Pass => super::leader::decide_cluster(view),
+            verdict => RuleVerdict {
+                rule: "succession",
+                verdict,
+            },
+        };
+        (verdict, assess(view))
+    })
+}
+
+/// Whether a standby could be promoted if the primary's host were lost now.
+fn has_candidate(view: &ClusterView) -> bool {
+    let assessment = match view.state.current_standby_leader() {
+        Some(_) => assess(view),
+        None => after_loss(view, assess),
+    };
+    !assessment.candidates.is_empty()
+}
+
+/// Runs `decide` on the view that the leader would have after the loss of the primary's host.
+fn after_loss<T>(view: &ClusterView, decide: impl FnOnce(&ClusterView) -> T) -> T {
     let mut state: ClusterState = view.state.clone();
     let primary = state
         .latest_epoch
@@ -171,22 +195,13 @@ pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
             (name.clone(), ReceivedReport::new(report, seen.age))
         })
         .collect();
-    let view = ClusterView {
+    decide(&ClusterView {
         state: &state,
         reports: &reports,
         lease_waited_out: true,
         ended_age: std::time::Duration::from_secs(3600),
         ..view.clone()
-    };
-    let verdict = match succession(&view) {
-        // There is no data yet, or this is a standby cluster without a leader.
-        Verdict::Pass => super::decide_cluster(&view),
-        verdict => RuleVerdict {
-            rule: "succession",
-            verdict,
-        },
-    };
-    (verdict, assess(&view))
+    })
 }
 
 /// The seal a running standby would report.

@@ -12,7 +12,7 @@ use crate::model::{MemberName, PostgresStatus};
 
 use self::member::{fault, of_member, unreachable};
 use super::reachability::reachable;
-use super::{Obstacle, explain, obstacle};
+use super::{Obstacle, has_candidate, obstacle};
 
 /// One check of the cluster or of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -316,7 +316,7 @@ fn failover(view: &ClusterView) -> Outcome {
             Outcome::Failed(found)
         };
     }
-    if explain(view).1.candidates.is_empty() {
+    if !has_candidate(view) {
         let remedy = "`clusterctl explain` shows the reason for each standby";
         return Outcome::Failed(problem("no standby can be promoted", remedy));
     }
