@@ -1,7 +1,8 @@
 //! The implementation of clusterctl, as a library so that tests can render fixed data.
 //!
-//! `cli` defines the arguments, `client` connects to members, `output` formats the results and
-//! `commands` implements the commands. Data goes to stdout, messages to stderr.
+//! Each of the `features` has its arguments, calls and output. `cli` and `dispatch` join them,
+//! `client` connects to members and `output` writes the results. Data goes to stdout, messages to
+//! stderr.
 
 // These shadow the standard macros, so that no message can control the terminal.
 macro_rules! eprint {
@@ -13,8 +14,18 @@ macro_rules! eprintln {
 
 pub mod cli;
 pub mod client;
-pub mod commands;
+pub mod completions;
+pub mod context;
+pub mod demo;
+pub mod dispatch;
 pub mod exit;
+pub mod features;
+mod help_entry;
+pub mod host;
+pub mod installer;
+mod local_daemon;
+pub mod options;
 pub mod output;
+pub mod request;
 mod terminal;
 pub mod units;

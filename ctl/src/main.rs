@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use cluster_host::manual;
 use clusterctl::cli::{Arguments, help};
-use clusterctl::{commands, exit};
+use clusterctl::{dispatch, exit};
 
 fn main() -> ExitCode {
     // The guard does not link the generators, so its pages are written here.
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return exit::report(&exit::CliError::unexpected(error)),
     };
-    match runtime.block_on(commands::run(arguments)) {
+    match runtime.block_on(dispatch::run(arguments)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(stop) => exit::report(&stop),
     }

@@ -6,7 +6,7 @@
 use std::fmt::Arguments;
 use std::sync::LazyLock;
 
-use cluster_core::model::terminal;
+use cluster_core::base::terminal;
 
 const ESCAPE: &str = "\u{1b}";
 

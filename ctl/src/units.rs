@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use cluster_core::model::Estimate;
-pub use cluster_core::model::progress::{format_bytes, format_duration};
-use cluster_core::model::units;
+use cluster_core::Estimate;
+pub use cluster_core::base::progress::{format_bytes, format_duration};
+use cluster_core::base::units;
 pub use cluster_proto::json::format_timestamp;
 
 /// Parses the duration of a flag, where a number without a unit means seconds.

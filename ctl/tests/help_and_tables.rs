@@ -5,14 +5,15 @@ use std::path::Path;
 
 use clap::CommandFactory as _;
 use cluster_proto::v1;
-use clusterctl::cli::{Arguments, ChangeArgs, Diff, Format, SetSettings, Wait};
-use clusterctl::commands::backup::{dr, snapshot};
-use clusterctl::commands::cluster::{operations, schedule as scheduled, wait};
-use clusterctl::commands::inspect::{doctor, explain, history, overview, status};
-use clusterctl::commands::member::membership;
-use clusterctl::commands::settings;
-use clusterctl::commands::settings::{edit, revisions};
-use clusterctl::output::members;
+use clusterctl::cli::Arguments;
+use clusterctl::features::history::list;
+use clusterctl::features::planned_work::{operations, schedule as scheduled};
+use clusterctl::features::settings::args::{Diff, SetSettings};
+use clusterctl::features::settings::commands::{edit, input, revisions};
+use clusterctl::features::status::args::Wait;
+use clusterctl::features::status::{self, doctor, explain, members, overview, wait};
+use clusterctl::features::{drills, membership, settings, snapshots};
+use clusterctl::options::{ChangeArgs, Format};
 use clusterctl::output::{Paint, Report};
 
 /// 2026-11-22 00:00:00 UTC.
@@ -374,7 +375,7 @@ fn shows_scheduled_actions() {
     let status = planned();
     let notes = ["n2 would become primary".to_owned()];
     let mut text = in_every_format(&members::list(&status, Paint::plain()));
-    let screen = status::render(&status, None, NOW, Paint::plain());
+    let screen = status::report::render(&status, None, NOW, Paint::plain());
     text.push_str(&screen.text(Format::Table).expect("can be written"));
     for dry_run in [true, false] {
         let report = scheduled::scheduled_report(&status.schedules[0], &notes, dry_run);
@@ -421,7 +422,7 @@ fn status_shows_why_and_since_when_archiving_fails() {
     archive.waiting = 40;
     archive.failure = "could not store `1/wal/00000007`: no space".to_owned();
     archive.failing_since_unix_ms = Some(NOW - 600_000);
-    let text = status::render(&status, None, NOW, Paint::plain()).human;
+    let text = status::report::render(&status, None, NOW, Paint::plain()).human;
     let line = text.lines().find(|line| line.starts_with("Archive"));
     let line = line.expect("a line on the archive");
     for part in [
@@ -438,7 +439,7 @@ fn status_shows_scheduled_backups_and_their_failures() {
     let line = |backups: v1::ScheduledBackups| {
         let mut status = healthy_cluster();
         status.backups = Some(backups);
-        let text = status::render(&status, None, NOW, Paint::plain()).human;
+        let text = status::report::render(&status, None, NOW, Paint::plain()).human;
         let line = text.lines().find(|line| line.starts_with("Backup"));
         line.expect("a line on backups").to_owned()
     };
@@ -681,7 +682,7 @@ fn objectives_met() -> v1::Status {
 
 #[test]
 fn dr_status_shows_met_and_breached_objectives() {
-    let of = |status: &v1::Status| dr::report(status, NOW, Paint::plain());
+    let of = |status: &v1::Status| drills::status::report(status, NOW, Paint::plain());
     let good = of(&objectives_met());
     assert_golden("dr_status.txt", &in_every_format(&good));
     assert_eq!(good.data["is_kept"], true);
@@ -714,7 +715,7 @@ fn dr_status_shows_met_and_breached_objectives() {
     let judged = of(&bad);
     assert_golden("dr_status_bad.txt", &judged.human);
     assert_eq!(judged.data["is_kept"], false);
-    let shown = status::render(&bad, None, NOW, Paint::plain()).human;
+    let shown = status::report::render(&bad, None, NOW, Paint::plain()).human;
     for part in [
         "BREACHED: backup-age since 2026-11-21 23:00:00 UTC (1 h); BREACHED: verification-age",
         "FAILED 10 min ago: FAILED: `base.tar.zst` is damaged",
@@ -810,10 +811,10 @@ fn snapshots() -> v1::ListSnapshotsReply {
 #[test]
 fn snapshots_in_every_format() {
     let reply = snapshots();
-    let list = snapshot::list(&reply, Paint::plain());
+    let list = snapshots::commands::list(&reply, Paint::plain());
     assert_golden("snapshot_list.txt", &in_every_format(&list));
     let texts = reply.snapshots.iter().map(|entry| {
-        let status = snapshot::status(entry, Paint::plain());
+        let status = snapshots::commands::status(entry, Paint::plain());
         in_every_format(&status)
     });
     assert_golden("snapshot_status.txt", &texts.collect::<String>());
@@ -833,14 +834,14 @@ fn members_in_every_format() {
     let view = healthy_cluster();
     assert_golden(
         "members.txt",
-        &membership::list(&view, Paint::plain()).human,
+        &membership::members::list(&view, Paint::plain()).human,
     );
 }
 
 #[test]
 fn status_in_every_format() {
     let view = healthy_cluster();
-    let report = status::render(&view, Some(NOW - 11_100_000), NOW, Paint::plain());
+    let report = status::report::render(&view, Some(NOW - 11_100_000), NOW, Paint::plain());
     assert_golden("status.txt", &in_every_format(&report));
 }
 
@@ -859,14 +860,14 @@ fn with_summary(verdict: &str, problems: Vec<v1::Problem>) -> v1::Status {
 #[test]
 fn a_healthy_status_is_short_and_verbose_adds_the_detail() {
     let view = with_summary("healthy", Vec::new());
-    let short = status::render_short(&view, None, NOW, Paint::plain());
+    let short = status::report::render_short(&view, None, NOW, Paint::plain());
     let verdict = "Cluster main is HEALTHY: primary n1 accepts writes\n";
     assert!(short.human.starts_with(verdict), "{}", short.human);
     assert!(short.human.lines().count() <= 15, "{}", short.human);
     assert_eq!(short.data["summary"]["verdict"], "healthy");
 
-    let detail = status::render(&healthy_cluster(), None, NOW, Paint::plain());
-    let verbose = status::render(&view, None, NOW, Paint::plain());
+    let detail = status::report::render(&healthy_cluster(), None, NOW, Paint::plain());
+    let verbose = status::report::render(&view, None, NOW, Paint::plain());
     assert_eq!(verbose.human, format!("{verdict}\n{}", detail.human));
     assert_eq!(short.rows, detail.rows);
 }
@@ -881,7 +882,7 @@ fn status_shows_problems_before_the_members() {
         remedy: "start clusterd on n3".to_owned(),
     };
     let view = with_summary("degraded", vec![problem]);
-    let text = status::render_short(&view, None, NOW, Paint::plain()).human;
+    let text = status::report::render_short(&view, None, NOW, Paint::plain()).human;
     let expected = "Cluster main is DEGRADED: primary n1 accepts writes\n\nn3 is unreachable\n  \
                     Cause:  last report 9 s ago\n  Remedy: start clusterd on n3\n\nMembers";
     assert!(text.starts_with(expected), "{text}");
@@ -890,14 +891,14 @@ fn status_shows_problems_before_the_members() {
 #[test]
 fn status_during_an_outage() {
     let view = degraded_cluster();
-    let report = status::render(&view, None, NOW, Paint::plain());
+    let report = status::report::render(&view, None, NOW, Paint::plain());
     assert_golden("status_bad_night.txt", &report.human);
 }
 
 #[test]
 fn status_shows_which_standbys_are_synchronous() {
     let view = in_sync();
-    let report = status::render(&view, None, NOW, Paint::plain());
+    let report = status::report::render(&view, None, NOW, Paint::plain());
     assert_golden("status_sync.txt", &report.human);
     let mut waits = in_sync();
     waits.members[1].confirms = false;
@@ -906,7 +907,7 @@ fn status_shows_which_standbys_are_synchronous() {
         found.members.clear();
         found.writes_wait = true;
     }
-    let text = status::render(&waits, None, NOW, Paint::plain()).human;
+    let text = status::report::render(&waits, None, NOW, Paint::plain()).human;
     assert!(
         text.contains("none acknowledges: WRITES ARE BLOCKED"),
         "{text}"
@@ -920,7 +921,7 @@ fn status_shows_which_standbys_are_synchronous() {
 #[test]
 fn status_explains_a_blocked_failover() {
     let view = two_lost();
-    let report = status::render(&view, None, NOW, Paint::plain());
+    let report = status::report::render(&view, None, NOW, Paint::plain());
     assert_golden("status_two_lost.txt", &report.human);
 }
 
@@ -986,7 +987,7 @@ fn settings_in_every_format() {
             priority("n3", 0, true),
         ],
     };
-    let report = settings::render(&reply, Paint::plain());
+    let report = settings::commands::render(&reply, Paint::plain());
     assert_golden("settings.txt", &in_every_format(&report));
     let history = revisions::history(&reply, Paint::plain());
     let against = |from, to| revisions::diff(&reply, &Diff { from, to });
@@ -1000,7 +1001,7 @@ fn settings_in_every_format() {
         "revision 7 is not available (retained revisions: 0, 42)"
     );
     let text = edit::text(&reply);
-    let parse = |text: &str| settings::input::read(text).map(|input| input.assignments);
+    let parse = |text: &str| input::read(text).map(|input| input.assignments);
     let read = parse(&text).expect("the displayed text parses");
     let of_member: Vec<&str> = read
         .iter()
@@ -1019,7 +1020,7 @@ fn settings_in_every_format() {
         notes: vec!["the sync quorum changes one step at a time".to_owned()],
         ..Default::default()
     };
-    let text = [true, false].map(|dry| in_every_format(&settings::changed(&done, dry)));
+    let text = [true, false].map(|dry| in_every_format(&settings::commands::changed(&done, dry)));
     assert_golden("settings_set.txt", &text.concat());
 }
 
@@ -1034,13 +1035,15 @@ fn parses_assignments_and_reports_all_malformed_ones() {
             reason: None,
         },
     };
-    let good = settings::assignments(&set(&["sync_priority=3", "nosync="])).expect("good");
+    let good =
+        settings::commands::assignments(&set(&["sync_priority=3", "nosync="])).expect("good");
     let shown: Vec<_> = good
         .iter()
         .map(|one| (one.key.as_str(), one.value.as_str(), one.member.as_str()))
         .collect();
     assert_eq!(shown, [("sync_priority", "3", "n2"), ("nosync", "", "n2")]);
-    let error = settings::assignments(&set(&["mode", "=sync", "k=1"])).expect_err("refused");
+    let error =
+        settings::commands::assignments(&set(&["mode", "=sync", "k=1"])).expect_err("refused");
     assert_eq!(error.kind, clusterctl::exit::ExitKind::Usage);
     assert_eq!(
         error.message,
@@ -1066,7 +1069,7 @@ fn history_in_every_format() {
         line(1, "granted", "primary-silent"),
         line(2, "promoted", ""),
     ];
-    let report = history::render(&v1::History { entries }, Paint::plain());
+    let report = list::render(&v1::History { entries }, Paint::plain());
     assert_golden("history.txt", &in_every_format(&report));
 }
 
@@ -1151,7 +1154,7 @@ fn plain_output_has_no_color_codes() {
     let plain = members::list(&view, Paint::plain()).human;
     assert!(!plain.contains('\u{1b}'));
     assert!(
-        !status::render(&view, None, NOW, Paint::plain())
+        !status::report::render(&view, None, NOW, Paint::plain())
             .human
             .contains('\u{1b}')
     );
@@ -1222,7 +1225,7 @@ fn doctor_shows_every_check_and_status_only_the_failed_ones() {
         "doctor.txt",
         &in_every_format(&doctor::render(&view, false, Paint::plain())),
     );
-    let screen = status::render(&view, None, NOW, Paint::plain()).human;
+    let screen = status::report::render(&view, None, NOW, Paint::plain()).human;
     assert!(
         screen.contains("out of inodes") && screen.contains("remove files"),
         "{screen}"

@@ -5,8 +5,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use clusterctl::cli::ImportPatroni;
-use clusterctl::commands::import_patroni::{Host, run_on};
+use clusterctl::installer::args::ImportPatroni;
+use clusterctl::installer::import_patroni::{Host, run_on};
 
 fn sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))

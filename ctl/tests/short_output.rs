@@ -1,7 +1,7 @@
 //! The default output is short, narrow and free of the protocol's words.
 
 use cluster_proto::v1;
-use clusterctl::commands::inspect::history;
+use clusterctl::features::history::list;
 use clusterctl::output::{Align, Paint, WIDTH, table};
 
 fn assert_fits(text: &str) {
@@ -66,7 +66,7 @@ fn history_says_why_the_primary_changed() {
         from: Some("db1".to_owned()),
         ..Default::default()
     });
-    let text = history::render_short(&all, 0, Paint::plain());
+    let text = list::render_short(&all, 0, Paint::plain());
     assert_fits(&text);
     for shown in [
         "db2 replaced db1: the primary stopped responding",
@@ -82,7 +82,7 @@ fn history_says_why_the_primary_changed() {
     for hidden in ["epoch", "grant", "rule", "reload"] {
         assert!(!text.to_lowercase().contains(hidden), "{hidden}: {text}");
     }
-    let last = history::render_short(&all, 1, Paint::plain());
+    let last = list::render_short(&all, 1, Paint::plain());
     assert!(
         last.contains("upgrade-undone") && !last.contains("settings"),
         "{last}"
@@ -92,7 +92,7 @@ fn history_says_why_the_primary_changed() {
 #[test]
 fn history_keeps_every_failure_but_only_the_latest_routine_successes() {
     let all = entries(&["backup-completed one", "backup-failed why"].repeat(9));
-    let text = history::render_short(&all, 0, Paint::plain());
+    let text = list::render_short(&all, 0, Paint::plain());
     assert_eq!(text.matches("backup-completed").count(), 3);
     assert_eq!(text.matches("backup-failed").count(), 9);
 }

@@ -7,17 +7,16 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
 use cluster_host::{error_chain, manual};
 use cluster_postgres::datadir::mounts;
-use clusterd::certificates::checks::Review;
-use clusterd::config::loaded::{FixedValues, LoadRecord};
+use clusterd::config::load_record::LoadRecord;
+use clusterd::config::loaded::FixedValues;
 use clusterd::config::{self, Config, LogFormat};
-use clusterd::runtime;
-use clusterd::runtime::signals::ReloadRequests;
-use clusterd::runtime::{forget, guard_unit, pid1, signals, startup};
+use clusterd::features::adoption::{self, Mode};
+use clusterd::features::security::certificates::checks::Review;
+use clusterd::runtime::signals::{self, ReloadRequests};
+use clusterd::runtime::{self, forget, guard_unit, pid1, startup};
 use clusterd::sys::reexec::{Reexec, is_reexecuted};
-use clusterd::sys::telemetry;
-use clusterd::sys::telemetry::{Style, Telemetry};
+use clusterd::sys::telemetry::{self, Style, Telemetry};
 use clusterd::sys::{tasks, timers};
-use clusterd::takeover::{self, Mode};
 use clusterd_guard::privileges::{self, Account};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -125,7 +124,7 @@ fn main() -> ExitCode {
         );
     }
     if let Some(data_dir) = &flags.generate_config {
-        return exit_code(takeover::sample(data_dir).map(|text| print!("{text}")));
+        return exit_code(adoption::sample(data_dir).map(|text| print!("{text}")));
     }
     let environment = |name: &str| match name {
         "CLUSTERD_ACCEPT_NO_FAILOVER" if flags.accept_no_failover => Some("1".to_owned()),
@@ -160,7 +159,7 @@ fn main() -> ExitCode {
         Some(requests) => {
             serve(config, &flags.config, flags.takeover_request(), requests).map(|()| true)
         }
-        None => as_postgres_user(&config, takeover::dry_run(&config, flags.assume_prepared)),
+        None => as_postgres_user(&config, adoption::dry_run(&config, flags.assume_prepared)),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -168,7 +167,7 @@ fn main() -> ExitCode {
         Err(error) => {
             tracing::error!("{error:#}");
             telemetry::print_error(format_args!("{error:#}"));
-            if error.is::<takeover::RolledBack>()
+            if error.is::<adoption::RolledBack>()
                 && let Err(error) = outlive_rollback()
             {
                 eprintln!("clusterd: could not wait for a signal: {error}");
@@ -204,7 +203,7 @@ fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
         return Ok(());
     }
     if !flags.yes {
-        takeover::confirm("Forget the cluster on this host?")?;
+        adoption::confirm("Forget the cluster on this host?")?;
     }
     forget::forget(config, &target)?;
     println!("The cluster membership of this host has been discarded.");
@@ -218,7 +217,7 @@ fn check_config(config: &Config, path: &Path) -> ExitCode {
     let checked = as_postgres_user(config, async {
         let peers = clusterd::runtime::client_file::endpoints(&config.state_dir);
         review = Review::before_loading(config, peers).await;
-        takeover::config_problems(config).await
+        adoption::config_problems(config).await
     });
     for warning in config.warnings.iter().chain(&review.warnings) {
         eprintln!("clusterd: warning: {warning}");
@@ -303,14 +302,14 @@ fn serve(
     let telemetry = Telemetry::start(style, &log.level, config.name.as_str(), &log.fields)?;
     cluster_host::tls::install_provider();
     let mode = match takeover_request {
-        TakeoverRequest::TakeOver { .. } => takeover::mode(&config)?,
+        TakeoverRequest::TakeOver { .. } => adoption::mode(&config)?,
         TakeoverRequest::None | TakeoverRequest::DryRun => Mode::Ordinary,
     };
     claim_fresh_mounts(&config);
     let (sources, fixed) = (config.sources(path), FixedValues::read(&config, path));
     let prepared = startup::prepare(&config, mode)?;
     config.store_secrets();
-    takeover::remove_rollback_note(&config);
+    adoption::remove_rollback_note(&config);
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;
     }
@@ -332,10 +331,10 @@ fn serve(
     let result = runtime.block_on(async {
         let take_over = match (mode, takeover_request) {
             (Mode::TakeOver, TakeoverRequest::TakeOver { is_confirmed }) => {
-                let start_guard: takeover::StartGuard = |config| {
+                let start_guard: adoption::StartGuard = |config| {
                     Box::pin(async move { startup::connect_guard(config).await.map(drop) })
                 };
-                Some(takeover::prepare(&config, is_confirmed, start_guard).await?)
+                Some(adoption::prepare(&config, is_confirmed, start_guard).await?)
             }
             (Mode::TakeOver | Mode::Ordinary, _) => None,
         };

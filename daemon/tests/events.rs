@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::edges::*;
-use cluster_core::change::Command;
-use cluster_core::model::cluster::member::{ArchiveFailure, ArchiveReport};
-use cluster_core::model::cluster::state::HISTORY_KEPT;
+use cluster_core::Command;
+use cluster_core::features::backups::state::archive_report::{ArchiveFailure, ArchiveReport};
+use cluster_core::features::history::entry::HISTORY_KEPT;
 use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
-use clusterd::status::events::{MAX_SUBSCRIBERS, Start, Subscribers};
+use clusterd::features::history::events::{MAX_SUBSCRIBERS, Start, Subscribers};
 use futures_util::StreamExt as _;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -5,19 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::edges::*;
-use cluster_core::change::{Command, Rejected};
-use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::{
-    ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, RequestKind,
-    SyncQuorumId, TimelineId,
+use cluster_core::{
+    ClusterId, Command, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, Rejected,
+    RequestKind, SealReport, SyncQuorumId, TimelineId,
 };
 use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::discovery_client::DiscoveryClient;
-use clusterd::api;
+use clusterd::api::{options, server};
 use clusterd::peer::client::{Error, Peers, Target};
-use clusterd::peer::messages::{RenewAnswer, RenewRequest};
-use clusterd::status::model::{Joiner, ProposeError};
+use clusterd::peer::messages::{ProposeError, RenewAnswer, RenewRequest};
+use clusterd::reconcile::local_status::Joiner;
 use clusterd::sys::secret::ClusterSecret;
 use clusterd::sys::tls::{HttpClientAuth, Tls, TlsFiles};
 use tonic::transport::Endpoint;
@@ -286,7 +284,7 @@ async fn status_reports_missing_members_and_how_to_proceed() {
     let mut state = (*lost.state).clone();
     let epoch_state = state.latest_epoch.as_mut().expect("an epoch");
     (epoch_state.holder, epoch_state.incarnation) = (name("b"), Incarnation(0x62));
-    epoch_state.phase = cluster_core::model::Phase::Revoked;
+    epoch_state.phase = cluster_core::Phase::Revoked;
     state.ledger.entries[0].member = name("b");
     state.ledger.entries[0].incarnation = Incarnation(0x62);
     state.live_quorums[0]
@@ -1016,7 +1014,7 @@ async fn reflection_lists_every_service() {
 async fn a_port_in_use_is_named_with_its_key() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("bound").to_string();
-    let options = |http: &str, grpc: &str| api::Options {
+    let options = |http: &str, grpc: &str| options::Options {
         http: http.to_owned(),
         grpc: grpc.to_owned(),
         ..options(None, None)
@@ -1025,7 +1023,7 @@ async fn a_port_in_use_is_named_with_its_key() {
         (options(&address, "127.0.0.1:0"), "listen.http"),
         (options("127.0.0.1:0", &address), "listen.grpc"),
     ] {
-        let error = match api::Listeners::open(&options).await {
+        let error = match server::Listeners::open(&options).await {
             Err(error) => error.to_string(),
             Ok(_) => panic!("the port is taken"),
         };

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::edges::*;
-use cluster_core::change::Command;
-use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
-use cluster_core::model::cluster::member::ArchiveReport;
-use cluster_core::model::cluster::parameters::{PendingRestart, PendingRestartReport};
-use cluster_core::model::operations::schedule::ScheduledAction;
-use cluster_core::model::{
-    Addresses, Lsn, MemberKind, NodeId, PostgresStatus, RequestKind, TimelineId,
+use cluster_core::features::backups::state::archive_report::ArchiveReport;
+use cluster_core::features::planned_work::state::schedule::ScheduledAction;
+use cluster_core::features::settings::pending::{PendingRestart, PendingRestartReport};
+use cluster_core::features::snapshots::state::{MemberPart, SnapshotFile};
+use cluster_core::{
+    Addresses, Command, Lsn, MemberKind, NodeId, PostgresStatus, RequestKind, TimelineId,
 };
-use clusterd::status::model::{LocalStatus, Propose};
+use clusterd::reconcile::local_status::{LocalStatus, Propose};
 use clusterd::sys::secret::AdminToken;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -1345,7 +1344,7 @@ async fn liveness_fails_when_the_loop_hangs_and_not_while_paused() {
     let running = serve(&world, None, None).await;
     assert_eq!(get(running.http, "/liveness").await.code, 503);
     let mut state = (*hung.state).clone();
-    state.pause = Some(cluster_core::model::cluster::state::Pause {
+    state.pause = Some(cluster_core::features::planned_work::state::Pause {
         by: "me".to_owned(),
         at_unix_ms: 1,
     });
@@ -1358,7 +1357,7 @@ async fn liveness_fails_when_the_loop_hangs_and_not_while_paused() {
 #[tokio::test]
 async fn member_without_data_reports_it() {
     let mut empty = board("b", PostgresStatus::Empty);
-    empty.own.busy = Some(cluster_core::model::cluster::member::LongOperation {
+    empty.own.busy = Some(cluster_core::cluster::report::LongOperation {
         detail: String::new(),
         with: "clone".to_owned(),
         for_ms: 1000,
@@ -1381,7 +1380,7 @@ async fn member_being_rewound_is_stopped_and_has_not_failed() {
         clone_would_cure: true,
     };
     let mut rewinding = board("b", unusable);
-    rewinding.own.busy = Some(cluster_core::model::cluster::member::LongOperation {
+    rewinding.own.busy = Some(cluster_core::cluster::report::LongOperation {
         detail: String::new(),
         with: "rewind".to_owned(),
         for_ms: 1000,

@@ -5,7 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use cluster_core::model::Epoch;
+use cluster_core::Epoch;
 use clusterd::reconcile::durable::DurableRecord;
 
 use crate::images::{Mounted, cut_power, make_image, need_root};

@@ -2,13 +2,14 @@
 //! what `status` and `explain` show.
 
 use crate::edges::*;
-use cluster_core::change::Command;
-use cluster_core::model::PostgresStatus;
-use cluster_core::model::operations::schedule::{Conditions, Role, ScheduleSlot, ScheduledAction};
+use cluster_core::features::planned_work::state::schedule::{
+    Conditions, Role, ScheduleSlot, ScheduledAction,
+};
+use cluster_core::{Command, PostgresStatus};
 use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::planned_client::PlannedClient;
-use clusterd::status::model::Propose as _;
+use clusterd::reconcile::local_status::Propose as _;
 use tonic::{Code, Request};
 
 const FUTURE: &str = "2999-12-31T23:00:00+01:00";

@@ -9,24 +9,24 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_core::change::Command;
-use cluster_core::change::command::Grant;
-use cluster_core::model::cluster::lease::{LeaseTimes, Preset};
-use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::cluster::state::Identity as ClusterIdentity;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{
-    Cause, ClusterId, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId,
-    Settings, SyncQuorum, SyncQuorumId, TimelineId,
+use cluster_core::base::durability::Mode;
+use cluster_core::base::lease::{LeaseTimes, Preset};
+use cluster_core::cluster::state::Identity as ClusterIdentity;
+use cluster_core::features::failover::commands::Grant;
+use cluster_core::{
+    Cause, ClusterId, Command, Epoch, Generation, Incarnation, Lsn, MemberKind, MemberName, NodeId,
+    SealReport, Settings, SyncQuorum, SyncQuorumId, TimelineId,
 };
 use cluster_proto::v1::ProbeRequest;
 use cluster_proto::v1::raft_client::RaftClient;
-use clusterd::api;
+use clusterd::api::raft;
 use clusterd::peer::handshake;
+use clusterd::raft::storage::{codec, log_store};
 use clusterd::raft::{
-    self, ClusterSecret, ClusterStore, DataDir, GroupStatus, Inbox, LinkFaults, ListedMember,
-    ProposeError, RaftOptions, RenewRefused, StartError,
+    ClusterStore, DataDir, GroupStatus, Inbox, LinkFaults, ListedMember, ProposeError, RaftOptions,
+    RenewRefused, StartError, membership, types,
 };
+use clusterd::sys::secret::{self, ClusterSecret};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -185,7 +185,7 @@ impl Group {
         assert!(host.running.is_none());
         let inbox = Inbox::new(ClusterSecret::new(SECRET));
         let listener = TcpListener::bind(host.address).await.unwrap();
-        let service = api::grpc::raft::service(inbox.clone());
+        let service = raft::service(inbox.clone());
         let (end_server, ended) = tokio::sync::oneshot::channel();
         let server = tokio::spawn(async move {
             tonic::transport::Server::builder()
@@ -217,7 +217,7 @@ impl Group {
             snapshot_every: self.snapshot_every,
             keep_entries: 20,
         };
-        let starting = Some(tokio::spawn(raft::start(options, inbox.clone())));
+        let starting = Some(tokio::spawn(clusterd::raft::start(options, inbox.clone())));
         host.running = Some(Running {
             server,
             end_server,
@@ -340,7 +340,7 @@ async fn grant_to_a(leader: &ClusterStore) {
         .nodes()
         .into_iter()
         .map(
-            |(node, peer)| cluster_core::change::command::InitialMember {
+            |(node, peer)| cluster_core::cluster::command::InitialMember {
                 name: name(&peer.name),
                 node: NodeId(node),
                 kind: MemberKind::Database,
@@ -366,7 +366,7 @@ async fn grant_to_a(leader: &ClusterStore) {
     let describe = Command::Describe {
         member: name("a"),
         addresses: leader.state().state.members[&name("a")].addresses.clone(),
-        tags: cluster_core::model::Tags::default(),
+        tags: cluster_core::Tags::default(),
         incarnation: Some(Incarnation(1)),
     };
     leader.propose(describe).await.unwrap();
@@ -420,11 +420,11 @@ fn first_grant() -> Grant {
 fn pause(by: &str) -> Command {
     Command::Describe {
         member: name("a"),
-        addresses: cluster_core::model::Addresses {
+        addresses: cluster_core::Addresses {
             http: by.to_owned(),
             ..Default::default()
         },
-        tags: cluster_core::model::Tags::default(),
+        tags: cluster_core::Tags::default(),
         incarnation: Some(Incarnation(1)),
     }
 }
@@ -993,8 +993,8 @@ async fn peers_detect_a_store_with_both_files_rolled_back() {
     std::fs::remove_dir_all(&folder).unwrap();
     copy(&saved, &folder);
     let open = || {
-        let failure = raft::Failure::new(Arc::new(|_| {}));
-        raft::storage::log_store::LogStore::open(&folder, "victim", failure)
+        let failure = clusterd::raft::Failure::new(Arc::new(|_| {}));
+        log_store::LogStore::open(&folder, "victim", failure)
     };
     // Restarts without a network do not hide the rollback.
     for _ in 0..10 {
@@ -1089,7 +1089,7 @@ async fn copy_at_another_address_stops_and_leaves_the_original_running() {
     // The copy has been opened more often, so its store mark is the later one.
     for _ in 0..2 {
         let failure = clusterd::raft::Failure::new(Arc::new(|_| {}));
-        let store = raft::storage::log_store::LogStore::open(&other.hosts[2].folder, "c", failure);
+        let store = log_store::LogStore::open(&other.hosts[2].folder, "c", failure);
         store.unwrap().close().await;
     }
     group.launch(2).await;
@@ -1155,7 +1155,7 @@ async fn probe(
     host: &Host,
     secret: &ClusterSecret,
 ) -> Result<(tonic::metadata::MetadataMap, ProbeRequest), tonic::Status> {
-    let call = raft::transport::handshake::Call {
+    let call = secret::Call {
         cluster_id: "",
         generation: 0,
         from: "b",
@@ -1186,7 +1186,7 @@ async fn ask_for_vote(
 ) -> Result<(), tonic::Status> {
     let (cluster_id, generation) = cluster;
     let vote = openraft::raft::VoteRequest::new(openraft::Vote::new(term, from), None);
-    let call = raft::transport::handshake::Call {
+    let call = secret::Call {
         cluster_id,
         generation,
         from: &from.to_string(),
@@ -1200,7 +1200,7 @@ async fn ask_for_vote(
         to,
         mark: None,
         seen: None,
-        payload: raft::storage::codec::to_json(&vote).unwrap(),
+        payload: codec::to_json(&vote).unwrap(),
     };
     let address = format!("http://{}", host.address);
     let client = cluster_proto::v1::raft_client::RaftClient::connect(address.clone()).await;
@@ -1277,16 +1277,14 @@ async fn interrupted_formation_resumes_with_the_same_cluster() {
     let identity = founders_identity(&group);
     for (index, founders) in [(0, identity.founders.clone()), (1, Vec::new())] {
         let node_id = index as u64 + 1;
-        let mine = raft::Identity {
+        let mine = clusterd::raft::Identity {
             node_id,
             founders,
             ..identity.clone()
         };
         let host = &group.hosts[index];
-        let failure = raft::Failure::new(Arc::new(|_| {}));
-        let store =
-            raft::storage::log_store::LogStore::open(&host.folder, host.name.as_str(), failure)
-                .unwrap();
+        let failure = clusterd::raft::Failure::new(Arc::new(|_| {}));
+        let store = log_store::LogStore::open(&host.folder, host.name.as_str(), failure).unwrap();
         store.adopt(mine).await.unwrap();
         store.close().await;
     }
@@ -1313,18 +1311,18 @@ async fn interrupted_formation_resumes_with_the_same_cluster() {
     group.leader().await;
 }
 
-fn founders_identity(group: &Group) -> raft::Identity {
+fn founders_identity(group: &Group) -> clusterd::raft::Identity {
     let founders = (1..)
         .zip(&group.hosts)
-        .map(|(node_id, host)| raft::types::Founder {
+        .map(|(node_id, host)| types::Founder {
             node_id,
-            node: raft::PeerNode {
+            node: clusterd::raft::PeerNode {
                 name: host.name.to_string(),
                 address: host.address.to_string(),
             },
         })
         .collect();
-    raft::Identity {
+    clusterd::raft::Identity {
         cluster_id: "c0ffee".to_owned(),
         generation: 1,
         node_id: 1,
@@ -1344,10 +1342,10 @@ async fn identity_offer_is_accepted_once_by_the_probed_process() {
         .await
     };
     let probe = handler.handle_probe("b").unwrap();
-    let offer = raft::membership::IdentityOffer {
+    let offer = membership::IdentityOffer {
         from: "a".to_owned(),
         nonce: probe.nonce,
-        identity: raft::Identity {
+        identity: clusterd::raft::Identity {
             node_id: 2,
             founders: Vec::new(),
             ..founders_identity(&group)

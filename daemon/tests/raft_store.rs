@@ -15,9 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use cluster_core::change::StampedCommand;
-use cluster_core::change::command::{COMMAND_VERSION, Command as Change};
-use cluster_core::model::NodeId;
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::{Command as Change, NodeId, StampedCommand};
 use clusterd::raft::failure::Failure;
 use clusterd::raft::start::{KEEP_ENTRIES, SNAPSHOT_EVERY};
 use clusterd::raft::storage::log_store::LogStore;

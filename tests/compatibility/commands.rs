@@ -1,8 +1,7 @@
 //! Members of two releases apply the same Raft log, so they must agree on every command.
 
 use anyhow::{Result, ensure};
-use cluster_core::change::{Applied, StampedCommand, apply};
-use cluster_core::model::ClusterState;
+use cluster_core::{Applied, ClusterState, StampedCommand, apply};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -90,7 +89,7 @@ fn names(value: Value) -> Vec<String> {
 
 #[test]
 fn every_command_has_a_released_fixture_or_a_newer_feature_version() -> Result<()> {
-    let (release, feature_version) = (PREVIOUS, cluster_core::change::feature::OLDEST);
+    let (release, feature_version) = (PREVIOUS, cluster_core::cluster::feature_version::OLDEST);
     let mut known = fixtures::Names::new();
     for stamp in released::<StampedCommand>(release, "command")? {
         ensure!(

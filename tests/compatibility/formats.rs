@@ -2,7 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use cluster_backup as backup;
-use cluster_core::{change, model};
+use cluster_core::cluster::{self, view};
+use cluster_core::features::backups::state::job;
+use cluster_core::features::restore::configuration;
+use cluster_core::features::security::state::audit;
+use cluster_core::features::snapshots::note;
+use cluster_core::features::{scrubs, sites, slots, upgrade};
 use cluster_postgres as postgres;
 use clusterd::{config, raft};
 use clusterd_guard::protocol as guard;
@@ -93,9 +98,9 @@ macro_rules! formats {
 }
 
 formats! {
-    command: change::StampedCommand, Exact;
-    cluster_state: model::ClusterState, Exact;
-    member_report: model::MemberReport, Extensible, since "0.4.0";
+    command: cluster::command::StampedCommand, Exact;
+    cluster_state: cluster::state::ClusterState, Exact;
+    member_report: cluster::report::MemberReport, Extensible, since "0.4.0";
     raft_identity: raft::Identity, Exact;
     raft_store_mark: raft::storage::mark::StoreMark, Exact;
     raft_snapshot_meta: raft::types::SnapshotMeta, Exact;
@@ -104,9 +109,9 @@ formats! {
     guard_reply: guard::GuardLine, Extensible;
 
     config_file: config::file::ConfigFile, Extensible;
-    member_record: model::cluster::view::DurableState, Extensible;
-    known_slot: model::replication::slots::SlotRecord, Extensible;
-    restored_note: model::backup::snapshot::RestoredNote, Extensible;
+    member_record: view::DurableState, Extensible;
+    known_slot: slots::state::SlotRecord, Extensible;
+    restored_note: note::RestoredNote, Extensible;
     postgres_access: postgres::AccessLines, Extensible;
     postgres_config_inputs: postgres::ConfigInputs, Extensible;
     postgres_imported: postgres::Imported, Extensible;
@@ -121,119 +126,116 @@ formats! {
     backup_rebuild_progress: backup::format::restore_messages::RestoreMessage, Extensible;
     snapshot_document: backup::snapshot::Document, Extensible;
 
-    audit_entry: model::security::audit::AuditEntry, Exact, since "0.2.0";
+    audit_entry: audit::AuditEntry, Exact, since "0.2.0";
     backup_prune_reply: backup::retention::reply::PruneReply, Extensible, since "0.2.0";
-    integrity: model::operations::integrity::IntegrityReport, Extensible, since "0.2.0";
-    site_report: model::site::SiteReport, Extensible, since "0.4.0";
+    integrity: scrubs::state::IntegrityReport, Extensible, since "0.2.0";
+    site_report: sites::state::SiteReport, Extensible, since "0.4.0";
 
-    backup_database_change: model::backup::succession::DatabaseChange, Exact, since "0.3.0";
+    backup_database_change: upgrade::state::DatabaseChange, Exact, since "0.3.0";
     backup_final_wal: backup::storage::succession::FinalWal, Extensible, since "0.3.0";
     backup_server_event: backup::take::messages::ServerEvent, Extensible, since "0.4.0";
     backup_worker_event: backup::take::messages::WorkerEvent, Extensible, since "0.4.0";
     inherited_backup: config::inherited::Inherited, Extensible, since "0.3.0";
-    job_record: model::operations::job::JobRecord, Extensible, since "0.3.0";
-    loaded_config: config::loaded::LoadRecord, Extensible, since "0.3.0";
+    job_record: job::JobRecord, Extensible, since "0.3.0";
+    loaded_config: config::load_record::LoadRecord, Extensible, since "0.3.0";
 
-    restore_source: model::backup::origin::RestoreSource, Extensible, since "0.4.0";
-    saved_configuration: model::backup::origin::SavedConfiguration, Extensible, since "0.4.0";
+    restore_source: configuration::RestoreSource, Extensible, since "0.4.0";
+    saved_configuration: configuration::SavedConfiguration, Extensible, since "0.4.0";
     shared_secrets: cluster_host::shared_secrets::Stored, Extensible, since "0.4.0";
 }
 
 #[test]
 fn feature_version_3() -> Result<()> {
-    check::<change::StampedCommand>("feature-3/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-3/cluster_state", Policy::Exact)?;
-    check::<model::operations::integrity::IntegrityReport>(
-        "feature-3/integrity",
-        Policy::Extensible,
-    )
+    check::<cluster::command::StampedCommand>("feature-3/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-3/cluster_state", Policy::Exact)?;
+    check::<scrubs::state::IntegrityReport>("feature-3/integrity", Policy::Extensible)
 }
 
 #[test]
 fn feature_version_4() -> Result<()> {
-    check::<change::StampedCommand>("feature-4/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-4/cluster_state", Policy::Exact)?;
-    check::<model::cluster::view::DurableState>("feature-4/member_record", Policy::Extensible)
+    check::<cluster::command::StampedCommand>("feature-4/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-4/cluster_state", Policy::Exact)?;
+    check::<view::DurableState>("feature-4/member_record", Policy::Extensible)
 }
 
 #[test]
 fn feature_version_5() -> Result<()> {
-    check::<change::StampedCommand>("feature-5/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-5/cluster_state", Policy::Exact)
+    check::<cluster::command::StampedCommand>("feature-5/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-5/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_6() -> Result<()> {
-    check::<change::StampedCommand>("feature-6/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-6/cluster_state", Policy::Exact)?;
-    check::<model::security::audit::AuditEntry>("feature-6/audit_entry", Policy::Exact)
+    check::<cluster::command::StampedCommand>("feature-6/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-6/cluster_state", Policy::Exact)?;
+    check::<audit::AuditEntry>("feature-6/audit_entry", Policy::Exact)
 }
 
 #[test]
 fn feature_version_7() -> Result<()> {
-    check::<model::cluster::view::DurableState>("feature-7/member_record", Policy::Extensible)
+    check::<view::DurableState>("feature-7/member_record", Policy::Extensible)
 }
 
 #[test]
 fn feature_version_8() -> Result<()> {
-    check::<change::StampedCommand>("feature-8/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-8/cluster_state", Policy::Exact)?;
+    check::<cluster::command::StampedCommand>("feature-8/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-8/cluster_state", Policy::Exact)?;
     check::<config::inherited::Inherited>("feature-8/inherited_backup", Policy::Extensible)
 }
 
 #[test]
 fn feature_version_10() -> Result<()> {
-    check::<change::StampedCommand>("feature-10/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-10/cluster_state", Policy::Exact)
+    check::<cluster::command::StampedCommand>("feature-10/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-10/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_11() -> Result<()> {
-    check::<change::StampedCommand>("feature-11/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-11/cluster_state", Policy::Exact)
+    check::<cluster::command::StampedCommand>("feature-11/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-11/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_14() -> Result<()> {
-    check::<change::StampedCommand>("feature-14/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-14/cluster_state", Policy::Exact)?;
+    check::<cluster::command::StampedCommand>("feature-14/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-14/cluster_state", Policy::Exact)?;
     check::<guard::RequestLine>("feature-14/guard_request", Policy::Exact)?;
     check::<guard::GuardLine>("feature-14/guard_reply", Policy::Extensible)
 }
 
 #[test]
 fn cluster_wide_settings_of_feature_version_16() -> Result<()> {
-    check::<change::StampedCommand>("feature-16/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-16/cluster_state", Policy::Exact)
+    check::<cluster::command::StampedCommand>("feature-16/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-16/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn plain_defaults_of_feature_version_17() -> Result<()> {
-    check::<change::StampedCommand>("feature-17/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-17/cluster_state", Policy::Exact)?;
-    check::<model::MemberReport>("feature-17/member_report", Policy::Extensible)?;
+    check::<cluster::command::StampedCommand>("feature-17/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-17/cluster_state", Policy::Exact)?;
+    check::<cluster::report::MemberReport>("feature-17/member_report", Policy::Extensible)?;
     check::<guard::RequestLine>("feature-17/guard_request", Policy::Exact)
 }
 
 #[test]
 fn direct_addresses_of_feature_version_15() -> Result<()> {
-    check::<change::StampedCommand>("feature-15/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-15/cluster_state", Policy::Exact)
+    check::<cluster::command::StampedCommand>("feature-15/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-15/cluster_state", Policy::Exact)
 }
 
 #[test]
 fn feature_version_13() -> Result<()> {
-    use model::backup::origin::{RestoreSource, SavedConfiguration};
-    check::<change::StampedCommand>("feature-13/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-13/cluster_state", Policy::Exact)?;
+    use cluster_core::features::restore::configuration::{RestoreSource, SavedConfiguration};
+    check::<cluster::command::StampedCommand>("feature-13/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-13/cluster_state", Policy::Exact)?;
     check::<RestoreSource>("feature-13/restore_source", Policy::Extensible)?;
     check::<SavedConfiguration>("feature-13/saved_configuration", Policy::Extensible)
 }
 
 #[test]
 fn feature_version_12() -> Result<()> {
-    check::<change::StampedCommand>("feature-12/command", Policy::Exact)?;
-    check::<model::ClusterState>("feature-12/cluster_state", Policy::Exact)
+    check::<cluster::command::StampedCommand>("feature-12/command", Policy::Exact)?;
+    check::<cluster::state::ClusterState>("feature-12/cluster_state", Policy::Exact)
 }
 
 #[test]
@@ -256,7 +258,10 @@ const ANNOUNCED_GUARD_REQUESTS: [&str; 5] = [
 fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {
     let mut names = fixtures::Names::new();
     for (format, enums) in [
-        ("member_report", samples::of::<model::MemberReport>()?.enums),
+        (
+            "member_report",
+            samples::of::<cluster::report::MemberReport>()?.enums,
+        ),
         ("guard_request", samples::of::<guard::RequestLine>()?.enums),
         ("guard_reply", samples::of::<guard::GuardLine>()?.enums),
     ] {

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use anyhow::Result;
 use clap::CommandFactory;
-use cluster_core::decide::reason;
-use cluster_core::model::{Assignment, SettingsChange};
+use cluster_core::cluster::reason;
+use cluster_core::{Assignment, SettingsChange};
 use cluster_tests::cluster::host::Host;
 use cluster_tests::programs;
 use prost::Message;

@@ -1,6 +1,6 @@
 //! The archive position of a primary.
 
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::{Epoch, Lsn, TimelineId};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -2,7 +2,7 @@
 //! directory and tablespaces.
 
 use anyhow::Result;
-use cluster_core::model::TimelineId;
+use cluster_core::TimelineId;
 use cluster_postgres::{Error, ExpectedSource, Progress, Upstream};
 use tokio::sync::watch;
 

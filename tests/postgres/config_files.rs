@@ -56,7 +56,7 @@ fn external_override_is_detected_and_removed() {
         }
         a.run("SELECT pg_reload_conf()").await?;
         a.wait_status("the foreign value", |status| match status {
-            cluster_core::model::PostgresStatus::Primary(primary) => {
+            cluster_core::PostgresStatus::Primary(primary) => {
                 (primary.sync_names == "nobody").then_some(())
             }
             _ => None,

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_core::model::SyncQuorumId;
-use cluster_core::model::cluster::postgres::Sender;
+use cluster_core::SyncQuorumId;
+use cluster_core::base::postgres::Sender;
 use cluster_postgres::{CommitOverrides, ConfigInputs, Error};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 use cluster_postgres::Error;
 use tokio::time::Instant;
 

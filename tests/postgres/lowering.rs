@@ -1,8 +1,8 @@
 //! Tests lowering the parameters that recovery refuses to lower, by a start without recovery.
 
 use anyhow::{Context, Result};
-use cluster_core::model::Lsn;
-use cluster_core::model::cluster::parameters::PendingRestart;
+use cluster_core::Lsn;
+use cluster_core::features::settings::pending::PendingRestart;
 use cluster_postgres::ConfigInputs;
 
 use crate::place::{LIMIT, Server, on_every_major};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use cluster_core::model::TimelineId;
+use cluster_core::TimelineId;
 
 use crate::interrupted::{HeldTool, kill_when};
 use crate::place::{LIMIT, Server, on_every_major, os_user};

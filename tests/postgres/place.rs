@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use cluster_core::model::cluster::postgres::{Primary, Standby};
-use cluster_core::model::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
+use cluster_core::base::postgres::{Primary, Standby};
+use cluster_core::{Epoch, Incarnation, Lsn, MemberName, PostgresStatus, TimelineId};
 use cluster_postgres::{
     ConfigInputs, MemberAddress, Postgres, PostgresOptions, Promotion, Role, Secret, StopMode,
     Upstream,

@@ -1,7 +1,7 @@
 //! The primary's hot blocks arrive in the shared buffers of a standby.
 
 use anyhow::Result;
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_postgres::{PrewarmError, PrewarmOutcome};
 
 use crate::place::{Server, on_every_major};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 use cluster_postgres::{ConfigInputs, StopMode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

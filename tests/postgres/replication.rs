@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use cluster_core::model::{Epoch, PostgresStatus, SyncQuorumId, TimelineId};
+use cluster_core::{Epoch, PostgresStatus, SyncQuorumId, TimelineId};
 use cluster_postgres::Error;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -1,9 +1,9 @@
 //! Tests rejoining an old primary, and impossible or interrupted rewinds.
 
 use anyhow::{Context, Result, ensure};
-use cluster_core::decide::sync::standby_names::{SetterStep, SetterView, next_step};
-use cluster_core::model::cluster::postgres::Primary;
-use cluster_core::model::{ClusterState, Epoch, PostgresStatus, SyncQuorumId, TimelineId};
+use cluster_core::base::postgres::Primary;
+use cluster_core::features::replication::standby_names::{SetterStep, SetterView, next_step};
+use cluster_core::{ClusterState, Epoch, PostgresStatus, SyncQuorumId, TimelineId};
 use cluster_postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, WantedSlot};
 
 use tokio::time::Instant;

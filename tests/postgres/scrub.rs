@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cluster_core::model::operations::integrity::Coverage;
-use cluster_core::model::operations::page::PageFormat;
+use cluster_core::features::scrubs::page::PageFormat;
+use cluster_core::features::scrubs::state::Coverage;
 use cluster_postgres::{ScrubControl, ScrubError};
 
 use crate::place::{Server, on_every_major};

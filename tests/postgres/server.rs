@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cluster_core::model::cluster::parameters::SERVER_VERSION;
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::features::settings::pending::SERVER_VERSION;
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 use cluster_postgres::{DataDirKind, Error, Gate, StopMode};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -133,7 +133,7 @@ fn a_promotion_needs_an_armed_lease_of_its_epoch() {
         a.start().await?;
         let error = a
             .postgres
-            .promote(cluster_core::model::Epoch(1), TimelineId(2), None, LIMIT)
+            .promote(cluster_core::Epoch(1), TimelineId(2), None, LIMIT)
             .await
             .expect_err("nothing is armed");
         assert!(matches!(error, Error::Supervisor(_)), "{error}");

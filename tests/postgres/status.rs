@@ -1,8 +1,7 @@
 //! Tests that every `PostgresStatus` is observed on a real server.
 
 use anyhow::Result;
-use cluster_core::model::SyncQuorumId;
-use cluster_core::model::{PostgresStatus, TimelineId};
+use cluster_core::{PostgresStatus, SyncQuorumId, TimelineId};
 use cluster_postgres::{ConfigInputs, DataDirKind, FENCE};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_core::model::PostgresStatus;
+use cluster_core::PostgresStatus;
 use cluster_postgres::{ConfigInputs, Error, StopMode};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

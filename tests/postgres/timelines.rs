@@ -1,8 +1,8 @@
 //! Tests timeline allocation: a promotion uses exactly the requested number, leaves no stale
 //! history file, and never reuses a number.
 
-use cluster_core::model::TimelineId;
-use cluster_core::model::wal::timeline::{parse_switches, promotion_comment};
+use cluster_core::TimelineId;
+use cluster_core::base::wal::timeline::{parse_switches, promotion_comment};
 use cluster_postgres::{ConfigInputs, Error, StopMode};
 
 use crate::place::{LIMIT, Server, on_every_major};
@@ -121,7 +121,7 @@ fn used_or_older_timeline_id_is_refused_before_any_change() {
         a.wait_end_of_wal().await?;
         a.arm(2).await?;
         for taken in [1, 2] {
-            let epoch = cluster_core::model::Epoch(2);
+            let epoch = cluster_core::Epoch(2);
             let error = a
                 .postgres
                 .promote(epoch, TimelineId(taken), None, LIMIT)

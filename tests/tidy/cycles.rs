@@ -1,6 +1,7 @@
 //! Sibling modules must not import each other in a cycle, at any depth.
 //!
-//! A module may use items of its parent. Imports of a directory's files count as the directory's.
+//! A module may use items of its parent. Imports of a directory's files count as the directory's,
+//! except in the directories that only group their modules by subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,19 +18,18 @@ const CRATES: &[&str] = &[
     "daemon/src",
 ];
 
-/// The cycles that remain, with the reason.
-const KNOWN: &[(&str, &str)] = &[
-    (
-        "daemon/core/src/decide: explain leader",
-        "explain forecasts by running the leader's rules, which report what explain computes",
-    ),
-    (
-        "daemon/core/src/model: backup cluster operations replication settings site",
-        "ClusterState contains the types of each subject, whose functions read ClusterState",
-    ),
+/// Directories whose modules are at different heights: a feature's state is below `ClusterState`,
+/// and its rules are above. These modules are compared with each other and with the top level.
+const GROUPS: &[&str] = &[
+    "api",
+    "cluster",
+    "features",
+    "features/*",
+    "legacy",
+    "reconcile",
 ];
 
-type Module = Vec<String>;
+pub type Module = Vec<String>;
 
 /// Expands a `use` tree such as `a::{b, c::d}` into its paths.
 fn expand(tree: &str) -> Vec<Module> {
@@ -55,7 +55,7 @@ fn expand(tree: &str) -> Vec<Module> {
 }
 
 /// The paths that `source`, the code of `module`, names through `crate::` or `super::`.
-fn imports(module: &[String], source: &str) -> Vec<Module> {
+pub fn imports(module: &[String], source: &str) -> Vec<Module> {
     let product = source.split("#[cfg(test)]\nmod tests {").next();
     let lines = product.unwrap_or_default().lines();
     let code: Vec<&str> = lines.filter_map(|line| line.split("//").next()).collect();
@@ -88,15 +88,35 @@ fn imports(module: &[String], source: &str) -> Vec<Module> {
     found
 }
 
-/// Each set of siblings that import each other, as `parent: first second …`.
+/// Whether `path` begins with `pattern`, in which `*` stands for any one module.
+pub fn is_within(path: &[String], pattern: &str) -> bool {
+    let mut segments = path.iter();
+    let mut parts = pattern.split('/');
+    parts.all(|part| segments.next().is_some_and(|it| part == "*" || it == part))
+}
+
+/// The number of segments that name the outermost module of `path` which is not a group.
+fn depth_below_groups(path: &[String]) -> usize {
+    let groups = GROUPS.iter().filter(|group| is_within(path, group));
+    let depths = groups.map(|group| group.split('/').count());
+    depths.max().unwrap_or(0) + 1
+}
+
+/// Each set of modules that import each other.
 fn cycles(sources: &BTreeMap<Module, String>) -> BTreeSet<String> {
     let mut edges: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
     for (module, source) in sources {
-        for target in imports(module, source) {
-            let depth = module.iter().zip(&target).position(|(from, to)| from != to);
-            if let Some(depth) = depth.filter(|depth| sources.contains_key(&target[..=*depth])) {
-                let from = edges.entry(module[..=depth].to_vec()).or_default();
-                from.insert(target[..=depth].to_vec());
+        for mut target in imports(module, source) {
+            while !target.is_empty() && !sources.contains_key(&target) {
+                target.pop();
+            }
+            if let Some(common) = module.iter().zip(&target).position(|(from, to)| from != to) {
+                let compared = |path: &[String]| -> Module {
+                    let depth = depth_below_groups(path).max(common + 1);
+                    path.iter().take(depth).cloned().collect()
+                };
+                let from = edges.entry(compared(module)).or_default();
+                from.insert(compared(&target));
             }
         }
     }
@@ -111,15 +131,14 @@ fn cycles(sources: &BTreeMap<Module, String>) -> BTreeSet<String> {
     let cycle_of = |module: &Module| {
         let mut members = reachable(module);
         members.retain(|other| reachable(other).contains(module));
-        let names: Vec<&str> = members.iter().map(|path| &*path[path.len() - 1]).collect();
-        let parent = module[..module.len() - 1].join("/");
-        (!names.is_empty()).then(|| format!("{parent}: {}", names.join(" ")))
+        let names: Vec<String> = members.iter().map(|path| path.join("/")).collect();
+        (!names.is_empty()).then(|| names.join(" "))
     };
     edges.keys().filter_map(cycle_of).collect()
 }
 
 /// The module that `file` defines, unless it is a crate root, a binary or a module's tests.
-fn module_of(file: &Path, root: &str) -> Option<Module> {
+pub fn module_of(file: &Path, root: &str) -> Option<Module> {
     let path = file
         .strip_prefix(root)
         .ok()?
@@ -142,29 +161,57 @@ fn sibling_modules_form_no_cycles() {
         found.extend(
             cycles(&sources)
                 .iter()
-                .map(|cycle| format!("{root}/{cycle}")),
+                .map(|cycle| format!("{root}: {cycle}")),
         );
     }
-    let known: BTreeSet<String> = KNOWN.iter().map(|(cycle, _)| (*cycle).to_owned()).collect();
-    assert_eq!(found, known, "move the shared items to a lower module");
+    assert!(
+        found.is_empty(),
+        "move the shared items to a lower module: {found:#?}"
+    );
+}
+
+fn cycles_among(sources: &[(&str, &str)]) -> Vec<String> {
+    let sources = sources.iter().map(|(path, source)| {
+        let module = path.split('/').map(str::to_owned).collect();
+        (module, (*source).to_owned())
+    });
+    cycles(&sources.collect()).into_iter().collect()
 }
 
 #[test]
 fn a_cycle_through_nested_and_grouped_imports_is_found() {
     let found = |last: &str| {
-        let sources = [
+        cycles_among(&[
             ("a", "use self::b::B;"),
             ("a/b", "use super::{Parent, c::{self, C as D}};"),
             ("a/c", ""),
             ("a/c/inner", "fn f() { super::super::d::g() }"),
             ("a/d", last),
-        ];
-        let sources = sources.map(|(path, source)| {
-            let module = path.split('/').map(str::to_owned).collect();
-            (module, source.to_owned())
-        });
-        cycles(&sources.into())
+        ])
     };
-    assert_eq!(found("use crate::a::b::B;"), ["a: b c d".to_owned()].into());
+    assert_eq!(found("use crate::a::b::B;"), ["a/b a/c a/d"]);
     assert!(found("use super::Parent; // crate::a::b::B").is_empty());
+}
+
+#[test]
+fn a_cycle_through_the_parts_of_a_feature_is_found() {
+    let found = |state: &str| {
+        cycles_among(&[
+            (
+                "cluster/state",
+                "use crate::features::sites::state::SiteState;",
+            ),
+            (
+                "features/sites/leader",
+                "use crate::cluster::state::ClusterState;",
+            ),
+            ("features/sites/state", ""),
+            ("features/sites/state/report", state),
+        ])
+    };
+    assert!(found("").is_empty());
+    assert_eq!(
+        found("use super::super::leader::Rule;"),
+        ["cluster/state features/sites/leader features/sites/state"]
+    );
 }

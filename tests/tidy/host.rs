@@ -36,7 +36,7 @@ const COPIES: &[(&str, &str)] = &[
 
 /// The core cannot depend on the host library, so the library takes shell quoting from it.
 const EXEMPT: [&str; 4] = [
-    "daemon/core/src/model/text.rs",
+    "daemon/core/src/base/text.rs",
     "daemon/host",
     "daemon/guard",
     "xtask",

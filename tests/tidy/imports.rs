@@ -6,18 +6,21 @@ use std::path::Path;
 use crate::{read, rust_files};
 
 /// The top-level modules of a crate, lowest first. A module may import only those before it, so
-/// they cannot form a cycle.
+/// they cannot form a cycle. Modules joined by `+` are one layer, and `cycles` compares their parts.
 const LAYERS: &[(&str, &str)] = &[
-    ("daemon/core/src", "model change decide"),
+    ("daemon/core/src", "base+features+cluster+legacy fuzz"),
     (
         "daemon/backup/src",
         "error progress format local codec storage wal unpack blocks restore mirror retention snapshot take verify",
     ),
     (
         "daemon/src",
-        "sys peer status fencing raft config notify reconcile endpoint backup takeover certificates audit ops api runtime",
+        "sys peer fencing raft config reconcile+features+api runtime",
     ),
-    ("ctl/src", "terminal exit units cli client output commands"),
+    (
+        "ctl/src",
+        "terminal exit units help_entry options client output context request local_daemon host features+installer demo cli completions dispatch",
+    ),
 ];
 
 /// Paths that the files in a directory must not name, in addition to the layer order.
@@ -41,7 +44,6 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ),
     ("proto/src", "cluster_core clusterd_guard"),
     ("daemon/src/sys", "cluster_postgres"),
-    ("daemon/src/status", "cluster_postgres"),
     ("daemon/src/config", "cluster_proto"),
     (
         "daemon/src/fencing",
@@ -58,22 +60,28 @@ const FORBIDDEN: &[(&str, &str)] = &[
         "openraft crate::config cluster_postgres crate::raft",
     ),
     (
-        "daemon/src/notify",
-        "cluster_core::decide crate::fencing crate::peer cluster_postgres crate::raft",
+        "daemon/src/features/notifications/callbacks",
+        "crate::fencing crate::peer cluster_postgres crate::raft",
+    ),
+    (
+        "daemon/src/features/notifications/webhooks",
+        "crate::fencing crate::peer cluster_postgres crate::raft",
     ),
     ("daemon/src/reconcile", "openraft sled"),
     (
-        "daemon/src/backup",
-        "cluster_proto openraft crate::fencing crate::peer crate::raft",
+        "daemon/src/features/backups/archiving",
+        "cluster_proto crate::fencing crate::peer crate::raft",
     ),
-    ("daemon/src/takeover", "openraft crate::fencing"),
     (
-        "daemon/src/api",
-        "openraft sled cluster_postgres crate::reconcile",
+        "daemon/src/features/backups/jobs",
+        "cluster_proto crate::fencing crate::peer crate::raft",
     ),
+    ("daemon/src/features/adoption", "crate::fencing"),
+    ("daemon/src/features", "sled"),
+    ("daemon/src/api", "openraft sled cluster_postgres"),
     (
         "ctl/src",
-        "clusterd cluster_postgres cluster_core::decide cluster_core::change",
+        "clusterd cluster_postgres cluster_core::apply cluster_core::Command cluster_core::decide_cluster cluster_core::decide_member",
     ),
     (
         "tests/harness",
@@ -166,12 +174,18 @@ fn modules_import_only_lower_layers() {
             };
             found.insert(module.to_owned());
             let named = named_paths(&read(file));
-            let higher = layers.iter().skip_while(|layer| **layer != module).skip(1);
+            let is_own = |layer: &str| layer.split('+').any(|name| name == module);
+            let higher = layers.iter().skip_while(|layer| !is_own(layer)).skip(1);
+            let higher = higher.flat_map(|layer| layer.split('+'));
             for layer in higher.filter(|layer| named.contains(&format!("crate::{layer}"))) {
                 violations.push(format!("{} imports {layer}", file.display()));
             }
         }
-        let listed: BTreeSet<String> = layers.into_iter().map(str::to_owned).collect();
+        let listed: BTreeSet<String> = layers
+            .iter()
+            .flat_map(|layer| layer.split('+'))
+            .map(str::to_owned)
+            .collect();
         assert_eq!(found, listed, "the modules of {root} and their layers");
     }
     assert!(violations.is_empty(), "{violations:#?}");

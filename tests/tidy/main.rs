@@ -3,6 +3,7 @@
 mod commands;
 mod cycles;
 mod docs;
+mod features;
 mod host;
 mod imports;
 mod mutants;

@@ -19,9 +19,6 @@ fn every_file_has_a_module_comment() {
 /// The maximum number of lines in a product file, excluding its tests.
 const LONGEST_FILE: usize = 500;
 
-/// Exceptions to that limit, with the reason.
-const LONGER: &[(&str, &str)] = &[("ctl/src/cli/mod.rs", "a table: every verb and flag")];
-
 pub fn is_product(file: &Path) -> bool {
     let of_tests = |part: &str| part == "tests" || part == "sim" || part.ends_with("tests.rs");
     ["daemon", "ctl", "proto", "xtask"]
@@ -57,16 +54,10 @@ fn product_files_are_short() {
         .filter(|file| lines_outside_tests(&read(file)) > LONGEST_FILE)
         .map(|file| file.display().to_string())
         .collect();
-    let excused: BTreeSet<String> = LONGER.iter().map(|(file, _)| (*file).to_owned()).collect();
-    let (new, gone): (Vec<_>, Vec<_>) = (
-        long.difference(&excused).collect(),
-        excused.difference(&long).collect(),
-    );
     assert!(
-        new.is_empty(),
-        "split these files by responsibility: {new:?}"
+        long.is_empty(),
+        "split these files by responsibility: {long:?}"
     );
-    assert!(gone.is_empty(), "no exception is needed any more: {gone:?}");
 }
 
 #[test]

@@ -20,7 +20,7 @@ const ENTRY_POINTS: [&str; 7] = [
     "durability::no_deep_interleaving_loses_an_acknowledged_write",
     "fencing::client_process",
     "guard_client::unprivileged_daemon",
-    "majors::externally_installed_major_fails_over_and_switches_over",
+    "failover::majors::externally_installed_major_fails_over_and_switches_over",
     "orders::asking_process",
     "raft_store::torture_worker",
     "runner::campaign::campaign",

@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 
 use clap::{Arg, ArgAction, Command};
-use cluster_core::model::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SETTINGS};
 
 use crate::exit::EXIT_CODES_HELP;
+use crate::help_entry::entry;
 
 /// Each task with its top-level commands, in the order of the help and of the manual.
 #[rustfmt::skip]
@@ -122,12 +122,8 @@ pub const EXAMPLES: &[&str] = &[
     "version",
 ];
 
-const WIDTH: usize = 100;
-/// The width of the column of names, with its margins.
-const INDENT: usize = 19;
-
 /// Lets the derived parser finish its help once all subcommands are defined.
-pub(super) trait TaskHelp {
+pub(crate) trait TaskHelp {
     fn with_task_help(self) -> Self;
 }
 
@@ -178,7 +174,7 @@ fn command_list(root: &Command, is_shown: fn(&str) -> bool) -> String {
     text
 }
 
-fn options(root: &Command) -> String {
+pub(crate) fn options(root: &Command) -> String {
     let style = *root.get_styles().get_header();
     format!(
         "Run `clusterctl COMMAND --help` for options and examples.\n\
@@ -210,44 +206,15 @@ fn finish_subcommand(mut command: Command, parents: &str) -> Command {
     command.mut_subcommands(|command| finish_subcommand(command, &path))
 }
 
-/// Describes every key of `settings set`.
-pub(super) fn settings_keys() -> String {
-    let mut text = "Keys (an empty value resets an optional key):\n".to_owned();
-    for setting in SETTINGS {
-        let mut help = format!("{} Value: {}.", setting.help, setting.type_name);
-        let default = setting.default_value().to_string();
-        if !default.is_empty() {
-            help += &format!(" Default: {default}.");
-        }
-        text += &entry(&setting.names(), &help);
-    }
-    text.extend(KEY_PATTERNS.iter().map(|(key, help)| entry(key, help)));
-    text += "\nWith --member (overrides the member's configuration file):\n";
-    text.extend(MEMBER_SETTINGS.iter().map(|(key, help)| entry(key, help)));
-    text += "\nA schedule is off, 'every 6h', 'daily 02:00', 'weekly sun 02:00' or cron's, in UTC.";
-    text.replace('`', "")
-}
-
-/// Formats a name and its wrapped description. A long name gets a line of its own.
-fn entry(name: &str, description: &str) -> String {
-    let mut text = String::new();
-    let mut line = format!("  {name}");
-    for (index, word) in description.split_whitespace().enumerate() {
-        if (index == 0 && line.len() + 2 > INDENT) || line.len() + word.len() >= WIDTH {
-            text += &(std::mem::take(&mut line) + "\n");
-        }
-        line = format!("{line:width$} {word}", width = INDENT - 1);
-    }
-    text + &line + "\n"
-}
-
 #[cfg(test)]
 mod tests {
     use clap::{CommandFactory as _, Parser as _};
-    use cluster_core::model::{Assignment, SettingsChange};
+    use cluster_core::features::settings::table::SETTINGS;
+    use cluster_core::{Assignment, SettingsChange};
 
     use super::*;
-    use crate::cli::{self, Arguments, SettingsCommand};
+    use crate::cli::{self, Arguments};
+    use crate::features::settings::args::{SettingsCommand, settings_keys};
 
     fn grouped() -> impl Iterator<Item = &'static str> {
         GROUPS.iter().flat_map(|(_, names)| names.split(' '))
@@ -337,6 +304,10 @@ mod tests {
         for setting in SETTINGS {
             assert!(text.contains(&format!("\n  {}", setting.names())), "{text}");
         }
-        assert!(settings_keys().lines().all(|line| line.len() <= WIDTH));
+        assert!(
+            settings_keys()
+                .lines()
+                .all(|line| line.len() <= crate::help_entry::WIDTH)
+        );
     }
 }

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::cluster::address::Address;
+use cluster_core::base::address::Address;
 use cluster_host::shared_secrets::{self, Kind};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::Global;
 use crate::exit::{CliError, ExitKind};
+use crate::options::Global;
 
 /// Default address of the member on this host.
 pub const DEFAULT_ENDPOINT: &str = "localhost:8009";

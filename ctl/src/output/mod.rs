@@ -2,22 +2,19 @@
 
 pub mod confirm;
 mod fit;
-pub mod jobs;
-pub mod members;
-pub mod settings;
 mod survey;
 pub mod text;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::ops::ControlFlow;
 
-use cluster_core::model::terminal::escape;
+use cluster_core::base::terminal::escape;
 use comfy_table::presets::ASCII_FULL_CONDENSED;
 use comfy_table::{Cell, CellAlignment, LineStyle, Row, Table};
 use console::Style;
 
-use crate::cli::Format;
 use crate::exit::CliError;
+use crate::options::Format;
 use crate::terminal;
 
 pub use fit::{WIDTH, wrap};

@@ -1,6 +1,6 @@
 //! Phrases that several commands print.
 
-use cluster_core::model::settings::table;
+use cluster_core::features::settings::table;
 use cluster_proto::json::non_empty;
 use cluster_proto::v1;
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub use cluster_core::model::progress::Progress;
+pub use cluster_core::base::progress::Progress;
 use cluster_host::clock::millis;
 use tokio::time::Instant;
 

@@ -1,6 +1,6 @@
 //! Quotes words for a POSIX shell.
 
-use cluster_core::model::text::single_quoted;
+use cluster_core::base::text::single_quoted;
 
 /// Quotes `word` if necessary, for a command that people read and paste.
 pub fn quote(word: &str) -> String {

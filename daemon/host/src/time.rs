@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::units::{self, InvalidQuantity};
+use cluster_core::base::units::{self, InvalidQuantity};
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};

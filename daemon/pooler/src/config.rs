@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::dsn::{KEEPALIVES, USER_TIMEOUT};
-use cluster_core::model::settings::pool_mode::PoolMode;
+use cluster_core::base::address::Address;
+use cluster_core::features::endpoint::dsn::{KEEPALIVES, USER_TIMEOUT};
+use cluster_core::features::endpoint::state::pool_mode::PoolMode;
 use cluster_host::Secret;
 use cluster_proto::v1::PoolerProfile;
 

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::endpoint::PoolUsage;
+use cluster_core::base::address::Address;
+use cluster_core::features::endpoint::state::PoolUsage;
 use cluster_host::Secret;
 use futures_util::future::{Either, select};
 use tokio::task::JoinHandle;

@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::endpoint::PoolUsage;
-use cluster_core::model::settings::pool_mode::PoolMode;
+use cluster_core::base::address::Address;
+use cluster_core::features::endpoint::state::PoolUsage;
+use cluster_core::features::endpoint::state::pool_mode::PoolMode;
 use cluster_host::atomic_file::{self, Options};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use cluster_core::model::cluster::address::Address;
+use cluster_core::base::address::Address;
 use proptest::collection::vec;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_core::model::settings::pool_mode::PoolMode;
+use cluster_core::features::endpoint::state::pool_mode::PoolMode;
 use tokio::time::Instant;
 
 use crate::console::{Error, Row, Session};

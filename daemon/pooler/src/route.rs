@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::address::Address;
+use cluster_core::base::address::Address;
 use cluster_proto::v1::{PollPrimaryRequest, PoolerInstruction, PoolerProfile};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

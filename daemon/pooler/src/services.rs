@@ -8,9 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::settings::endpoint::AddressKind;
-use cluster_core::model::{ClusterState, MemberName};
+use cluster_core::base::address::Address;
+use cluster_core::features::endpoint::state::setting::AddressKind;
+use cluster_core::{ClusterState, MemberName};
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use nix::sys::socket::SockaddrStorage;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::settings::secrets::{may_quote_rows, withheld};
+use cluster_core::features::settings::secrets::{may_quote_rows, withheld};
 use tokio::time::sleep;
 
 use crate::session::Text;

@@ -196,8 +196,7 @@ impl ConfigFiles {
     pub fn primary_conninfo(&self, upstream: &Upstream) -> String {
         let mut conninfo = conninfo::streaming(&self.options, upstream);
         // The WAL receiver must reconnect while DNS fails. libpq uses the last occurrence of a key.
-        let is_member =
-            upstream.member.as_str() != cluster_core::model::replication::standby_cluster::REMOTE;
+        let is_member = upstream.member.as_str() != cluster_core::base::remote_primary::REMOTE;
         if let Some(known) = self
             .resolved()
             .get(&upstream.host)

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 
 use crate::marker::Marker;
 use crate::sql_error::SqlError;
@@ -122,9 +122,9 @@ pub enum Error {
     #[error("cannot set sync quorum {asked}: sync quorum {newest} is already set")]
     StaleSyncQuorum {
         /// The rejected quorum.
-        asked: cluster_core::model::SyncQuorumId,
+        asked: cluster_core::SyncQuorumId,
         /// The newest quorum that was set.
-        newest: cluster_core::model::SyncQuorumId,
+        newest: cluster_core::SyncQuorumId,
     },
     /// One or more parameters are invalid.
     #[error("invalid parameters: {}", problems.join("; "))]

@@ -140,7 +140,7 @@ struct Inner {
     scrubber: Scrubber,
     observer: tokio::sync::Mutex<Observer>,
     /// Whether the stopped primary with this system identifier and checkpoint has unlogged relations.
-    unlogged: Mutex<Option<((u64, cluster_core::model::Lsn), bool)>>,
+    unlogged: Mutex<Option<((u64, cluster_core::Lsn), bool)>>,
     /// Why the latest observation was made without SQL.
     sql_refusal: Mutex<Option<String>>,
     /// The postmaster that is known to use the configured upstream, and since when.

@@ -16,7 +16,7 @@ impl Marker {
 
     pub(crate) fn file(self) -> &'static str {
         match self {
-            Marker::Initdb => cluster_core::model::backup::origin::BOOTSTRAP_MARKER,
+            Marker::Initdb => cluster_core::features::restore::state::origin::BOOTSTRAP_MARKER,
             Marker::Rewind => "unfinished-rewind",
             Marker::Swap => "unfinished-swap",
         }

@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_core::model::backup::origin::Reach;
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::view::ConfiguredUpstream;
-use cluster_core::model::replication::standby_cluster;
-pub use cluster_core::model::replication::sync_standbys::FENCE;
-use cluster_core::model::replication::sync_standbys::SyncName;
-use cluster_core::model::{Epoch, Incarnation, MemberName, SyncQuorumId};
+use cluster_core::base::address::Address;
+use cluster_core::base::remote_primary;
+use cluster_core::cluster::view::ConfiguredUpstream;
+pub use cluster_core::features::replication::state::sync_standbys::FENCE;
+use cluster_core::features::replication::state::sync_standbys::SyncName;
+use cluster_core::features::restore::configuration::Reach;
+use cluster_core::{Epoch, Incarnation, MemberName, SyncQuorumId};
 use cluster_host::Secret;
 use serde::{Deserialize, Serialize};
 
@@ -310,12 +310,12 @@ pub struct Upstream {
 impl Upstream {
     /// This upstream as the decision core sees it.
     pub(crate) fn configured(&self) -> ConfiguredUpstream {
-        if self.member.as_str() != standby_cluster::REMOTE {
+        if self.member.as_str() != remote_primary::REMOTE {
             let address = Address::new(&self.host, self.port).ok();
             let address = address.filter(|_| !self.only_named);
             return ConfiguredUpstream::Member(self.member.clone(), address);
         }
-        ConfiguredUpstream::Remote(standby_cluster::RemotePrimary {
+        ConfiguredUpstream::Remote(remote_primary::RemotePrimary {
             hosts: self.host.split(',').map(str::to_owned).collect(),
             port: self.port,
             slot: self.slot.clone(),
@@ -325,7 +325,7 @@ impl Upstream {
     /// The `application_name` of our WAL receiver: `member~incarnation~epoch`, or a name that no
     /// member can have if the connection must not count as a synchronous standby.
     pub fn application_name(&self, own: &MemberName) -> String {
-        if self.member.as_str() == standby_cluster::REMOTE {
+        if self.member.as_str() == remote_primary::REMOTE {
             return format!("_standby-cluster~{own}~{}", self.epoch);
         }
         if self.is_forward {

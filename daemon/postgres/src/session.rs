@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_core::model::TimelineId;
-use cluster_core::model::operations::schedule::version_number;
+use cluster_core::TimelineId;
+use cluster_core::features::planned_work::state::schedule::version_number;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};

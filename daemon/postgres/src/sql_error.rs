@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use cluster_core::model::settings::secrets::{may_quote_rows, withheld};
+use cluster_core::features::settings::secrets::{may_quote_rows, withheld};
 
 /// A failed connection attempt or statement.
 pub struct SqlError(Box<tokio_postgres::Error>);

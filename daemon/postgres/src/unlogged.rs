@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use cluster_core::model::cluster::postgres::Restartable;
+use cluster_core::base::postgres::Restartable;
 use cluster_host::files::if_exists;
 use walkdir::{DirEntry, WalkDir};
 

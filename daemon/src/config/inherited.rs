@@ -12,7 +12,9 @@ use std::{fs, io};
 
 use cluster_backup::Recipient;
 use cluster_backup::storage::pgbackrest;
-use cluster_core::model::settings::repository::{BackupSetup, Destination, SECRETS_FILE, Store};
+use cluster_core::features::backups::state::repository::{
+    BackupSetup, Destination, SECRETS_FILE, Store,
+};
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::clock::millis;
 use cluster_host::files::if_exists;

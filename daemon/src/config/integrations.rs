@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::model::settings::webhook::Service;
-pub use cluster_core::model::settings::webhook::Severity;
+use cluster_core::features::notifications::state::Service;
+pub use cluster_core::features::notifications::state::Severity;
 use cluster_host::Secret;
 
 /// The payload format of a webhook.

@@ -4,8 +4,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-pub use super::load_record::LoadRecord;
-use super::load_record::salted;
+use super::load_record::{LoadRecord, salted};
 use super::{Config, read};
 use crate::sys::reexec::ReloadOutcome;
 

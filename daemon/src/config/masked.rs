@@ -1,6 +1,6 @@
 //! The configuration as a support bundle shows it.
 
-use cluster_core::model::settings::secrets::{MASK, is_secret_at};
+use cluster_core::features::settings::secrets::{MASK, is_secret_at};
 use toml::Value;
 
 use super::Config;

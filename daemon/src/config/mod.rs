@@ -2,7 +2,7 @@
 //!
 //! `file` and `file_tables` define the TOML schema, `read` loads it, and `validate` converts it to
 //! [`Config`], reporting all problems at once. The daemon starts and creates nothing before that.
-//! Cluster-wide settings that can change at run time are in `cluster_core::model::Settings`; the
+//! Cluster-wide settings that can change at run time are in `cluster_core::Settings`; the
 //! `[settings]` table only provides their initial values.
 //!
 //! A secret can be given inline, in a separate file, or in the environment, which takes precedence:
@@ -14,9 +14,9 @@ pub mod archiving;
 pub mod file;
 mod file_tables;
 pub mod inherited;
-mod integrations;
+pub(crate) mod integrations;
 mod key_copies;
-mod load_record;
+pub mod load_record;
 pub mod loaded;
 pub mod masked;
 mod read;
@@ -34,21 +34,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::operations::callback::Kind;
-use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settings, Tags};
+use cluster_core::base::lease::Preset;
+use cluster_core::features::notifications::callback::Kind;
+use cluster_core::{Addresses, ClusterName, MemberKind, MemberName, Settings, Tags};
 use cluster_postgres::PostgresOptions;
 use ipnet::IpNet;
 
+use super::raft::ListedMember;
+use super::sys::tls::{SourceCas, Tls};
 pub use cluster_host::Secret;
 use file::ConfigFile;
 pub use integrations::{
     BackupConfig, CallbackCommand, LocalPgbouncer, MirrorTarget, PgbouncerConfig, ReadRepository,
     Severity, WebhookConfig, WebhookFormat,
 };
-
-use crate::raft::ListedMember;
-use crate::sys::tls::{SourceCas, Tls};
 
 /// Looks up an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -254,7 +253,7 @@ pub enum LogFormat {
 pub struct LogConfig {
     /// The format of log lines.
     pub format: LogFormat,
-    /// A level or filter directives (`info,clusterd::raft=debug`).
+    /// A level or filter directives (`info,super::raft=debug`).
     pub level: String,
     /// A directory to which the log is also written, in daily files.
     pub directory: Option<PathBuf>,

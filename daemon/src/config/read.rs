@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::settings::table;
+use cluster_core::features::settings::table;
 use cluster_host::config_files::{self, merge};
 use toml::{Table, Value};
 

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 
+use super::validate;
+
 const NO_ENVIRONMENT: Environment<'static> = &|_| None;
 
 /// A temporary directory with stub binaries, secrets and a configuration file.
@@ -207,7 +209,7 @@ fn every_problem_is_reported_at_once() {
 
 #[test]
 fn initial_durability_settings_are_read_and_validated_together() {
-    use cluster_core::model::settings::Mode;
+    use cluster_core::base::durability::Mode;
 
     let fixture = Fixture::new();
     let with = |settings: &str, tags: &str| {
@@ -439,7 +441,7 @@ fn the_sample_documents_every_key_and_no_other() {
     let sample: toml::Table = text.parse().expect("TOML");
     let expect = |name: &str, table: &toml::Table, keys: BTreeSet<String>| {
         // The sample may use either name of a key that has an alias.
-        let released = |key: &String| match cluster_core::model::settings::table::find(key) {
+        let released = |key: &String| match cluster_core::features::settings::table::find(key) {
             Some(setting) => setting.key.to_owned(),
             None if key == "min_severity" => "least".to_owned(),
             None => key.clone(),
@@ -1295,7 +1297,7 @@ fn an_external_archiver_is_wrapped_and_redacted_and_runs_after_the_repository() 
 
 #[test]
 fn a_new_host_gets_the_keys_of_the_current_stores_only() {
-    use cluster_core::model::settings::repository::{Destination, SECRETS_FILE};
+    use cluster_core::features::backups::state::repository::{Destination, SECRETS_FILE};
 
     let fixture = Fixture::new();
     let config = fixture.load(&fixture.good(), NO_ENVIRONMENT);

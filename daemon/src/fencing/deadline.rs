@@ -5,13 +5,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::model::Epoch;
-use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
+use cluster_core::Epoch;
+use cluster_core::base::lease::{BootTime, LeaseTimes};
 use cluster_host::error_chain;
 use clusterd_guard::clock::nanoseconds;
 use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode, Suspension};
 
-use crate::fencing::guard_client::{ConnectionError, GuardConnection};
+use super::guard_client::{ConnectionError, GuardConnection};
 
 /// Timeout for a guard call; short, so that renewals continue while the guard is slow.
 const CALL_TIMEOUT: Duration = Duration::from_millis(100);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::base::lease::BootTime;
 use clusterd_guard::clock;
 
 /// The current time on this host's `CLOCK_BOOTTIME`.

@@ -11,14 +11,12 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use cluster_core::model::cluster::lease::{BootTime, Holder, LeaseTimes};
-use cluster_core::model::{Epoch, Incarnation, SyncQuorumId};
+use cluster_core::base::lease::{BootTime, Holder, LeaseTimes};
+use cluster_core::{Epoch, Incarnation, SyncQuorumId};
 use tokio::sync::{mpsc, watch};
 
-use crate::fencing::deadline::{Armed, DeadlineGuard};
-pub use crate::fencing::host_clock::now;
-use crate::fencing::host_clock::{clock_shift_ms, process_started};
-use crate::status::model::LeaseView;
+use super::deadline::{Armed, DeadlineGuard};
+use super::host_clock::{clock_shift_ms, now, process_started};
 
 /// Maximum number of outstanding renewals; older ones are dropped.
 const IN_FLIGHT: usize = 32;
@@ -487,6 +485,17 @@ impl LeaseThread {
     }
 }
 
+/// Read access to the lease. The lease thread updates it directly, so it is current even when the
+/// control loops stall.
+pub trait LeaseView: Send + Sync {
+    /// The lease currently held.
+    fn holder(&self) -> Holder;
+    /// The current time on this host's boot clock.
+    fn now(&self) -> BootTime;
+    /// Time from process start to the first confirmed renewal.
+    fn first_renewal(&self) -> Option<Duration>;
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
@@ -549,7 +558,7 @@ mod tests {
             renew: Duration::from_millis(20),
             stop_soft: Duration::from_millis(200),
             stop_hard: Duration::from_millis(100),
-            ..cluster_core::model::cluster::lease::Preset::Fast.times()
+            ..cluster_core::base::lease::Preset::Fast.times()
         }
     }
 

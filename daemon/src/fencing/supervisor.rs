@@ -16,7 +16,7 @@ use clusterd_guard::protocol::{
 use ipnet::IpNet;
 use tokio::time::{Instant, sleep};
 
-use crate::fencing::guard_client::{Error as GuardError, Guard};
+use super::guard_client::{Error as GuardError, Guard};
 
 /// The timeout of requests other than status and kill. Only a guard without real-time priority on a
 /// very busy host comes close to it.

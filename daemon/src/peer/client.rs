@@ -7,19 +7,18 @@ use std::future::Future;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::change::{Command, Rejected};
-use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
-use cluster_core::model::cluster::state::Identity;
-use cluster_core::model::wal::tail::WalTail;
-use cluster_core::model::{MemberName, MemberReport, Settings};
+use cluster_core::base::wal::tail::WalTail;
+use cluster_core::cluster::state::Identity;
+use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
+use cluster_core::{Command, MemberName, MemberReport, Rejected, Settings};
 use cluster_proto::v1;
 use cluster_proto::v1::peer_client::PeerClient;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::peer::handshake::{self, Content};
-use crate::peer::messages::{MergedView, NotLeader, ProposeError, RenewAnswer, RenewRequest};
-use crate::peer::wire;
+use super::handshake::{self, Content};
+use super::messages::{MergedView, NotLeader, ProposeError, RenewAnswer, RenewRequest};
+use super::wire;
 use crate::sys::secret::{Call, ClusterSecret};
 use crate::sys::tls::Connector;
 
@@ -87,8 +86,8 @@ pub struct Target<'a> {
 /// The client side of the peer service. Share it in an `Arc`.
 pub struct Peers {
     me: MemberName,
-    pub(super) secret: ClusterSecret,
-    pub(super) tls: Option<Connector>,
+    pub(crate) secret: ClusterSecret,
+    pub(crate) tls: Option<Connector>,
     channels: Mutex<BTreeMap<String, Channel>>,
     connection_timeout: Duration,
 }
@@ -372,7 +371,7 @@ impl Peers {
 }
 
 /// `limit` is the connect timeout and the keep-alive interval.
-pub(super) fn connect_lazily(
+pub(crate) fn connect_lazily(
     address: &str,
     tls: Option<Connector>,
     limit: Duration,
@@ -429,7 +428,7 @@ fn never_left(status: &tonic::Status) -> bool {
     anyhow::Chain::new(status).any(|error| error.is::<tonic::ConnectError>())
 }
 
-pub(super) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     // A `Status` displays its source in debug format.
     let mut text = match error.downcast_ref::<tonic::Status>() {
         Some(status) => status.message().to_owned(),

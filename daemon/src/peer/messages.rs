@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_core::change::{Command, Rejected};
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::wal::tail::WalTail;
-use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, Settings, SyncQuorumId};
+use cluster_core::base::lease::BootTime;
+use cluster_core::base::wal::tail::WalTail;
+use cluster_core::{
+    Command, Epoch, Incarnation, MemberName, MemberReport, ReceivedReport, Rejected, Settings,
+    SyncQuorumId,
+};
 
 /// The leader's view of all members, returned in answer to each report.
 #[derive(Clone, Debug, PartialEq)]

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
+use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
 use openraft::{AsyncRuntime, TokioInstant, TokioRuntime};
 use tokio::time::Instant;
 

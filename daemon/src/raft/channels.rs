@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
-use cluster_core::model::cluster::lease::LeaseTimes;
+use cluster_core::base::lease::LeaseTimes;
+use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::sys::tls::{Connector, channel};

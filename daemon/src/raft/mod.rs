@@ -13,7 +13,6 @@ mod channels;
 pub mod failure;
 pub mod leadership;
 pub mod membership;
-pub mod recovery;
 pub mod results;
 mod size;
 pub mod start;
@@ -22,7 +21,7 @@ pub mod store;
 pub mod transport;
 pub mod types;
 
-use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::base::lease::BootTime;
 
 pub use addresses::AddressChange;
 pub use failure::{Failure, OnFailure};
@@ -33,7 +32,6 @@ pub use storage::open::StoreError;
 pub use storage::reserve::Reserve;
 pub use storage::state_machine::AppliedState;
 pub use store::ClusterStore;
-pub use transport::handshake::ClusterSecret;
 pub use transport::inbox::Inbox;
 pub use transport::network::LinkFaults;
 pub use types::{Identity, PeerNode};

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_core::change::{Applied, Rejected};
-use cluster_core::model::cluster::lease::LeaderVote;
-use cluster_core::model::{NodeId, SyncQuorumId};
+use cluster_core::base::lease::LeaderVote;
+use cluster_core::{Applied, NodeId, Rejected, SyncQuorumId};
 
 /// This process's Raft role. Advisory only: authority comes from [`super::ClusterStore::renew`] and
 /// [`super::ClusterStore::confirm_leadership`].

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::change::{Command, Rejected};
+use cluster_core::{Command, Rejected};
 use serde::Serialize;
 
 use super::types::Entry;
@@ -55,8 +55,8 @@ pub(super) fn transfer_time(bytes: usize) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::change::StampedCommand;
-    use cluster_core::change::command::COMMAND_VERSION;
+    use cluster_core::StampedCommand;
+    use cluster_core::cluster::command::COMMAND_VERSION;
     use openraft::storage::RaftLogStorageExt as _;
     use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader as _};
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::change::{Applied, Command, conflicts, limits};
-use cluster_core::model::cluster::lease::{Granter, LeaderVote, LeaseTimes};
-use cluster_core::model::{ClusterState, Epoch, Incarnation, MemberName, NodeId};
+use cluster_core::base::lease::{Granter, LeaderVote, LeaseTimes};
+use cluster_core::cluster::{conflicts, limits};
+use cluster_core::{Applied, ClusterState, Command, Epoch, Incarnation, MemberName, NodeId};
 use openraft::ChangeMembers;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ pub const MIN_ELECTION_INTERVAL: Duration = Duration::from_secs(30);
 /// A handle to the replicated cluster state. Clones share the same store.
 #[derive(Clone)]
 pub struct ClusterStore {
-    pub(super) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl ClusterStore {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::Cursor;
 
-use cluster_core::change::{Applied, Rejected, StampedCommand};
+use cluster_core::{Applied, Rejected, StampedCommand};
 use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
 

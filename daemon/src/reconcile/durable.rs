@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster_core::model::cluster::view::DurableState;
+use cluster_core::cluster::view::DurableState;
 use cluster_host::atomic_file;
 use clusterd_guard::mutants::{self, Mutant};
 
@@ -134,7 +134,7 @@ fn write(path: &Path, record: &DurableState) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::{Epoch, Incarnation};
+    use cluster_core::{Epoch, Incarnation};
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! What the member loop tells other tasks about itself.
 
-use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::base::lease::BootTime;
 
-use crate::status::model::VerdictLine;
+use crate::peer::messages::VerdictLine;
 
 /// The result of the member loop's latest iteration.
 #[derive(Clone, Debug, Default)]

@@ -1,13 +1,12 @@
 //! Observes the local guard and PostgreSQL. Every await has a timeout.
 
-use cluster_core::model::Epoch;
-use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::view::ProcessSet;
+use cluster_core::base::lease::BootTime;
+use cluster_core::cluster::view::ProcessSet;
+use cluster_core::{Epoch, PostgresStatus};
 use cluster_postgres::Postgres;
 use clusterd_guard::protocol::Status;
 
-use crate::fencing::lease::now;
+use crate::fencing::host_clock::now;
 use crate::fencing::supervisor::{GuardSupervisor, server_process};
 
 /// One observation of this member.

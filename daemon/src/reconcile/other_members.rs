@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::decide::member::slots::members_with_slots;
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::{ClusterState, Lsn, MemberKind, MemberName};
+use cluster_core::base::address::Address;
+use cluster_core::features::slots::member::members_with_slots;
+use cluster_core::{ClusterState, Lsn, MemberKind, MemberName};
 use cluster_postgres::{MemberAddress, WantedSlot};
 
 /// The addresses of all other database members, which may stream from this one.

@@ -4,11 +4,16 @@ use std::sync::Arc;
 
 use super::from_config::backup_programs;
 use super::subsystems::Subsystems;
-use crate::backup::{self, snapshot};
-use crate::fencing::lease::now;
-use crate::ops::drills::runner::DrillTask;
-use crate::ops::handle::ClusterHandle;
-use crate::ops::handoff::runner::StepRunner;
+use crate::api::handle::ClusterHandle;
+use crate::features::backups::archiving::external;
+use crate::features::backups::jobs::{auditor, base_backup, catalog, mirror, schedule_runner};
+use crate::features::drills::copies;
+use crate::features::drills::ops::runner::DrillTask;
+use crate::features::restore::runner;
+use crate::features::sites::handoff::runner::StepRunner;
+use crate::features::sites::protection;
+use crate::features::snapshots;
+use crate::fencing::host_clock::now;
 use crate::sys::tasks::auxiliary;
 
 impl Subsystems<'_> {
@@ -22,15 +27,13 @@ impl Subsystems<'_> {
                     self.durable.clone(),
                     self.status.subscribe(),
                 ),
-                |(socket, durable, status)| {
-                    backup::archiving::external::check_epochs(socket, durable, status)
-                },
+                |(socket, durable, status)| external::check_epochs(socket, durable, status),
             ));
         }
     }
 
     /// Starts verification, auditing, mirroring, restores, the catalog and scheduled backups.
-    pub(super) fn start_backups(&self, backups: backup::Backups) {
+    pub(super) fn start_backups(&self, backups: base_backup::Backups) {
         self.findings.watch_jobs(backups.jobs.subscribe());
         self.findings
             .watch_backup_progress(backups.progress.subscribe());
@@ -46,7 +49,7 @@ impl Subsystems<'_> {
             |(it, findings)| it.monitor(findings),
         ));
         if !config.audit_interval.is_zero() {
-            let auditor = backup::Auditor {
+            let auditor = auditor::Auditor {
                 me: self.config.name.clone(),
                 cli: programs.clone(),
                 status: self.status.subscribe(),
@@ -63,7 +66,7 @@ impl Subsystems<'_> {
             ));
         }
         if !config.copies.is_empty() {
-            let mirror = backup::MirrorTask {
+            let mirror = mirror::MirrorTask {
                 me: self.config.name.clone(),
                 cli: programs.clone(),
                 copies: config.copies.clone(),
@@ -78,7 +81,7 @@ impl Subsystems<'_> {
             ));
         }
         if let Some(planner) = self.planner.clone() {
-            let restores = backup::RestoreRunner {
+            let restores = runner::RestoreRunner {
                 me: self.config.name.clone(),
                 planner,
                 is_current: self.is_current.subscribe(),
@@ -91,7 +94,7 @@ impl Subsystems<'_> {
                 |(it, stop)| it.run(stop),
             ));
         }
-        let catalog = backup::CatalogUpdater {
+        let catalog = catalog::CatalogUpdater {
             verifier: Arc::clone(&backups.verifier),
             updates: Arc::clone(&backups.catalog_updates),
             status: self.status.subscribe(),
@@ -102,10 +105,10 @@ impl Subsystems<'_> {
             (catalog, self.shutdown.clone()),
             |(it, stop)| it.run(stop),
         ));
-        let schedules = backup::ScheduleRunner {
+        let schedules = schedule_runner::ScheduleRunner {
             me: self.config.name.clone(),
             daemon_start: self.daemon_start.clone(),
-            predecessors: backup::ScheduleRunner::predecessors(
+            predecessors: schedule_runner::ScheduleRunner::predecessors(
                 &self.config.state_dir,
                 &self.daemon_start,
             ),
@@ -119,13 +122,13 @@ impl Subsystems<'_> {
     }
 
     /// Starts the tasks that run the steps of a handoff on the primary.
-    pub(super) fn start_handoff_steps(&self, backups: Option<backup::Backups>) {
+    pub(super) fn start_handoff_steps(&self, backups: Option<base_backup::Backups>) {
         let protector = backups.zip(backup_programs(self.config));
         let runner = StepRunner {
             cluster: ClusterHandle::new(self.status.subscribe(), self.proposer()),
             lease: Arc::new(self.lease.clone()),
             callbacks: self.callbacks.clone(),
-            protector: protector.map(|(backups, cli)| backup::Protector { backups, cli }),
+            protector: protector.map(|(backups, cli)| protection::Protector { backups, cli }),
         };
         runner.start(self.io_runtime, &self.shutdown);
     }
@@ -140,7 +143,7 @@ impl Subsystems<'_> {
             daemon_start: self.daemon_start.clone(),
             postgres: postgres.clone(),
             lease: self.lease.clone(),
-            copies: backup::CopyDrills {
+            copies: copies::CopyDrills {
                 postgres: postgres.clone(),
                 binary: self.config.backup_binary.clone(),
                 repository: backup_programs(self.config),
@@ -159,14 +162,14 @@ impl Subsystems<'_> {
     pub(super) fn snapshot_context(
         &self,
         backup_lock: Arc<tokio::sync::Mutex<()>>,
-    ) -> snapshot::SnapshotContext {
-        snapshot::SnapshotContext {
+    ) -> snapshots::tasks::SnapshotContext {
+        snapshots::tasks::SnapshotContext {
             me: self.config.name.clone(),
             postgres: self
                 .server
                 .as_ref()
                 .map(|(postgres, _, _)| postgres.clone()),
-            directory: snapshot::directory(&self.config.state_dir),
+            directory: snapshots::tasks::directory(&self.config.state_dir),
             repository: self
                 .config
                 .backup

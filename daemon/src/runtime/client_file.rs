@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use cluster_core::model::{ClusterState, MemberName};
+use cluster_core::{ClusterState, MemberName};
 use cluster_host::atomic_file::{self, Options};
 use serde::Deserialize;
 use serde_json::json;

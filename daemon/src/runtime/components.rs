@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_core::model::cluster::member::ArchiveReport;
+use cluster_core::features::backups::state::archive_report::ArchiveReport;
 use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -10,18 +10,20 @@ use tokio::sync::watch;
 use super::Inputs;
 use super::from_config::{backup_programs, read_options, reads_repository, start_callbacks};
 use super::publisher::initial_status;
-use crate::backup;
 use crate::config::Config;
+use crate::features::backups;
+use crate::features::backups::jobs::base_backup;
+use crate::features::endpoint::pgbouncer::{Coordinator, ListedPoolers};
+use crate::features::notifications::callbacks::Callbacks;
+use crate::features::restore::runner;
 use crate::fencing::guard_client::Guard;
-use crate::fencing::lease::now;
+use crate::fencing::host_clock::now;
 use crate::fencing::supervisor::GuardSupervisor;
-use crate::notify::callbacks::Callbacks;
-use crate::notify::pgbouncer::{Coordinator, ListedPoolers};
 use crate::raft::Reserve;
 use crate::reconcile::durable::DurableRecord;
+use crate::reconcile::local_status::LocalStatus;
 use crate::runtime::deferred::DeferredBackend;
 use crate::runtime::startup::Prepared;
-use crate::status::model::LocalStatus;
 use crate::sys::reexec::Reexec;
 use crate::sys::secret::ClusterSecret;
 use crate::sys::telemetry::Telemetry;
@@ -44,8 +46,8 @@ pub(super) struct Components<'a> {
     pub(super) io_runtime: &'a Handle,
     pub(super) archive: Option<watch::Receiver<Option<ArchiveReport>>>,
     pub(super) backup_lock: Arc<tokio::sync::Mutex<()>>,
-    pub(super) backups: Option<backup::Backups>,
-    pub(super) planner: Option<backup::RestorePlanner>,
+    pub(super) backups: Option<base_backup::Backups>,
+    pub(super) planner: Option<runner::RestorePlanner>,
     pub(super) callbacks: Callbacks,
     pub(super) poolers: ListedPoolers,
     pub(super) coordinator: Coordinator,
@@ -82,7 +84,7 @@ impl<'a> Components<'a> {
         let backup_lock = Arc::new(tokio::sync::Mutex::new(()));
         let backups = match (&config.backup, &server) {
             (Some(backup), Some((postgres, _, _))) => {
-                let context = backup::BackupContext {
+                let context = backups::tasks::BackupContext {
                     me: config.name.clone(),
                     repository: backup.repository.clone(),
                     options: backup.options.clone(),
@@ -100,13 +102,13 @@ impl<'a> Components<'a> {
                     clock: now,
                     backup_lock: Arc::clone(&backup_lock),
                 };
-                Some(backup::start(context, shutdown.clone())?)
+                Some(backups::tasks::start(context, shutdown.clone())?)
             }
             (Some(_) | None, _) => None,
         };
         let planner = match (backup_programs(&config), &server) {
             (Some(programs), Some((postgres, _, _))) if reads_repository(&config) => {
-                Some(backup::RestorePlanner {
+                Some(runner::RestorePlanner {
                     cli: programs,
                     sandboxes: Default::default(),
                     postgres: postgres.clone(),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
 
 use crate::reconcile::background::Findings;
 use crate::sys::reexec::Reexec;

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::{MemberName, MemberReport};
+use cluster_core::{MemberName, MemberReport};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::ops::local_control::LocalControl;
-use crate::status::model::LocalStatus;
+use crate::features::membership::local_control::LocalControl;
+use crate::reconcile::local_status::LocalStatus;
 
 const SWITCHOVER_LIMIT: Duration = Duration::from_secs(30);
 /// How long a member whose own server has stopped keeps voting for a primary that is stopping.

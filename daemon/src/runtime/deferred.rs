@@ -5,15 +5,16 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use cluster_core::change::Command;
-use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::site::RemoteProbe;
-use cluster_core::model::wal::tail::WalTail;
-use cluster_core::model::{MemberName, MemberReport, Settings};
+use cluster_core::base::remote_primary::RemotePrimary;
+use cluster_core::base::wal::tail::WalTail;
+use cluster_core::features::sites::state::RemoteProbe;
+use cluster_core::{Command, MemberName, MemberReport, Settings};
 
-use crate::peer::messages::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
+use crate::peer::messages::{
+    MergedView, NotLeader, PeerBackend, ProposeError, RenewAnswer, RenewRequest,
+};
 use crate::reconcile::backend::Backend;
-use crate::status::model::{Propose, ProposeError, SettingsValidation, ValidateSettings};
+use crate::reconcile::local_status::{Propose, SettingsValidation, ValidateSettings};
 
 const NOT_JOINED: &str = "this member has not joined a cluster yet";
 

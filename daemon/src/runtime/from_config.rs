@@ -6,13 +6,12 @@ use anyhow::Context;
 use cluster_postgres::{DataDirKind, Postgres};
 use tokio::sync::watch;
 
-use crate::backup;
 use crate::config::{BackupConfig, Config, ReadRepository};
+use crate::features::backups::cli;
+use crate::features::notifications::callbacks::{self, Callbacks};
 use crate::fencing::guard_client::Guard;
-use crate::fencing::lease::now;
+use crate::fencing::host_clock::now;
 use crate::fencing::supervisor::GuardSupervisor;
-use crate::notify::callbacks;
-use crate::notify::callbacks::Callbacks;
 use crate::raft::{self, DataDir, RaftOptions};
 use crate::reconcile::durable::DurableRecord;
 use crate::sys::limits;
@@ -107,22 +106,22 @@ pub(super) fn read_options(backup: &BackupConfig) -> cluster_backup::Options {
 
 /// The `clusterd-backup` setup for verifying and pruning; `None` without a repository or on a
 /// witness.
-pub(super) fn backup_programs(config: &Config) -> Option<backup::BackupCli> {
+pub(super) fn backup_programs(config: &Config) -> Option<cli::BackupCli> {
     let backup = config.backup.as_ref()?;
-    Some(backup::BackupCli {
+    Some(cli::BackupCli {
         prune_credentials: backup.prune_credentials.clone(),
         ..reading_programs(config, &backup.read)?
     })
 }
 
 /// The `clusterd-backup` setup for restoring from the repository of the upstream cluster.
-pub(super) fn followed_programs(config: &Config) -> Option<backup::BackupCli> {
+pub(super) fn followed_programs(config: &Config) -> Option<cli::BackupCli> {
     reading_programs(config, config.upstream_repository.as_ref()?)
 }
 
-fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::BackupCli> {
+fn reading_programs(config: &Config, from: &ReadRepository) -> Option<cli::BackupCli> {
     let postgres = config.postgres.as_ref()?;
-    Some(backup::BackupCli {
+    Some(cli::BackupCli {
         binary: config.backup_binary.clone(),
         repository: from.repository.clone(),
         read_credentials: from.credentials.clone(),

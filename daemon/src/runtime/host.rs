@@ -8,19 +8,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
-use cluster_core::model::site::FileSettings;
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
+use cluster_core::features::sites::state::FileSettings;
 use cluster_host::{Secret, process, system};
 use nix::unistd::{AccessFlags, access, getpid};
 use ring::hmac;
 
 use super::subsystems::Subsystems;
 use crate::config::{Config, GuardStarter};
+use crate::features::adoption::{boot_problems, unregister_clusters};
 use crate::sys::secret::ClusterSecret;
 use crate::sys::tasks::{auxiliary, blocking};
 use crate::sys::timers::interval;
-use crate::takeover::{boot_problems, unregister_clusters};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while a unit is not enabled. An adoption enables them only after the daemon has started.

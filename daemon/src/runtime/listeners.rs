@@ -6,25 +6,25 @@ use tokio::task::JoinHandle;
 
 use super::components::Components;
 use super::container::Departure;
-use super::from_config::backup_recipients;
-use super::{from_config, quorum_recovery};
-use crate::api;
-use crate::api::Listeners;
-use crate::audit;
-use crate::audit::AuditLog;
-use crate::backup::control::{BackupControl, RestoreControl};
-use crate::backup::snapshot;
-use crate::ops::local::LocalOperations;
-use crate::ops::quorum_recovery::Recoverer;
+use super::from_config::{self, backup_recipients};
+use super::quorum_recovery;
+use crate::api::server::{self, Listeners};
+use crate::api::{access, options, raft};
+use crate::features::backups::control::{BackupControl, RestoreControl};
+use crate::features::failover::forecast::DecisionForecast;
+use crate::features::membership::local::LocalOperations;
+use crate::features::quorum_recovery::grpc;
+use crate::features::quorum_recovery::ops::Recoverer;
+use crate::features::security::audit::{self, AuditLog};
+use crate::features::snapshots;
 use crate::peer::client::Peers;
 use crate::raft::Inbox;
-use crate::reconcile::leader::forecast::DecisionForecast;
 use crate::sys::secret::AdminToken;
 use crate::sys::tasks::auxiliary;
 
 /// The running servers, and what they share with the rest of the daemon.
 pub(super) struct Apis {
-    pub(super) serving: JoinHandle<Result<(), api::Error>>,
+    pub(super) serving: JoinHandle<Result<(), server::Error>>,
     pub(super) recoverer: Arc<Recoverer>,
     pub(super) audit_log: AuditLog,
     pub(super) departure: Departure,
@@ -33,8 +33,8 @@ pub(super) struct Apis {
 /// Starts the audit log and begins to serve requests.
 pub(super) async fn start(parts: &Components<'_>, inbox: &Inbox) -> anyhow::Result<Apis> {
     let (config, options) = (&parts.config, options(parts));
-    crate::certificates::load_saved(&config.state_dir, &parts.tls);
-    crate::certificates::checks::log_defects(config, &parts.tls);
+    crate::features::security::certificates::load_saved(&config.state_dir, &parts.tls);
+    crate::features::security::certificates::checks::log_defects(config, &parts.tls);
     let mut listeners = Listeners::open(&options).await?;
     listeners.open_local(&config.state_dir);
     let recoverer = quorum_recovery::recoverer(
@@ -81,22 +81,24 @@ pub(super) async fn start(parts: &Components<'_>, inbox: &Inbox) -> anyhow::Resu
     })
 }
 
-fn options(parts: &Components) -> api::Options {
+fn options(parts: &Components) -> options::Options {
     let (config, security) = (&parts.config, &parts.config.security);
-    api::Options {
+    options::Options {
         http: config.listen.http.to_string(),
         grpc: config.listen.grpc.to_string(),
         headers: config.http_headers.clone(),
         tls: parts.tls.clone(),
         token: config.shared.admin_token(),
-        access: api::access::Policy {
+        access: access::Policy {
             alternate_token: security
                 .alternate_admin_token
                 .as_ref()
                 .map(|token| AdminToken::new(token.expose())),
             require_viewer: security.require_viewer,
             write_allowlist: security.write_allowlist.clone(),
-            enrollment: crate::ops::enrollment::Enrollment::from_config(config),
+            enrollment: crate::features::membership::ops::enrollment::Enrollment::from_config(
+                config,
+            ),
         },
         secret: parts.secret.clone(),
     }
@@ -107,13 +109,13 @@ fn dependencies(
     inbox: &Inbox,
     recoverer: &Arc<Recoverer>,
     audit_log: &AuditLog,
-) -> api::Dependencies {
+) -> server::Dependencies {
     let config = &parts.config;
-    let recovery_service = api::grpc::recovery::RecoveryService {
+    let recovery_service = grpc::RecoveryService {
         recoverer: Arc::clone(recoverer),
         secret: parts.secret.clone(),
     };
-    api::Dependencies {
+    server::Dependencies {
         local_status: parts.status.subscribe(),
         lease: Arc::new(parts.prepared.lease.clone()),
         propose: Arc::new(parts.deferred.clone()),
@@ -131,10 +133,13 @@ fn dependencies(
             telemetry: parts.telemetry.clone(),
             config: config.masked(),
             reexec: parts.reexec.clone(),
-            advisor: crate::ops::advisories::Advisor::new(config, parts.tls.clone()),
+            advisor: crate::features::security::ops::advisories::Advisor::new(
+                config,
+                parts.tls.clone(),
+            ),
         }),
         replication_roles: config.postgres.as_ref().map(|postgres| {
-            crate::ops::sites::ReplicationRoles {
+            crate::features::sites::pairing::ReplicationRoles {
                 replication: postgres.replication.name.clone(),
                 rewind: postgres.rewind.name.clone(),
             }
@@ -149,7 +154,7 @@ fn dependencies(
             .clone()
             .map(|planner| Arc::new(planner) as Arc<dyn RestoreControl>),
         repository_setup: parts.server.as_ref().map(|(postgres, _, _)| {
-            Arc::new(crate::ops::repository_setup::RepositorySetup {
+            Arc::new(crate::features::backups::setup::RepositorySetup {
                 sources: (*config.backup_sources).clone(),
                 postgres: postgres.clone(),
                 status: parts.status.subscribe(),
@@ -159,15 +164,15 @@ fn dependencies(
         recoverer: Some(Arc::clone(recoverer)),
         upstream_archive: quorum_recovery::upstream_archive(config),
         upstream: from_config::followed_programs(config),
-        snapshots: crate::ops::snapshots::SnapshotStore {
-            directory: snapshot::directory(&config.state_dir),
+        snapshots: crate::features::snapshots::ops::SnapshotStore {
+            directory: snapshots::tasks::directory(&config.state_dir),
             recipients: backup_recipients(config),
         },
         coordinator: parts.coordinator.clone(),
         audit: audit_log.clone(),
         extend: {
             let inbox = inbox.clone();
-            let secrets = crate::ops::secrets::SecretOperations {
+            let secrets = crate::features::security::ops::secrets::SecretOperations {
                 secrets: config.shared.clone(),
                 has_alternate_token: config.security.alternate_admin_token.is_some(),
                 webhooks: config.webhooks.clone(),
@@ -176,7 +181,7 @@ fn dependencies(
                 io_runtime: parts.io_runtime.clone(),
             };
             Box::new(move |routes| {
-                routes.add_service(api::grpc::raft::service(inbox));
+                routes.add_service(raft::service(inbox));
                 recovery_service.add_to(routes);
                 routes.add_service(cluster_proto::v1::secrets_server::SecretsServer::new(
                     secrets,

@@ -3,27 +3,27 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_core::model::PostgresStatus;
+use cluster_core::PostgresStatus;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::components::Components;
-use crate::backup::{Inheritance, snapshot};
-use crate::endpoint::EndpointTasks;
+use super::from_config::{backs_up_primary_only, reads_repository};
+use super::hold::run_when_released;
+use super::subsystems::Subsystems;
+use crate::features::adoption::RuntimeHold;
+use crate::features::backups::inheritance::Inheritance;
+use crate::features::endpoint::tasks::EndpointTasks;
+use crate::features::replication::tasks::sync_quorum::QuorumStatus;
+use crate::features::snapshots;
 use crate::fencing::guard_client::Guard;
 use crate::peer::client::Peers;
 use crate::raft::ClusterStore;
 use crate::reconcile::backend::{Backend, LeaderStatus, Reports};
 use crate::reconcile::background::Findings;
-use crate::reconcile::background::sync_quorum::QuorumStatus;
-use crate::reconcile::member::LoopStatus;
+use crate::reconcile::loop_status::LoopStatus;
 use crate::sys::secret::ClusterSecret;
 use crate::sys::tasks::{auxiliary, essential};
-use crate::takeover::RuntimeHold;
-
-use super::from_config::{backs_up_primary_only, reads_repository};
-use super::hold::run_when_released;
-use super::subsystems::Subsystems;
 
 /// Handles to the running components.
 pub(super) struct Running {
@@ -87,7 +87,7 @@ pub(super) fn start_loops(
     components: Components,
     store: ClusterStore,
     pooler_runtime: &Handle,
-) -> (Running, RuntimeHold, snapshot::SnapshotContext) {
+) -> (Running, RuntimeHold, snapshots::tasks::SnapshotContext) {
     let (config, prepared, server) = (&components.config, components.prepared, components.server);
     let backend = Arc::new(Backend {
         me: config.name.clone(),

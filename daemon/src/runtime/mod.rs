@@ -30,17 +30,16 @@ use anyhow::Context;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::backup::snapshot;
 use crate::config::Config;
-use crate::config::loaded::LoadRecord;
+use crate::config::load_record::LoadRecord;
+use crate::features::adoption::{TakeOver, TakeoverContext};
+use crate::features::snapshots;
 use crate::raft::{self, Inbox};
 use crate::reconcile::durable::DurableRecord;
 use crate::runtime::startup::Prepared;
 use crate::sys::reexec::Reexec;
 use crate::sys::tasks;
 use crate::sys::telemetry::Telemetry;
-use crate::takeover::{TakeOver, TakeoverContext};
-
 use components::Components;
 use from_config::{classify_data_dir, open_postgres, raft_options};
 use loops::start_loops;
@@ -133,7 +132,7 @@ pub async fn run(
     // The poolers read what clients send, so they share no thread with the lease or the member loop.
     let (pooler_runtime, _keep_alive) = tasks::spawn_runtime("clusterd-pool")?;
     let (mut running, hold, snapshots) = start_loops(components, store.clone(), &pooler_runtime);
-    snapshot::start(snapshots, shutdown.clone())?;
+    snapshots::tasks::start(snapshots, shutdown.clone())?;
     tracing::info!(node = %store.identity().node_id, "clusterd is ready");
     let state = Arc::clone(&store.state().state);
     if state.open_recovery().is_some() {

@@ -4,23 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::decide::pacing::is_significant_change;
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::{MemberKind, MemberName, MemberReport, NodeId, PostgresStatus};
+use cluster_core::base::lease::BootTime;
+use cluster_core::cluster::pacing::is_significant_change;
+use cluster_core::{MemberKind, MemberName, MemberReport, NodeId, PostgresStatus, ReceivedReport};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::fencing::lease::now;
-use crate::notify::callbacks;
-use crate::notify::callbacks::Callbacks;
-use crate::peer::messages::MergedView;
+use crate::features::notifications::callbacks::{self, Callbacks};
+use crate::fencing::host_clock::now;
+use crate::peer::messages::{MergedView, VerdictLine};
 use crate::raft::{ClusterStore, membership};
 use crate::reconcile::backend::Backend;
 use crate::reconcile::durable::DurableRecord;
-use crate::reconcile::member::LoopStatus;
+use crate::reconcile::local_status::{Joiner, LocalStatus, RaftSummary, WebhookStats};
+use crate::reconcile::loop_status::LoopStatus;
 use crate::runtime::startup::Prepared;
-use crate::status::model::{Joiner, LocalStatus, RaftSummary, VerdictLine, WebhookStats};
 use crate::sys::telemetry::Telemetry;
 use crate::sys::timers;
 
@@ -79,8 +77,8 @@ pub(super) fn initial_report(config: &Config, durable: &DurableRecord) -> Member
         lease_left_ms: None,
         applied_index: 0,
         not_promotable: Vec::new(),
-        health: cluster_core::model::cluster::member::Health {
-            feature_version: Some(cluster_core::change::feature::FEATURE_VERSION),
+        health: cluster_core::Health {
+            feature_version: Some(cluster_core::cluster::feature_version::FEATURE_VERSION),
             ..Default::default()
         },
         busy: None,

@@ -8,24 +8,24 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_core::model::cluster::view::DurableState;
-use cluster_core::model::operations::quorum_recovery::RaftGeneration;
-use cluster_core::model::{ClusterState, MemberName};
+use cluster_core::cluster::view::DurableState;
+use cluster_core::features::quorum_recovery::state::RaftGeneration;
+use cluster_core::{ClusterState, MemberName};
 use cluster_host::atomic_file;
 use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::from_config::read_options;
-use crate::backup::{ArchiveLocation, WalArchive};
 use crate::config::Config;
-use crate::fencing::lease::now;
-use crate::ops::quorum_recovery::Recoverer;
+use crate::features::backups::wal_archive::{ArchiveLocation, WalArchive};
+use crate::features::quorum_recovery::ops::Recoverer;
+use crate::features::quorum_recovery::raft::RaftDirectory;
+use crate::fencing::host_clock::now;
 use crate::peer::client::Peers;
 use crate::raft::ClusterStore;
-use crate::raft::recovery::RaftDirectory;
 use crate::reconcile::durable::DurableRecord;
-use crate::status::model::LocalStatus;
+use crate::reconcile::local_status::LocalStatus;
 use crate::sys::reexec::Reexec;
 use crate::sys::timers;
 

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::config::Config;
-use crate::config::loaded::LoadRecord;
+use crate::config::load_record::LoadRecord;
 use crate::sys::reexec::{CheckError, Reexec};
 
 /// Covers the validation of the files and the start of the new process.

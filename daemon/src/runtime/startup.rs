@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_core::model::Epoch;
-use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
+use cluster_core::Epoch;
+use cluster_core::base::lease::{BootTime, LeaseTimes};
 use clusterd_guard::links;
 use clusterd_guard::privileges::{self, Account, NICE};
 use clusterd_guard::protocol::{Granted, Hello};
@@ -16,11 +16,11 @@ use rustix::mm::MlockAllFlags;
 use tokio::sync::mpsc;
 
 use crate::config::{Config, GuardStarter};
+use crate::features::adoption::{self, Mode};
 use crate::fencing::deadline::{Armed, DeadlineError, DeadlineGuard, GuardDeadline};
 use crate::fencing::guard_client::{GuardOptions, spawn_guard};
 use crate::fencing::lease::{LeaseKeeper, RenewOrder};
 use crate::reconcile::durable::FILE as DURABLE_RECORD;
-use crate::takeover::{self, Mode};
 
 /// A new guard first kills any processes left by the previous one, which can be slow.
 const GUARD_START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,7 +69,7 @@ fn check_ports(config: &Config) -> anyhow::Result<()> {
             let error = std::net::TcpListener::bind(address).err()?;
             let (address, source) = (address.to_string(), error);
             Some(
-                crate::api::Error::Listen {
+                crate::api::server::Error::Listen {
                     key,
                     address,
                     source,
@@ -90,7 +90,7 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
     check_ports(config)?;
     if mode == Mode::Ordinary {
         // Check before starting the guard, which kills any server running in its data directory.
-        takeover::ensure_no_unmanaged_server(config)?;
+        adoption::ensure_no_unmanaged_server(config)?;
     }
     let account = match &config.postgres {
         Some(postgres) => Some(Account::by_name(&postgres.os_user)?),

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::operations::job::JobKind;
-use cluster_core::model::{
-    ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus,
+use cluster_core::features::backups::state::job::JobKind;
+use cluster_core::{
+    ArchiveAudit, MemberKind, MemberName, MemberReport, NodeId, PostgresStatus, ReceivedReport,
 };
 use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
@@ -16,34 +15,39 @@ use tokio::sync::watch;
 use super::from_config::followed_programs;
 use super::hold::run_when_released;
 use super::publisher::StatusPublisher;
-use crate::backup;
+use crate::api::handle::ClusterHandle;
 use crate::config::{Config, GuardStarter};
+use crate::features::adoption::RuntimeHold;
+use crate::features::backups::jobs::base_backup;
+use crate::features::backups::stranded_wal::WalRepository;
+use crate::features::endpoint::pgbouncer::{Coordinator, ListedPoolers};
+use crate::features::failover::flush_marks::FlushMarkStore;
+use crate::features::failover::forecast::DecisionForecast;
+use crate::features::notifications::callbacks::Callbacks;
+use crate::features::notifications::problems::ProblemRecorder;
+use crate::features::notifications::webhooks;
+use crate::features::replication::tasks::sync_quorum::{QuorumApplier, QuorumStatus};
+use crate::features::restore::runner;
+use crate::features::scrubs::tasks::{ComparedMembers, Scrubber};
+use crate::features::status::tasks::{links, readiness};
+use crate::features::upgrade::ops::runner::UpgradeRunner;
 use crate::fencing::guard_client::Guard;
-use crate::fencing::lease::{LeaseKeeper, now};
+use crate::fencing::host_clock::now;
+use crate::fencing::lease::LeaseKeeper;
 use crate::fencing::supervisor::GuardSupervisor;
-use crate::notify::callbacks::Callbacks;
-use crate::notify::pgbouncer::{Coordinator, ListedPoolers};
-use crate::notify::webhooks;
-use crate::ops::handle::ClusterHandle;
-use crate::ops::upgrade::runner::UpgradeRunner;
 use crate::peer::messages::MergedView;
 use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::actions::{ActionExecutor, Repository};
 use crate::reconcile::backend::{Backend, Reporter};
-use crate::reconcile::background::scrubber::{ComparedMembers, Scrubber};
-use crate::reconcile::background::sync_quorum::{QuorumApplier, QuorumStatus};
-use crate::reconcile::background::{BackgroundTasks, Findings, WalRepository, links, readiness};
+use crate::reconcile::background::{BackgroundTasks, Findings};
 use crate::reconcile::durable::DurableRecord;
-use crate::reconcile::leader::forecast::DecisionForecast;
-use crate::reconcile::leader::problems::ProblemRecorder;
 use crate::reconcile::leader::{InitialCluster, LeaderLoop};
-use crate::reconcile::member::flush_marks::FlushMarkStore;
-use crate::reconcile::member::{LoopOutputs, LoopStatus, MemberIdentity, MemberLoop};
-use crate::status::model::{LocalStatus, Propose, WebhookStats};
+use crate::reconcile::local_status::{LocalStatus, Propose, WebhookStats};
+use crate::reconcile::loop_status::LoopStatus;
+use crate::reconcile::member::{LoopOutputs, MemberIdentity, MemberLoop};
 use crate::sys::reexec::Reexec;
 use crate::sys::tasks::{auxiliary, essential};
 use crate::sys::telemetry::Telemetry;
-use crate::takeover::RuntimeHold;
 
 /// What the subsystems share. It is dropped once they have started, which closes every channel that
 /// no task writes to.
@@ -57,7 +61,7 @@ pub(super) struct Subsystems<'a> {
     pub(super) lease: LeaseKeeper,
     pub(super) backend: Arc<Backend>,
     pub(super) findings: Arc<Findings>,
-    pub(super) planner: Option<backup::RestorePlanner>,
+    pub(super) planner: Option<runner::RestorePlanner>,
     pub(super) callbacks: Callbacks,
     pub(super) poolers: ListedPoolers,
     pub(super) coordinator: Coordinator,
@@ -138,7 +142,7 @@ impl Subsystems<'_> {
     pub(super) fn start_postgres_tasks(
         &self,
         hold: &RuntimeHold,
-        backups: Option<backup::Backups>,
+        backups: Option<base_backup::Backups>,
     ) {
         if let Some((postgres, _, _)) = &self.server {
             let declare = || self.findings.job_store.declare(JobKind::ArchiveCommand, "");
@@ -222,7 +226,7 @@ impl Subsystems<'_> {
                 Arc::clone(&self.findings),
             ),
             |(config, tls, store, findings)| {
-                crate::certificates::checks::watch(config, tls, store, findings)
+                crate::features::security::certificates::checks::watch(config, tls, store, findings)
             },
         ));
         self.io_runtime.spawn(auxiliary(
@@ -234,11 +238,13 @@ impl Subsystems<'_> {
                 Arc::clone(&self.findings),
             ),
             |(postgres, tls, status, findings)| {
-                crate::certificates::site_link::watch(postgres, tls, status, findings)
+                crate::features::security::certificates::site_link::watch(
+                    postgres, tls, status, findings,
+                )
             },
         ));
         let server = self.server.as_ref();
-        let installer = crate::certificates::CertificateInstaller {
+        let installer = crate::features::security::certificates::CertificateInstaller {
             me: self.config.name.clone(),
             node: self.node(),
             addresses: self.config.advertise.clone(),
@@ -382,7 +388,7 @@ impl Subsystems<'_> {
     /// Returns `None` on a witness.
     fn executor(&self) -> Option<ActionExecutor> {
         let source = |cli, is_upstream| {
-            Arc::new(backup::StandbySource {
+            Arc::new(runner::StandbySource {
                 cli,
                 is_upstream,
                 status: self.status.subscribe(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use cluster_core::model::settings::security::Switches;
+use cluster_core::features::settings::switches::Switches;
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::files::if_exists;
 use serde::{Deserialize, Serialize};

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, TryLockError};
 
-use cluster_core::model::settings::secrets::mask_message;
-use cluster_core::model::terminal::escape;
+use cluster_core::base::terminal::escape;
+use cluster_core::features::settings::secrets::mask_message;
 use cluster_host::error_chain;
 use clusterd_guard::journal::{self, Priority};
 use tracing::field::{Field, Visit};

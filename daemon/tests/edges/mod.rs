@@ -9,29 +9,31 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::http::HeaderMap;
-use cluster_core::change::command::{COMMAND_VERSION, Grant, InitialMember};
-use cluster_core::change::{Command, StampedCommand, apply};
-use cluster_core::model::Cause;
-use cluster_core::model::cluster::lease::{BootTime, Holder, Preset};
-use cluster_core::model::cluster::postgres::{Primary, Receiver, Sender, Standby, Stopped};
-use cluster_core::model::cluster::state::Identity;
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::operations::request::Step;
-use cluster_core::model::replication::sync_standbys::{
+use cluster_core::base::durability::Mode;
+use cluster_core::base::lease::{BootTime, Holder, Preset};
+use cluster_core::base::postgres::{Primary, Receiver, Sender, Standby, Stopped};
+use cluster_core::base::wal::tail::WalTail;
+use cluster_core::cluster::command::{COMMAND_VERSION, InitialMember};
+use cluster_core::cluster::state::Identity;
+use cluster_core::features::failover::commands::Grant;
+use cluster_core::features::planned_work::state::request::Step;
+use cluster_core::features::replication::state::sync_standbys::{
     ObservedStandby, SyncReport, VerifiedQuorum,
 };
-use cluster_core::model::settings::Mode;
-use cluster_core::model::wal::tail::WalTail;
-use cluster_core::model::*;
-use clusterd::api::{Dependencies, Listeners, Options};
-use clusterd::ops::OpError;
-use clusterd::ops::local_control::{Diagnostics, LocalControl};
+use cluster_core::*;
+use cluster_core::{Cause, Command, ReceivedReport, StampedCommand, apply};
+use clusterd::api::error::OpError;
+use clusterd::api::options::Options;
+use clusterd::api::server::{Dependencies, Listeners};
+use clusterd::features::membership::local_control::{Diagnostics, LocalControl};
+use clusterd::fencing::lease::LeaseView;
 use clusterd::peer::messages::{
-    AgedVerdict, MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest,
+    AgedVerdict, MergedView, NotLeader, PeerBackend, ProposeError, RenewAnswer, RenewRequest,
+    VerdictLine,
 };
-use clusterd::status::model::{
-    Candidate, FailoverForecast, LeaseView, LocalStatus, Propose, ProposeError, RaftSummary,
-    SettingsValidation, ValidateSettings, VerdictLine,
+use clusterd::reconcile::local_status::{
+    Candidate, FailoverForecast, LocalStatus, Propose, RaftSummary, SettingsValidation,
+    ValidateSettings,
 };
 use clusterd::sys::secret::{AdminToken, ClusterSecret};
 use clusterd::sys::tls::Tls;
@@ -279,7 +281,7 @@ pub fn standby(is_streaming: bool, replayed: u64) -> PostgresStatus {
             latest_end: Lsn(0x400_0000),
         }),
         at_end_of_wal: true,
-        follows: Some(cluster_core::model::cluster::postgres::Follows {
+        follows: Some(cluster_core::base::postgres::Follows {
             member: name("a"),
             epoch: Epoch(1),
         }),
@@ -439,7 +441,7 @@ impl World {
         Arc::clone(&self.board.borrow())
     }
 
-    fn apply(&self, command: Command) -> Result<(), cluster_core::change::Rejected> {
+    fn apply(&self, command: Command) -> Result<(), cluster_core::Rejected> {
         let mut board = (*self.now()).clone();
         let mut state = (*board.state).clone();
         board.applied_index += 1;
@@ -581,8 +583,8 @@ impl FailoverForecast for World {
 impl ValidateSettings for World {
     async fn probe_source(
         &self,
-        _: &cluster_core::model::replication::standby_cluster::RemotePrimary,
-    ) -> Option<cluster_core::model::site::RemoteProbe> {
+        _: &cluster_core::base::remote_primary::RemotePrimary,
+    ) -> Option<cluster_core::features::sites::state::RemoteProbe> {
         None
     }
 
@@ -747,12 +749,12 @@ pub async fn serve_with(world: &Arc<World>, options: Options) -> Running {
         upstream_archive: None,
         recoverer: None,
         replication_roles: None,
-        snapshots: clusterd::ops::snapshots::SnapshotStore {
+        snapshots: clusterd::features::snapshots::ops::SnapshotStore {
             directory: world.snapshots.path().to_owned(),
             recipients: Vec::new(),
         },
         coordinator: Default::default(),
-        audit: clusterd::audit::AuditLog::default(),
+        audit: clusterd::features::security::audit::AuditLog::default(),
         extend: Box::new(|_| {}),
     };
     tokio::spawn(async move {

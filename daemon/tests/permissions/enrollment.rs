@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use cluster_core::model::security::tls::TlsMode;
+use cluster_core::features::security::state::tls::TlsMode;
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use cluster_proto::v1::enrollment_client::EnrollmentClient;
-use clusterd::certificates::create_authority;
 use clusterd::config::Secret;
-use clusterd::ops::enrollment::Enrollment;
+use clusterd::features::membership::ops::enrollment::Enrollment;
+use clusterd::features::security::certificates::create_authority;
 use clusterd::sys::secret::{AdminToken, ClusterSecret};
 use clusterd::sys::tls::{BuiltInMode, BuiltInTls, Tls};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};

@@ -7,7 +7,7 @@ mod enrollment;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::Command;
+use cluster_core::Command;
 use cluster_proto::v1;
 use cluster_proto::v1::access_client::AccessClient;
 use cluster_proto::v1::admin_client::AdminClient;

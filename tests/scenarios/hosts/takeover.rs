@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT};
 
 use super::{eventually, wait_sql};
-use crate::job_priority::{ORDINARY, priority_of};
-use crate::takeover::UnmanagedServer;
+use crate::adoption::takeover::UnmanagedServer;
+use crate::backups::job_priority::{ORDINARY, priority_of};
 
 const PARAMETERS: &str = "[postgres.parameters]\n";
 

@@ -1,6 +1,5 @@
 //! TLS, credentials, the audit log, limits, privileges and alert delivery.
 
-mod alerts;
 pub mod audit;
 mod builtin_tls;
 mod limits;

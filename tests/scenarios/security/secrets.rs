@@ -9,7 +9,7 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-use super::alerts::{Accepted, PORT, serve};
+use crate::notifications::alerts::{Accepted, PORT, serve};
 
 const VERIFIERS: &str =
     "SELECT rolpassword FROM pg_authid WHERE rolname IN ('replicator', 'rewinder')";

@@ -11,7 +11,7 @@ use cluster_tests::{Cluster, Runbook, Sites, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 
 use super::handoff::{REFUSED, fails, one_member, wait_rows};
-use crate::pooler::{ADMIN_PASSWORD, PORT, Pooler, psql_at};
+use crate::endpoint::pooler::{ADMIN_PASSWORD, PORT, Pooler, psql_at};
 
 /// Starts a PgBouncer on the host of the site's only member, which points it at the primary.
 fn start_pooler(site: &Cluster, directory: &Path) -> Result<Pooler> {

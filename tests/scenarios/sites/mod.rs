@@ -1,4 +1,4 @@
-//! Two sites: pairing, switchover, handoff and rejoin. Also the recovery of a lost Raft majority.
+//! Standby clusters and paired sites: switchover, promotion and handoff.
 
 mod adopted;
 mod continuity;
@@ -10,9 +10,9 @@ mod history;
 mod link;
 mod lost_site;
 mod pairing;
-mod quorum_recovery;
 mod rejoin;
 mod slots;
+mod standby_cluster;
 mod survey;
 mod switchover;
 mod switchover_kills;

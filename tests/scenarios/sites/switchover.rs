@@ -18,7 +18,7 @@ fn single(name: &str) -> ClusterBuilder {
 pub(super) struct Load([Writers; 2]);
 
 impl Load {
-    pub(super) fn start(sites: &Sites) -> Result<Load> {
+    pub(crate) fn start(sites: &Sites) -> Result<Load> {
         let first = sites.first.start_writers(2).context("start the writers")?;
         let mut options = sites.second.writer_options(1);
         options.first = 100;

@@ -107,7 +107,7 @@ const HANDLERS: [(&str, &str); 14] = [
 /// Compares methods and first path segments, which is all that the router selects by.
 #[test]
 fn openapi_has_the_routes_of_the_router_and_no_others() {
-    let source = read(Path::new("daemon/src/api/http/routes.rs"));
+    let source = read(Path::new("daemon/src/api/routes.rs"));
     let (_, rest) = source.split_once("fn routes()").expect("the route table");
     let (body, _) = rest.split_once("\n}").expect("the end of the route table");
     let mut served = BTreeSet::new();

@@ -445,25 +445,25 @@ pub const ROWS: &[Row] = &[
     programs(
         "ArchivesWithoutEpoch",
         "scenarios",
-        "backup::a_server_without_an_epoch_archives_nothing",
+        "backups::backup::a_server_without_an_epoch_archives_nothing",
         "archived without an epoch",
     ),
     programs(
         "GuardNeverKills",
         "scenarios",
-        "fencing::guard_fences_the_primary_when_the_daemon_stalls",
+        "failover::fencing::guard_fences_the_primary_when_the_daemon_stalls",
         "two primaries acknowledged|writers found the new primary",
     ),
     programs(
         "DegradesAlone",
         "scenarios",
-        "durability_standbys::primary_cut_off_from_standbys_is_replaced_without_degrading",
+        "replication::durability_standbys::primary_cut_off_from_standbys_is_replaced_without_degrading",
         "the primary degraded its sync quorum",
     ),
     programs(
         "FollowsBeforeProof",
         "scenarios",
-        "durability_failover::x28_a_diverged_old_primary_never_counts_before_it_was_rewound",
+        "replication::durability_failover::x28_a_diverged_old_primary_never_counts_before_it_was_rewound",
         "for: it streams again|has replayed",
     ),
     programs(

@@ -50,7 +50,7 @@ impl Cost {
             ("lints", 600.0, 1.0),
             ("scenarios::install::", 200.0, 1.0),
             ("scenarios::journeys::", 200.0, 3.0),
-            ("scenarios::differential::", 220.0, 3.0),
+            ("scenarios::restore::differential::", 220.0, 3.0),
             ("scenarios::", 50.0, 3.0),
             ("upgrade::", 90.0, 3.0),
             ("campaigns::", 120.0, 1.0),

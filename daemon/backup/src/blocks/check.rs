@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use cluster_core::model::operations::page::content_hash;
+use cluster_core::features::scrubs::page::content_hash;
 
 use super::BLOCK;
 use super::batches::{BATCH_BYTES, Batches};

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use cluster_core::model::ClusterState;
-use cluster_core::model::operations::quorum_recovery::RaftGeneration;
+use cluster_core::ClusterState;
+use cluster_core::features::quorum_recovery::state::RaftGeneration;
 
 use crate::Error;
 

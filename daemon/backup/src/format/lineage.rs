@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::wal::timeline::HistoryLine;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::HistoryLine;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::wal::{self, SegmentName};
 
 use crate::format::names::WalName;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::{CataloguedBackup, Epoch, Lsn, MemberName, TimelineId};
+use cluster_core::{CataloguedBackup, Epoch, Lsn, MemberName, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;

@@ -8,7 +8,7 @@
 //! public key. The private key is stored as `<database>/keys/<data key>/<reader>.age`, once for
 //! each recipient, so a reader finds an object's key without a listing.
 
-use cluster_core::model::{Epoch, TimelineId};
+use cluster_core::{Epoch, TimelineId};
 use cluster_host::wal::{self, SegmentName};
 
 use crate::Error;

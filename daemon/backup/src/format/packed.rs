@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
 /// The unit of comparison, in bytes: PostgreSQL's default page size.

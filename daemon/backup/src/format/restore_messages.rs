@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
 /// How often progress is reported.

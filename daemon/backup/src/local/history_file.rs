@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use cluster_core::model::TimelineId;
-use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history, without_pending_comment};
+use cluster_core::TimelineId;
+use cluster_core::base::wal::timeline::{PLACEHOLDER, parse_history, without_pending_comment};
 use cluster_host::files::if_exists;
 
 /// Removes the comment that was appended to a history file for a promotion. Does nothing to any
@@ -97,7 +97,7 @@ pub fn write_placeholder(
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::wal::timeline::promotion_comment;
+    use cluster_core::base::wal::timeline::promotion_comment;
 
     use super::*;
 

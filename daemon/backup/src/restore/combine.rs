@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_core::model::backup::tablespace::mapping;
+use cluster_core::features::restore::state::tablespace::mapping;
 
 use crate::format::tablespaces::TablespaceDirs;
 use crate::restore::Plan;

@@ -10,8 +10,8 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::wal::timeline::{HistoryLine, ancestor_history, parse_history};
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::{HistoryLine, ancestor_history, parse_history};
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::files;
 
 use crate::Error;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::TimelineId;
+use cluster_core::TimelineId;
 use cluster_host::disk_space::{self, Demand};
 
 use crate::format::manifest::{Manifest, tablespace};
@@ -364,7 +364,7 @@ fn require_empty(into: &Path) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::{Epoch, Lsn, TimelineId};
+    use cluster_core::{Epoch, Lsn, TimelineId};
     use jiff::Timestamp;
 
     use crate::format::names;

@@ -14,7 +14,7 @@ pub mod reply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::format::lineage;

@@ -1,7 +1,7 @@
 //! Tests retention on fixed inventories and on random cluster histories.
 
-use cluster_core::model::Epoch;
-use cluster_core::model::wal::timeline::HistoryLine;
+use cluster_core::Epoch;
+use cluster_core::base::wal::timeline::HistoryLine;
 
 use super::*;
 use crate::Extent;

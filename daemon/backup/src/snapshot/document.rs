@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::backup::snapshot::{MemberPart, Origin};
-use cluster_core::model::{ClusterName, MemberName};
+use cluster_core::features::snapshots::state::{MemberPart, Origin};
+use cluster_core::{ClusterName, MemberName};
 use serde::{Deserialize, Serialize};
 
 use crate::format::tablespaces::TablespaceDirs;

@@ -9,8 +9,8 @@ use std::fs::File;
 use std::io::{BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::snapshot::{Origin, SnapshotId};
-use cluster_core::model::{ClusterName, ClusterState, Lsn, MemberName, TimelineId};
+use cluster_core::features::snapshots::state::Origin;
+use cluster_core::{ClusterName, ClusterState, Lsn, MemberName, SnapshotId, TimelineId};
 use cluster_host::files;
 
 use super::document::{Document, FORMAT, MemberEntry, SnapshotEntry, WITH_TABLESPACES};
@@ -179,7 +179,7 @@ fn members(metadata: &SnapshotMetadata) -> BTreeMap<MemberName, MemberEntry> {
             Some(_) => ("completed", None),
             None => (
                 "missing",
-                Some(cluster_core::model::backup::snapshot::MEMBER_UNREACHABLE),
+                Some(cluster_core::features::snapshots::state::MEMBER_UNREACHABLE),
             ),
         };
         MemberEntry {

@@ -10,8 +10,9 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_core::model::Settings;
-use cluster_core::model::backup::snapshot::{RESTORED_NOTE, RestoredNote};
+use cluster_core::Settings;
+use cluster_core::features::snapshots::note::RestoredNote;
+use cluster_core::features::snapshots::state::RESTORED_NOTE;
 use cluster_host::installation::parse_major;
 use cluster_host::{disk_space, files};
 

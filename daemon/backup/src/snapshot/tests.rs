@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::snapshot::SnapshotId;
-use cluster_core::model::cluster::state::Identity;
-use cluster_core::model::{ClusterId, ClusterState, Generation, Lsn, TimelineId};
+use cluster_core::cluster::state::Identity;
+use cluster_core::{ClusterId, ClusterState, Generation, Lsn, SnapshotId, TimelineId};
 
 use super::{Restore, SnapshotMetadata, check, pack, restore};
 use crate::Recipient;

@@ -57,7 +57,7 @@ pub fn missing_ancestor(id: &str, missing: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::{Epoch, Lsn, TimelineId};
+    use cluster_core::{Epoch, Lsn, TimelineId};
 
     use super::*;
 

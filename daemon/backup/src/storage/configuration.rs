@@ -1,6 +1,6 @@
 //! The history of the cluster's configuration, as `<database>/configuration/<time>-<hash>.json`.
 
-use cluster_core::model::backup::origin::SavedConfiguration;
+use cluster_core::features::restore::configuration::SavedConfiguration;
 use cluster_host::clock::now_signed_ms;
 
 use crate::format::{digest, names};

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cluster_core::model::settings::recovery::VerifyLevel;
+use cluster_core::features::backups::state::run::VerifyLevel;
 use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
 use cluster_host::files::{self, if_exists};

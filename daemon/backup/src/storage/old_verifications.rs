@@ -1,7 +1,7 @@
 //! Releases up to 0.2.0 stored the report of a failed verification, but no record of damage. A report
 //! does not tell damage from a fault of the host, so the backup is only marked.
 
-use cluster_core::model::settings::recovery::VerifyLevel;
+use cluster_core::features::backups::state::run::VerifyLevel;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
 

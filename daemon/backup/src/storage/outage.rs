@@ -4,8 +4,8 @@ use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::progress::format_duration;
-use cluster_core::model::terminal;
+use cluster_core::base::progress::format_duration;
+use cluster_core::base::terminal;
 use cluster_host::clock::millis;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_core::model::backup::succession::{ChangeKind, DatabaseChange};
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::features::upgrade::state::{ChangeKind, DatabaseChange};
+use cluster_core::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::format::names;
@@ -237,7 +237,7 @@ pub async fn select(
 #[cfg(test)]
 mod tests {
     use ChangeKind::*;
-    use cluster_core::model::Epoch;
+    use cluster_core::Epoch;
 
     use super::*;
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use cluster_core::model::progress::Progress;
-use cluster_core::model::settings::recovery::RecoverySettings;
-use cluster_core::model::{CataloguedBackup, Epoch, Lsn, MemberName, TimelineId};
+use cluster_core::base::progress::Progress;
+use cluster_core::{CataloguedBackup, Epoch, Lsn, MemberName, RecoverySettings, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use super::policy::RequestedBackupType;

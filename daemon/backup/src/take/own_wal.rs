@@ -6,8 +6,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use cluster_core::model::wal::timeline::parse_history;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::parse_history;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::files::if_exists;
 use tar::EntryType;
 

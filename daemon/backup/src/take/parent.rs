@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster_core::model::{CataloguedBackup, Lsn, TimelineId};
+use cluster_core::{CataloguedBackup, Lsn, TimelineId};
 use cluster_host::clock::{millis, now_signed_ms};
 use cluster_host::error_chain;
 

@@ -1,7 +1,7 @@
 //! Decides whether the next backup is full, differential or incremental.
 
-use cluster_core::model::Recurrence;
-use cluster_core::model::settings::recovery::{MAX_INCREMENTALS, RecoverySettings};
+use cluster_core::features::settings::recovery::MAX_INCREMENTALS;
+use cluster_core::{RecoverySettings, Recurrence};
 use serde::{Deserialize, Serialize};
 
 use crate::format::manifest::BackupType;

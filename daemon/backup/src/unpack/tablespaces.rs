@@ -6,7 +6,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::tablespace::{WORK_DIR_PREFIX, is_ignorable, work_dir};
+use cluster_core::features::restore::state::tablespace::{WORK_DIR_PREFIX, is_ignorable, work_dir};
 use rustix::fs::{Access, access};
 
 use crate::format::packed::{SUMMARY, Summary};

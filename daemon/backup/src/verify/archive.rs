@@ -1,7 +1,7 @@
 //! The `archive` verification level: checks that WAL is continuous from the backup to the target,
 //! and reads all of it.
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::error_chain;
 use futures_util::{FutureExt, StreamExt};
 use std::io::Read;

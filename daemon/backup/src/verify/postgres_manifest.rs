@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use serde::Deserialize;
 
 use crate::format::digest;

@@ -1,6 +1,6 @@
 //! The reply of `clusterd-backup drill promote`.
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::report::Findings;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::clock::millis;
 use cluster_host::error_chain;
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,8 @@ use crate::format::time::format_time;
 use crate::storage::damage::{self, DamageLog, Kind, Record};
 use crate::{Error, Manifest};
 
-pub use cluster_core::model::backup::run::Verdict;
-pub use cluster_core::model::settings::recovery::VerifyLevel as Level;
+pub use cluster_core::features::backups::state::run::Verdict;
+pub use cluster_core::features::backups::state::run::VerifyLevel as Level;
 
 /// The format version of [`Report`].
 pub const FORMAT: u32 = 1;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::{Epoch, Lsn, TimelineId};
 
 use super::*;
 use crate::format::digest;

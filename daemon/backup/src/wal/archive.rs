@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::time::Duration;
 
-use cluster_core::model::TimelineId;
-use cluster_core::model::wal::timeline::{parse_history, parse_switches};
+use cluster_core::TimelineId;
+use cluster_core::base::wal::timeline::{parse_history, parse_switches};
 use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
 use futures_util::future::join_all;

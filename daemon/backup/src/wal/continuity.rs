@@ -1,6 +1,6 @@
 //! Checks that the archive has continuous WAL from a backup to a target. Performs no I/O.
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 
 use crate::format::lineage;
 use crate::format::lineage::{Segment, SegmentSize};
@@ -157,8 +157,8 @@ fn describe_gap(missing: &[WalName]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::Epoch;
-    use cluster_core::model::wal::timeline::HistoryLine;
+    use cluster_core::Epoch;
+    use cluster_core::base::wal::timeline::HistoryLine;
 
     use super::*;
     use crate::format::manifest;

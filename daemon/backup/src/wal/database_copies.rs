@@ -10,7 +10,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::wal::segments_in;
 
 use super::wal_reader::body::{first_block, main_data, u32_at};

@@ -19,7 +19,7 @@ impl Archive {
             return;
         };
         let mut real: BTreeSet<_> = backups.iter().map(|backup| backup.timeline).collect();
-        real.insert(cluster_core::model::TimelineId::FIRST);
+        real.insert(cluster_core::TimelineId::FIRST);
         for (timeline, lines) in self
             .histories
             .iter()

@@ -9,8 +9,8 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use cluster_core::model::wal::timeline::parse_history;
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::base::wal::timeline::parse_history;
+use cluster_core::{Epoch, Lsn, TimelineId};
 use futures_util::future::join_all;
 
 use crate::format::digest;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use cluster_core::model::wal::timeline::parse_history;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::parse_history;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::files::if_exists;
 
 use crate::format::lineage::{self, SegmentSize};

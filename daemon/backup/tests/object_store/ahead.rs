@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_backup::format::names::WalName;
 use cluster_backup::wal::partial;
 use cluster_backup::{Put, wal};
-use cluster_core::model::Epoch;
+use cluster_core::Epoch;
 use tokio::time::Instant;
 
 use crate::{DATABASE, FAILURE_LIMIT, Fixture, noise, segment};

@@ -18,7 +18,7 @@ use cluster_backup::format::names::WalName;
 use cluster_backup::restore::{self, RestoreRequest, Target};
 use cluster_backup::storage::{chunks, probe};
 use cluster_backup::{Error, Extent, Manifest, Options, Put, Repository, wal};
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::{Epoch, Lsn, TimelineId};
 use tokio::time::Instant;
 
 use server::{BUCKET, Server};

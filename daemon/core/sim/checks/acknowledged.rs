@@ -10,11 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_core::change::Command;
-use cluster_core::model::backup::restore::LineageRoot;
-use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, Lsn, MemberName, RestoreStage, SyncQuorum, SyncQuorumId,
-    TimelineId,
+use cluster_core::base::lineage::LineageRoot;
+use cluster_core::{
+    ClusterState, Command, Epoch, Incarnation, Lsn, MemberName, RestoreStage, SyncQuorum,
+    SyncQuorumId, TimelineId,
 };
 
 use crate::world::World;

@@ -6,11 +6,9 @@
 
 use std::rc::Rc;
 
-use cluster_core::change::Command;
-use cluster_core::change::command::Grant;
-use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{ClusterState, Epoch, SyncQuorum};
+use cluster_core::base::durability::Mode;
+use cluster_core::features::failover::commands::Grant;
+use cluster_core::{ClusterState, Command, Epoch, SealReport, SyncQuorum};
 
 use crate::runner::labels;
 use crate::world::World;

@@ -6,8 +6,7 @@
 //! - L4: a healthy cluster keeps its primary.
 //! - L5: commits are acknowledged by the configured number of standbys.
 
-use cluster_core::change::Command;
-use cluster_core::model::{Epoch, MemberKind, RequestKind, RestoreStage};
+use cluster_core::{Command, Epoch, MemberKind, RequestKind, RestoreStage};
 
 use crate::world::World;
 use crate::world::network::SECOND;

@@ -12,8 +12,8 @@ pub mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::model::cluster::lease::LeaderVote;
-use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, SyncQuorumId, TimelineId};
+use cluster_core::base::lease::LeaderVote;
+use cluster_core::{Epoch, Incarnation, Lsn, RequestId, SyncQuorumId, TimelineId};
 
 /// Where each epoch's acknowledged WAL ends.
 pub type AcknowledgedEnds = BTreeMap<Epoch, (TimelineId, Lsn)>;

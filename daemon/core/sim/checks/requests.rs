@@ -1,11 +1,9 @@
 //! S15: a paused cluster changes its primary only on request.
 
-use cluster_core::change::Command;
-use cluster_core::decide::member::pause::resumable_primary;
-use cluster_core::decide::{RuleVerdict, Verdict};
-use cluster_core::model::operations::request::Step;
-use cluster_core::model::operations::upgrade::UpgradeStage;
-use cluster_core::model::{Cause, ClusterState};
+use cluster_core::features::planned_work::member::pause::resumable_primary;
+use cluster_core::features::planned_work::state::request::Step;
+use cluster_core::features::upgrade::state::UpgradeStage;
+use cluster_core::{Cause, ClusterState, Command, RuleVerdict, Verdict};
 
 use crate::world::World;
 

@@ -1,8 +1,7 @@
 //! S7: a seal reports the actual end of WAL, and an incarnation that has sealed for an epoch
 //! receives no more WAL of earlier epochs.
 
-use cluster_core::model::Epoch;
-use cluster_core::model::cluster::member::SealReport;
+use cluster_core::{Epoch, SealReport};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;

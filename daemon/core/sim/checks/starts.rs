@@ -5,8 +5,8 @@
 //! - S10: any other server starts in recovery. A server admits clients only after activation.
 //! - S11: the source of a rewind or clone is an activated primary.
 
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{Epoch, TimelineId};
+use cluster_core::base::durability::Mode;
+use cluster_core::{Epoch, TimelineId};
 
 use crate::world::World;
 use crate::world::postgres::{Data, Process};

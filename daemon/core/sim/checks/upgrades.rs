@@ -7,10 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::change::command::UpgradeCommand;
-use cluster_core::model::operations::upgrade::UpgradeStage;
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{ClusterState, Epoch, Lsn, TimelineId};
+use cluster_core::features::upgrade::commands::UpgradeCommand;
+use cluster_core::features::upgrade::state::UpgradeStage;
+use cluster_core::{ClusterState, Epoch, Lsn, TimelineId, WalEnd};
 
 use crate::world::World;
 use crate::world::postgres::initial_data;

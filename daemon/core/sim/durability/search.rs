@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::Lsn;
-use cluster_core::model::replication::sync_quorum::has_flushed;
-use cluster_core::model::wal::ledger::Relation;
+use cluster_core::Lsn;
+use cluster_core::base::sync_quorum::has_flushed;
+use cluster_core::base::wal::ledger::Relation;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use super::states::{Change, StateCache, StateSummary, timeline};

@@ -5,14 +5,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
-use cluster_core::change::command::{COMMAND_VERSION, Grant, InitialMember};
-use cluster_core::change::{Command, StampedCommand, apply, invariants};
-use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::cluster::state::Identity;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{
-    Addresses, Cause, ClusterId, ClusterState, Epoch, Generation, Incarnation, Lsn, MemberKind,
-    MemberName, NodeId, Phase, Settings, SyncQuorum, SyncQuorumId, Tags, TimelineId,
+use cluster_core::base::durability::Mode;
+use cluster_core::cluster::command::{COMMAND_VERSION, InitialMember};
+use cluster_core::cluster::invariants;
+use cluster_core::cluster::state::Identity;
+use cluster_core::features::failover::commands::Grant;
+use cluster_core::{
+    Addresses, Cause, ClusterId, ClusterState, Command, Epoch, Generation, Incarnation, Lsn,
+    MemberKind, MemberName, NodeId, Phase, SealReport, Settings, StampedCommand, SyncQuorum,
+    SyncQuorumId, Tags, TimelineId, apply,
 };
 
 use super::world::{MAX_MEMBERS, Quorum, ReceivedSeal, Wrong};

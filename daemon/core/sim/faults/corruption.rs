@@ -1,12 +1,10 @@
 //! Damaged pages, scrubs and repairs.
 
-use cluster_core::change::Command;
-use cluster_core::decide::leader::schedules::started;
-
-use cluster_core::model::operations::integrity::{CorruptionPolicy, IntegrityReport, Scrub};
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{
-    PostgresStatus, RecoverySetting, Recurrence, RequestId, RequestKind, SettingsChange,
+use cluster_core::base::durability::Mode;
+use cluster_core::features::planned_work::leader::schedules::started;
+use cluster_core::features::scrubs::state::{CorruptionPolicy, IntegrityReport, Scrub};
+use cluster_core::{
+    Command, PostgresStatus, RecoverySetting, Recurrence, RequestId, RequestKind, SettingsChange,
 };
 
 use crate::faults::settings::Setting;

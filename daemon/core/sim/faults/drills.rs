@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_core::change::Command;
-use cluster_core::change::command::DrillCommand;
-use cluster_core::decide::leader::drills::{failed_checks, plan};
-use cluster_core::model::backup::drill::{
+use cluster_core::features::drills::commands::DrillCommand;
+use cluster_core::features::drills::leader::{failed_checks, plan};
+use cluster_core::features::drills::state::{
     Drill, DrillFault, DrillKind, DrillOutcome, DrillRequest, DrillResult, FAULT_LEASES,
 };
-use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::{Epoch, EventKind, RecoverySetting, SettingsChange};
+use cluster_core::{ClusterView, Command, Epoch, EventKind, RecoverySetting, SettingsChange};
 
 use crate::faults::{Fault, FaultKind};
 use crate::runner::deadlines::for_each_seed;

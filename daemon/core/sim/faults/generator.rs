@@ -3,9 +3,9 @@
 //! Faults use a separate random number generator, so any subset of them can be recorded and
 //! replayed against the same world.
 
-use cluster_core::model::RequestKind;
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::settings::Mode;
+use cluster_core::RequestKind;
+use cluster_core::base::durability::Mode;
+use cluster_core::base::lease::Preset;
 
 use crate::faults::operations::INVALID_VALUE;
 use crate::faults::settings::Setting;

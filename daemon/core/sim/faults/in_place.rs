@@ -1,7 +1,7 @@
 //! A reinit on a volume that cannot hold two copies, which gives up the old data first.
 
-use cluster_core::model::RequestKind;
-use cluster_core::model::cluster::view::InsufficientSpace;
+use cluster_core::RequestKind;
+use cluster_core::cluster::view::InsufficientSpace;
 
 use crate::faults::{Fault, FaultKind};
 use crate::runner::deadlines::for_each_seed;

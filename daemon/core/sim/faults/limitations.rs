@@ -1,8 +1,8 @@
 //! Members that could be promoted, but on which something would not work.
 
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
-use cluster_core::model::cluster::member::Health;
+use cluster_core::Health;
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
 
 use crate::faults::FaultKind;
 use crate::runner::deadlines::for_each_seed;

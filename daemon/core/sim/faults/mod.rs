@@ -13,10 +13,9 @@ pub(super) mod settings;
 mod upgrades;
 pub(super) mod volumes;
 
-use cluster_core::change::Command;
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::operations::schedule::ScheduledAction;
-use cluster_core::model::{MemberName, RequestId, RequestKind, RequestOutcome};
+use cluster_core::base::lease::Preset;
+use cluster_core::features::planned_work::state::schedule::ScheduledAction;
+use cluster_core::{Command, MemberName, RequestId, RequestKind, RequestOutcome};
 
 use crate::faults::settings::Setting;
 use crate::world::clocks::{ClockFault, ClockTarget};

@@ -3,11 +3,10 @@
 
 use std::rc::Rc;
 
-use cluster_core::change::command::SiteCommand;
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
-use cluster_core::model::settings::Mode;
-use cluster_core::model::site::DemotionStage;
-use cluster_core::model::{ClusterState, Lsn, Phase};
+use cluster_core::base::durability::Mode;
+use cluster_core::features::sites::commands::SiteCommand;
+use cluster_core::features::sites::state::DemotionStage;
+use cluster_core::{Applied, ClusterState, Command, Lsn, Phase, Rejected, StampedCommand, apply};
 
 use crate::world::World;
 use crate::world::network::{Micros, SECOND};

@@ -3,20 +3,20 @@
 
 use std::rc::Rc;
 
-use cluster_core::change::Command;
-use cluster_core::change::command::{MaintenanceSpec, ScheduleSpec, SnapshotSpec};
-use cluster_core::model::backup::run::{BackupOutcome, RunKind};
-use cluster_core::model::backup::snapshot::{MemberPart, SnapshotFile};
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
-use cluster_core::model::cluster::member::Health;
-use cluster_core::model::cluster::parameters::{
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
+use cluster_core::features::planned_work::commands::{MaintenanceSpec, ScheduleSpec};
+use cluster_core::features::planned_work::state::schedule::{
+    Conditions, DueTime, Role, ScheduledAction,
+};
+use cluster_core::features::settings::pending::{
     ParameterRefusal, PendingRestart, RefusedParameter,
 };
-use cluster_core::model::operations::schedule::{Conditions, DueTime, Role, ScheduledAction};
-use cluster_core::model::{
-    CataloguedBackup, ClusterState, Lsn, MemberName, PostgresStatus, RequestKind, RequestOutcome,
-    SettingsChange, SnapshotId, TimelineId,
+use cluster_core::features::snapshots::commands::SnapshotSpec;
+use cluster_core::features::snapshots::state::{MemberPart, SnapshotFile};
+use cluster_core::{
+    BackupOutcome, CataloguedBackup, ClusterState, Command, Health, Lsn, MemberName,
+    PostgresStatus, RequestKind, RequestOutcome, RunKind, SettingsChange, SnapshotId, TimelineId,
 };
 
 use crate::world::World;

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cluster_core::change::Command;
-use cluster_core::decide::cannot_undo;
-use cluster_core::decide::member::outcome::ActionOutcome;
-use cluster_core::model::backup::restore::{RestoreSpec, RestoreTarget, RestoredCopy};
-use cluster_core::model::cluster::view::{ClusterView, PreRestoreData};
-use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, Lsn, MemberKind, RequestId, RestoreStage,
+use cluster_core::cluster::outcome::ActionOutcome;
+use cluster_core::cluster::view::PreRestoreData;
+use cluster_core::features::restore::state::{RestoreSpec, RestoreTarget, RestoredCopy};
+use cluster_core::{
+    ClusterState, ClusterView, Command, Epoch, Incarnation, Lsn, MemberKind, RequestId,
+    RestoreStage, cannot_undo,
 };
 
 use crate::world::World;

@@ -1,8 +1,7 @@
 //! Changes to the durability settings during faults: mode, `k`, `k_min`, zones and tags.
 
-use cluster_core::change::Command;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{Settings, SettingsChange};
+use cluster_core::base::durability::Mode;
+use cluster_core::{Command, Settings, SettingsChange};
 
 use crate::world::World;
 

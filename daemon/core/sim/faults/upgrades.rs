@@ -2,12 +2,12 @@
 //!
 //! `SIM_SEED` runs and traces one schedule. `SIM_SEEDS` sets how many run.
 
-use cluster_core::change::Command;
-use cluster_core::change::command::UpgradeCommand;
-use cluster_core::change::conflicts::{Start, obstacle};
-use cluster_core::decide::leader::upgrade::{cannot_redo, cannot_undo, plan};
-use cluster_core::model::operations::upgrade::UpgradeStage::{self, *};
-use cluster_core::model::{BackupOutcome, RunKind};
+use cluster_core::cluster::conflicts::{Start, obstacle};
+use cluster_core::features::upgrade::commands::UpgradeCommand;
+use cluster_core::features::upgrade::leader::{cannot_redo, cannot_undo, plan};
+use cluster_core::features::upgrade::state::UpgradeStage;
+use cluster_core::features::upgrade::state::UpgradeStage::*;
+use cluster_core::{BackupOutcome, Command, RunKind};
 
 use crate::faults::generator::FaultGenerator;
 use crate::faults::mutant::Mutant;

@@ -1,8 +1,7 @@
 //! Volumes that are not mounted, at boot or under a running server.
 
-use cluster_core::decide::Action;
-use cluster_core::model::RequestKind;
-use cluster_core::model::cluster::volumes::{MissingVolume, REPORTED_WITHIN};
+use cluster_core::base::volumes::{MissingVolume, REPORTED_WITHIN};
+use cluster_core::{Action, RequestKind};
 
 use crate::faults::{Fault, FaultKind};
 use crate::runner::deadlines::for_each_seed;

@@ -9,10 +9,10 @@ pub(super) mod states;
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::lease::{
+use cluster_core::base::lease::{
     BootTime, DRIFT_PER_MILLE, GRANULARITY, Granter, Holder, LeaderVote, Preset,
 };
-use cluster_core::model::{ClusterState, Epoch, MemberName, Phase};
+use cluster_core::{ClusterState, Epoch, MemberName, Phase};
 
 use crate::lease_model::states::{Change, StateCache};
 
@@ -844,6 +844,6 @@ pub fn member_name(member: usize) -> MemberName {
 #[test]
 fn the_fast_lease_is_one_tick() {
     let slowest = tick_length() * (1000 - DRIFT_PER_MILLE) / 1000;
-    let wait = cluster_core::model::cluster::lease::wait_for(Preset::Fast.times().lease);
+    let wait = cluster_core::base::lease::wait_for(Preset::Fast.times().lease);
     assert!(wait <= slowest, "{wait:?} exceeds {slowest:?}");
 }

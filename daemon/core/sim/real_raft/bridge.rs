@@ -1,11 +1,7 @@
 //! Copies openraft's state into the world: leader, vote, committed entries and membership.
 
-use cluster_core::change::Command;
-use cluster_core::decide::VoterChange;
-use cluster_core::model::NodeId;
-use cluster_core::model::cluster::lease::{
-    BACKOFF_AFTER_TIMEOUTS, LeaderVote, MAX_BACKOFF_TIMEOUTS,
-};
+use cluster_core::base::lease::{BACKOFF_AFTER_TIMEOUTS, LeaderVote, MAX_BACKOFF_TIMEOUTS};
+use cluster_core::{Command, NodeId, VoterChange};
 
 use super::{RaftStatus, RealRaft};
 use crate::world::World;

@@ -1,7 +1,7 @@
 //! Liveness under faults that are never repaired, and safety with a rolled-back disk.
 
-use cluster_core::model::RequestKind;
-use cluster_core::model::cluster::lease::Preset;
+use cluster_core::RequestKind;
+use cluster_core::base::lease::Preset;
 
 use crate::faults::mutant::Mutant;
 use crate::faults::{Fault, FaultKind};

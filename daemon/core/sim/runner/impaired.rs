@@ -1,6 +1,6 @@
 //! Availability while members are impaired or in the middle of an operation. No fault is repaired.
 
-use cluster_core::model::RequestKind;
+use cluster_core::RequestKind;
 
 use crate::faults::FaultKind;
 use crate::runner::deadlines::{for_each_seed, lease};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::Tags;
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::settings::Mode;
+use cluster_core::Tags;
+use cluster_core::base::durability::Mode;
+use cluster_core::base::lease::Preset;
 
 use crate::world::Setup;
 use crate::world::random::Random;

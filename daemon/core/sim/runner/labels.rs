@@ -1,9 +1,8 @@
 //! Coverage labels for commands, epoch stages, request steps and PostgreSQL states. Every `match`
 //! is exhaustive, so a new variant needs a label.
 
-use cluster_core::change::Command;
-use cluster_core::model::operations::request::Step;
-use cluster_core::model::{ClusterState, Phase, PostgresStatus, RequestId};
+use cluster_core::features::planned_work::state::request::Step;
+use cluster_core::{ClusterState, Command, Phase, PostgresStatus, RequestId};
 
 /// Returns the command's name.
 pub fn command(command: &Command) -> &'static str {

@@ -1,6 +1,6 @@
 //! Disturbances that leave no member better off than the primary must not replace it.
 
-use cluster_core::model::cluster::lease::Preset;
+use cluster_core::base::lease::Preset;
 
 use crate::faults::mutant::Mutant;
 use crate::faults::{Fault, FaultKind};

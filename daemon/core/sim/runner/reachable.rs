@@ -1,7 +1,8 @@
 //! The coverage targets, and those that no schedule can reach. A campaign fails if these tables are
 //! wrong.
 
-use cluster_core::decide::{RULES, reason};
+use cluster_core::RULES;
+use cluster_core::cluster::reason;
 
 use crate::runner::labels::COMMANDS;
 use crate::world::actions::NAMES;

@@ -1,7 +1,7 @@
 //! Runs one schedule: set up a cluster, inject faults, repair them and check recovery. A schedule
 //! is either random ([`run`]) or recorded ([`Script::play`]).
 
-use cluster_core::model::settings::Mode;
+use cluster_core::base::durability::Mode;
 
 use crate::faults::generator::FaultGenerator;
 use crate::faults::mutant::Mutant;

@@ -1,9 +1,9 @@
 //! L5: when a healthy cluster permanently loses any one member, writes resume without an operator.
 //! The loss of a primary, by any fault, is reported as unplanned.
 
-use cluster_core::model::PrimaryChange;
-use cluster_core::model::cluster::history::primary_changes;
-use cluster_core::model::settings::Mode;
+use cluster_core::PrimaryChange;
+use cluster_core::base::durability::Mode;
+use cluster_core::features::history::reader::primary_changes;
 
 use crate::faults::mutant::Mutant;
 use crate::faults::{Fault, FaultKind};

@@ -4,9 +4,9 @@
 
 use std::fmt::Write;
 
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{MemberName, RequestKind, Tags};
+use cluster_core::base::durability::Mode;
+use cluster_core::base::lease::Preset;
+use cluster_core::{MemberName, RequestKind, Tags};
 
 use crate::faults::mutant::Mutant;
 use crate::faults::settings::Setting;

@@ -6,8 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_core::change::Command;
-use cluster_core::model::Lsn;
+use cluster_core::{Command, Lsn};
 
 use crate::runner::expectations;
 use crate::runner::schedules::heal;
@@ -109,7 +108,7 @@ impl Case {
             postgres: status,
             ..observation
         };
-        let verdict = cluster_core::decide::decide_member(&self.world.view(node, &observation));
+        let verdict = cluster_core::decide_member(&self.world.view(node, &observation));
         let text = crate::world::actions::describe_action(&verdict.action);
         self.world.trace_member(node, || {
             format!("would do: {text} [{}]", verdict.reason.code())

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_core::change::command::{Grant, SiteCommand};
-use cluster_core::change::{Applied, Command};
-use cluster_core::model::operations::quorum_recovery::RaftGeneration;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::site::{DemotionStage, Offer, SiteState, WalEnd};
-use cluster_core::model::{ClusterState, RequestId, RequestKind, TimelineId};
+use cluster_core::base::durability::Mode;
+use cluster_core::features::failover::commands::Grant;
+use cluster_core::features::quorum_recovery::state::RaftGeneration;
+use cluster_core::features::sites::commands::SiteCommand;
+use cluster_core::features::sites::state::{DemotionStage, Offer, SiteState};
+use cluster_core::{Applied, ClusterState, Command, RequestId, RequestKind, TimelineId, WalEnd};
 
 use super::deployment::{Deployment, NAMES, STEP};
 use super::outcomes::{Outcome, WAITS};

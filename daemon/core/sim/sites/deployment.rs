@@ -2,14 +2,13 @@
 
 use std::rc::Rc;
 
-use cluster_core::change::Command;
-use cluster_core::change::command::SiteCommand;
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::site::{
+use cluster_core::base::lease::Preset;
+use cluster_core::base::remote_primary::RemotePrimary;
+use cluster_core::features::sites::commands::SiteCommand;
+use cluster_core::features::sites::state::{
     AddressList, Location, Pairing, ReportVersion, Side, SiteTerm, Tracking,
 };
-use cluster_core::model::{ClusterState, MemberKind, Tags};
+use cluster_core::{ClusterState, Command, MemberKind, Tags};
 
 use super::checks::Checks;
 use super::link::Inbound;

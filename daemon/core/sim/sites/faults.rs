@@ -1,6 +1,6 @@
 //! Random faults of members, sites and the link. Each ends by itself.
 
-use cluster_core::model::RequestKind;
+use cluster_core::RequestKind;
 
 use super::deployment::{Deployment, Profile};
 use super::outcomes::Outcome;

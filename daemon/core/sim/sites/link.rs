@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use cluster_core::decide::leader::site::site_report;
-use cluster_core::model::site::{ReportVersion, SiteReport};
+use cluster_core::features::sites::leader::site_report;
+use cluster_core::features::sites::state::{ReportVersion, SiteReport};
 
 use super::deployment::{Deployment, NAMES, STEP};
 use crate::world::Node;

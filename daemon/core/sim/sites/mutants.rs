@@ -1,6 +1,6 @@
 //! Verifies that each mutant of a site change or a recovery is caught by the intended property.
 
-use cluster_core::model::site::HandoffStep;
+use cluster_core::features::sites::state::HandoffStep;
 
 use super::checks::{LAST_COPY, LOST_COMMIT, OFFER_REUSED, SUPERSEDED_OPENS, TWIN_TIMELINE};
 use super::deployment::{Deployment, Profile};

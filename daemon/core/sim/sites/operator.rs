@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use cluster_core::change::command::SiteCommand;
-use cluster_core::decide::leader::site::{member_wal, survival};
-use cluster_core::decide::site_role;
-use cluster_core::model::cluster::view::CopyState;
-use cluster_core::model::site::HandoffStep;
-use cluster_core::model::{MemberName, RequestId};
+use cluster_core::cluster::view::CopyState;
+use cluster_core::features::sites::commands::SiteCommand;
+use cluster_core::features::sites::leader::{member_wal, survival};
+use cluster_core::features::sites::role_change;
+use cluster_core::features::sites::state::HandoffStep;
+use cluster_core::{MemberName, RequestId};
 
 use super::deployment::{Deployment, NAMES, Profile, STEP, Site};
 use crate::world::network::{Micros, SECOND};
@@ -94,7 +94,10 @@ impl Deployment {
     /// `promote-cluster`.
     fn promote(&mut self, own: usize) {
         let (id, by) = (self.request_id(own), String::new());
-        if let Some(required) = self.sites[own].world.query_leader(site_role::required_end) {
+        if let Some(required) = self.sites[own]
+            .world
+            .query_leader(role_change::required_end)
+        {
             self.request(own, SiteCommand::Promote { id, required, by });
         }
     }
@@ -125,7 +128,9 @@ impl Deployment {
 
     /// Ends the steps that the primary's daemon runs, and starts those that need an operator.
     pub fn continue_steps(&mut self, own: usize) {
-        use HandoffStep::{Deprovisioning, Migration, Promotion, Protection, Reprovisioning};
+        use cluster_core::features::sites::state::handoff::HandoffStep::{
+            Deprovisioning, Migration, Promotion, Protection, Reprovisioning,
+        };
         let (site, may_force) = (&self.sites[own], self.profile != Profile::Planned);
         let Some(handoff) = site.state().site.handoff.clone() else {
             return;

@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use cluster_core::change::Command;
-use cluster_core::decide::quorum_recovery::RecoveryPlan;
-use cluster_core::model::operations::quorum_recovery::RaftGeneration;
-use cluster_core::model::{Epoch, Lsn, RequestKind};
+use cluster_core::features::quorum_recovery::plan::RecoveryPlan;
+use cluster_core::features::quorum_recovery::state::RaftGeneration;
+use cluster_core::{Command, Epoch, Lsn, RequestKind};
 
 use super::checks::new_changes;
 use super::deployment::{Deployment, collect};

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cluster_core::change::invariants;
-use cluster_core::decide::leader::site::site_report;
-use cluster_core::decide::quorum_recovery::{
-    ArchiveState, RecoveryPlan, RecoveryRequest, Refusal, Survivor, plan,
+use cluster_core::base::durability::Mode;
+use cluster_core::cluster::invariants;
+use cluster_core::features::quorum_recovery::plan::{
+    RecoveryPlan, RecoveryRequest, Refusal, Survivor, plan,
 };
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{ClusterState, MemberName, TimelineId};
+use cluster_core::features::quorum_recovery::survey::archive::ArchiveState;
+use cluster_core::features::sites::leader::site_report;
+use cluster_core::{ClusterState, MemberName, TimelineId};
 
 use super::checks::{intact_data, is_forced_failover};
 use super::deployment::Deployment;

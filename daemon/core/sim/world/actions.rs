@@ -1,12 +1,12 @@
 //! Executes the actions of `decide_member` in steps that take time and can be interrupted between
 //! any two.
 
-use cluster_core::change::Command;
-use cluster_core::decide::member::outcome::ActionOutcome;
-use cluster_core::decide::{Action, cancellation};
-use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::cluster::view::Marker;
-use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn, RequestId, TimelineId};
+use cluster_core::cluster::outcome::ActionOutcome;
+use cluster_core::cluster::view::Marker;
+use cluster_core::{
+    Action, ClusterState, Command, Epoch, Incarnation, Lsn, RequestId, SealReport, TimelineId,
+    cancellation,
+};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;
@@ -522,7 +522,7 @@ impl World {
         &mut self,
         node: usize,
         request: &RequestId,
-        to: &cluster_core::model::MemberName,
+        to: &cluster_core::MemberName,
         step: u8,
     ) -> Option<Micros> {
         let target = self.index_of(to)?;
@@ -914,8 +914,8 @@ pub fn describe_command(command: &Command) -> String {
         Command::SettleLease => "settle-lease".to_owned(),
         Command::Step { step, .. } => format!("step {}", describe_step(step)),
         Command::End { outcome, .. } => match outcome {
-            cluster_core::model::RequestOutcome::Done { text } => format!("end: {text}"),
-            cluster_core::model::RequestOutcome::Failed { why } => format!("end, failed: {why}"),
+            cluster_core::RequestOutcome::Done { text } => format!("end: {text}"),
+            cluster_core::RequestOutcome::Failed { why } => format!("end, failed: {why}"),
         },
         Command::Replaced { member } => format!("replaced {member}"),
         Command::BeginScheduled { .. } => "begin scheduled action".to_owned(),
@@ -925,8 +925,8 @@ pub fn describe_command(command: &Command) -> String {
     }
 }
 
-fn describe_step(step: &cluster_core::model::operations::request::Step) -> String {
-    use cluster_core::model::operations::request::Step;
+fn describe_step(step: &cluster_core::features::planned_work::state::request::Step) -> String {
+    use cluster_core::features::planned_work::state::request::Step;
     match step {
         Step::Accepted => "accepted".to_owned(),
         Step::Prepare { to } => format!("prepare {to}"),

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cluster_core::decide::member::outcome::ActionOutcome;
-use cluster_core::decide::quorum_recovery::{ArchiveContents, ArchivedTimeline, WalRange};
-use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Epoch, Lsn, RequestId, TimelineId};
+use cluster_core::cluster::outcome::ActionOutcome;
+use cluster_core::features::quorum_recovery::survey::archive::{
+    ArchiveContents, ArchivedTimeline, WalRange,
+};
+use cluster_core::{Epoch, Lsn, RequestId, SealReport, TimelineId, WalEnd};
 
 use crate::world::World;
 use crate::world::network::{MS, Micros};

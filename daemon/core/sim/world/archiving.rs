@@ -8,10 +8,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use cluster_core::model::backup::archive_position::{
-    ArchiveCoverage, ArchivePosition, Inheritance,
-};
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::features::backups::coverage::ArchiveCoverage;
+use cluster_core::features::backups::state::archive_position::{ArchivePosition, Inheritance};
+use cluster_core::{Epoch, Lsn, TimelineId};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::base::lease::BootTime;
 
 use crate::world::network::{Micros, SECOND};
 use crate::world::{Node, World};

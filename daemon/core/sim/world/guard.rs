@@ -1,6 +1,6 @@
 //! The guard, which enforces the lease independently of the daemon.
 
-use cluster_core::model::Epoch;
+use cluster_core::Epoch;
 
 use crate::faults::mutant::Mutant;
 use crate::world::network::MS;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cluster_core::change::Command;
-use cluster_core::decide::leader::site::may_renew;
-use cluster_core::decide::pacing::{LEADER_INTERVAL, is_significant_change, leader_may_idle};
-use cluster_core::decide::{RuleVerdict, Verdict, VoterChange, decide_cluster};
-use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
-use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
-use cluster_core::model::{ClusterState, Epoch, MemberReport, NodeId};
+use cluster_core::base::lease::{BootTime, LeaderVote};
+use cluster_core::cluster::pacing::{LEADER_INTERVAL, is_significant_change, leader_may_idle};
+use cluster_core::features::sites::leader::may_renew;
+use cluster_core::{
+    ClusterState, ClusterView, Command, Epoch, MemberReport, NodeId, ReceivedReport, RuleVerdict,
+    Verdict, VoterChange, decide_cluster,
+};
 
 use crate::faults::mutant::Mutant;
 use crate::world::network::{MS, Message, Micros};

@@ -4,17 +4,19 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use cluster_core::change::Command;
-use cluster_core::decide::member::eligibility::promotion_blockers;
-use cluster_core::decide::member::memory::{MemberMemory, Observed};
-use cluster_core::decide::member::outcome::{ActionOutcome, FailedAt};
-use cluster_core::decide::pacing::member_may_idle;
-use cluster_core::decide::{Action, MemberVerdict, decide_member, wants_renewal};
-use cluster_core::model::backup::drill::DrillFault;
-use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
-use cluster_core::model::cluster::postgres::Restartable;
-use cluster_core::model::cluster::view::{MemberView, ProcessSet};
-use cluster_core::model::{ClusterState, MemberKind, MemberReport, PostgresStatus};
+use cluster_core::base::member::Probe;
+use cluster_core::base::postgres::Restartable;
+use cluster_core::cluster::member_memory::{MemberMemory, Observed};
+use cluster_core::cluster::outcome::{ActionOutcome, FailedAt};
+use cluster_core::cluster::pacing::member_may_idle;
+use cluster_core::cluster::report::LongOperation;
+use cluster_core::cluster::view::ProcessSet;
+use cluster_core::features::drills::state::DrillFault;
+use cluster_core::features::failover::eligibility::promotion_blockers;
+use cluster_core::{
+    Action, ClusterState, Command, Health, MemberKind, MemberReport, MemberVerdict, MemberView,
+    PostgresStatus, decide_member, wants_renewal,
+};
 
 use crate::faults::mutant::Mutant;
 use crate::runner::labels;
@@ -630,7 +632,7 @@ impl World {
         self.add_site_health(node, &mut health);
         self.receive_reports(node, leader);
         health.integrity = self.scrub(node, &observation.postgres);
-        health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
+        health.feature_version = Some(cluster_core::cluster::feature_version::FEATURE_VERSION);
         health.keeps_previous_data = self.nodes[node].durable.intact_previous_data().cloned();
         let host = &self.nodes[node];
         // A member that the leader cannot call probes all others.
@@ -775,7 +777,7 @@ impl World {
         host.leader_state = LeaderState::new(now);
         host.raft.last_leader_contact = self.now;
         host.raft.election_timeout = 2 * election;
-        host.holder = cluster_core::model::cluster::lease::Holder::default();
+        host.holder = cluster_core::base::lease::Holder::default();
         if let Some(epoch) = host.guard.armed
             && host.guard.killed_epoch < epoch
             && !host.postgres.set_is_empty()
@@ -821,8 +823,8 @@ impl World {
             let begin = data
                 .history
                 .last()
-                .map_or(cluster_core::model::Lsn::ZERO, |(_, begin)| *begin);
-            data.end = cluster_core::model::Lsn(data.end.0.saturating_sub(20_000))
+                .map_or(cluster_core::Lsn::ZERO, |(_, begin)| *begin);
+            data.end = cluster_core::Lsn(data.end.0.saturating_sub(20_000))
                 .max(begin)
                 .max(data.redo);
         }

@@ -1,8 +1,7 @@
 //! Links between members, which can be cut per direction, slow or lossy, and the messages on them.
 
-use cluster_core::change::Command;
-use cluster_core::model::cluster::lease::{BootTime, LeaderVote};
-use cluster_core::model::{Epoch, MemberReport, SyncQuorumId};
+use cluster_core::base::lease::{BootTime, LeaderVote};
+use cluster_core::{Command, Epoch, MemberReport, SyncQuorumId};
 use std::time::Duration;
 
 use crate::world::random::Random;
@@ -155,6 +154,6 @@ impl Network {
 
 #[test]
 fn a_healthy_network_is_fast_enough_for_the_fast_preset() {
-    let times = cluster_core::model::cluster::lease::Preset::Fast.times();
+    let times = cluster_core::base::lease::Preset::Fast.times();
     assert!(Duration::from_micros(HEALTHY_DELAY) <= times.heartbeat / 2);
 }

@@ -5,13 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::backup::restore::RestoredCopy;
-use cluster_core::model::cluster::postgres::{
-    Follows, Primary, Receiver, Restartable, Standby, Stopped,
-};
-use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, RequestId, TimelineId};
+use cluster_core::base::postgres::{Follows, Primary, Receiver, Restartable, Standby, Stopped};
+use cluster_core::base::remote_primary::RemotePrimary;
+use cluster_core::features::restore::state::RestoredCopy;
+use cluster_core::{Epoch, Lsn, MemberName, PostgresStatus, RequestId, TimelineId, WalEnd};
 
 use crate::world::network::Micros;
 use crate::world::replication::Commits;

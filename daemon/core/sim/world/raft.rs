@@ -7,13 +7,14 @@
 
 use std::rc::Rc;
 
-use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::feature;
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand, invariants};
-use cluster_core::model::cluster::callers::{Callers, call_timeout};
-use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes};
-use cluster_core::model::cluster::state::HistoryEntry;
-use cluster_core::model::{ClusterState, NodeId, Request, RequestKind};
+use cluster_core::base::lease::{LeaderVote, LeaseTimes};
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::cluster::{feature_version, invariants};
+use cluster_core::features::failover::callers::{Callers, call_timeout};
+use cluster_core::features::history::entry::HistoryEntry;
+use cluster_core::{
+    Applied, ClusterState, Command, NodeId, Rejected, Request, RequestKind, StampedCommand,
+};
 
 use crate::faults::mutant::{Mutant, apply_as};
 use crate::world::World;
@@ -289,7 +290,7 @@ impl World {
         let vote = self.nodes[node].raft.leading?;
         let command = self.mutated_command(node, command)?;
         let reports = &self.nodes[node].leader_state.reports;
-        feature::check(command.feature_version(), self.state_of(node), reports).ok()?;
+        feature_version::check(command.feature_version(), self.state_of(node), reports).ok()?;
         let entry_id = self.log.new_entry(vote, command);
         self.append_to_leader(node, entry_id);
         self.nodes[node].raft.next_beat = self.now;

@@ -3,9 +3,8 @@
 
 use std::rc::Rc;
 
-use cluster_core::change::apply;
-use cluster_core::decide::quorum_recovery::RecoveryPlan;
-use cluster_core::model::ClusterState;
+use cluster_core::features::quorum_recovery::plan::RecoveryPlan;
+use cluster_core::{ClusterState, apply};
 
 use crate::world::network::MS;
 use crate::world::queue::Queue;

@@ -4,14 +4,16 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::decide::sync::standby_names::{SetterStep, SetterView, first_value, next_step};
-use cluster_core::model::cluster::postgres::{Primary, Sender};
-use cluster_core::model::replication::sync_standbys::{
+use cluster_core::base::durability::Mode;
+use cluster_core::base::postgres::{Primary, Sender};
+use cluster_core::base::wal::tail::WalTail;
+use cluster_core::features::replication::standby_names::{
+    SetterStep, SetterView, first_value, next_step,
+};
+use cluster_core::features::replication::state::sync_standbys::{
     FENCE, ObservedStandby, SyncName, SyncReport, VerifiedQuorum,
 };
-use cluster_core::model::settings::Mode;
-use cluster_core::model::wal::tail::WalTail;
-use cluster_core::model::{Epoch, Lsn, PostgresStatus, SyncQuorum, SyncQuorumId};
+use cluster_core::{Epoch, Lsn, PostgresStatus, SyncQuorum, SyncQuorumId};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;

@@ -1,9 +1,8 @@
 //! Restarts of the primary: a clean stop, and a start without recovery that continues the timeline.
 
-use cluster_core::decide::Action;
-use cluster_core::decide::member::outcome::ActionOutcome;
-use cluster_core::model::cluster::parameters::{PendingRestart, PendingRestartReport};
-use cluster_core::model::{Epoch, Lsn, RequestKind};
+use cluster_core::cluster::outcome::ActionOutcome;
+use cluster_core::features::settings::pending::{PendingRestart, PendingRestartReport};
+use cluster_core::{Action, Epoch, Lsn, RequestKind};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;

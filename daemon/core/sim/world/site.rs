@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cluster_core::decide::Action;
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::member::{Health, LongOperation};
-use cluster_core::model::site::{
-    Contact, DivergedCopy, Offer, RemoteProbe, RemoteServer, SiteReport, SiteView, WalEnd,
+use cluster_core::base::lease::BootTime;
+use cluster_core::cluster::report::LongOperation;
+use cluster_core::features::sites::state::{
+    Contact, DivergedCopy, Offer, RemoteProbe, RemoteServer, SiteReport, SiteView,
 };
-use cluster_core::model::{Addresses, Lsn, MemberKind, PostgresStatus, TimelineId};
+use cluster_core::{
+    Action, Addresses, Health, Lsn, MemberKind, PostgresStatus, TimelineId, WalEnd,
+};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;

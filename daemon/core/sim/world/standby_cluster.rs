@@ -1,11 +1,10 @@
 //! The actions of a site that gives up its primary or follows another one. They mirror
-//! `daemon/src/reconcile/actions/standby_cluster.rs`.
+//! `daemon/src/features/sites/actions.rs`.
 
-use cluster_core::decide::Action;
-use cluster_core::decide::member::outcome::ActionOutcome;
-use cluster_core::model::cluster::view::{ConflictKind, CopyState, Divergence, InsufficientSpace};
-use cluster_core::model::replication::standby_cluster;
-use cluster_core::model::{Epoch, Lsn, MemberName};
+use cluster_core::base::remote_primary;
+use cluster_core::cluster::outcome::ActionOutcome;
+use cluster_core::cluster::view::{ConflictKind, CopyState, Divergence, InsufficientSpace};
+use cluster_core::{Action, Epoch, Lsn, MemberName};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;
@@ -24,7 +23,7 @@ fn fork_of(own: &Data, other: &Data) -> Option<Lsn> {
 
 impl World {
     pub fn source_index(&self, name: &MemberName) -> Option<usize> {
-        let is_remote = name.as_str() == standby_cluster::REMOTE;
+        let is_remote = name.as_str() == remote_primary::REMOTE;
         self.index_of(name).or(is_remote.then_some(REMOTE))
     }
 

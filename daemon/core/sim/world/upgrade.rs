@@ -1,16 +1,14 @@
 //! A member's steps in a major upgrade. As in the daemon, each change of the files is separate from
 //! its durable record, so a crash can fall between them.
 
-use cluster_core::change::Command;
-use cluster_core::change::command::UpgradeCommand;
-use cluster_core::decide::member::UpgradeStep;
-use cluster_core::decide::member::outcome::ActionOutcome;
-use cluster_core::model::cluster::view::{Marker, PreRestoreData};
-use cluster_core::model::operations::upgrade::{
+use cluster_core::cluster::action::UpgradeStep;
+use cluster_core::cluster::outcome::ActionOutcome;
+use cluster_core::cluster::view::{Marker, PreRestoreData};
+use cluster_core::features::upgrade::commands::UpgradeCommand;
+use cluster_core::features::upgrade::state::{
     Conversion, ConversionState, Converted, Upgrade, UpgradeFindings, UpgradeStage,
 };
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{ClusterState, Epoch, Incarnation, Lsn};
+use cluster_core::{ClusterState, Command, Epoch, Incarnation, Lsn, WalEnd};
 
 use crate::world::network::{MS, Message, Micros, SECOND};
 use crate::world::postgres::{Data, Process, initial_data};

@@ -4,26 +4,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
-use cluster_core::decide::explain::jobs::{Job, JobState, jobs};
-use cluster_core::decide::leader::backups::{RETRY_AFTER, scheduled};
-use cluster_core::decide::leader::snapshots::UNREACHABLE_LIMIT;
-use cluster_core::decide::{Reason, Verdict};
-use cluster_core::model::backup::catalog::{BACKUPS_KEPT, CataloguedBackup};
-use cluster_core::model::backup::objectives::{Objective, ObjectiveStatus, objectives};
-use cluster_core::model::backup::run;
-use cluster_core::model::backup::run::{MAX_RUN_ATTEMPTS, RUNS_KEPT};
-use cluster_core::model::cluster::postgres::Follows;
-use cluster_core::model::cluster::state::HistoryEntry;
-use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::operations::job::{JobFailure, JobKind, JobRecord};
-use cluster_core::model::{
-    Assignment, BackupOutcome, ClusterState, Epoch, Lsn, MemberName, NodeId, PostgresStatus,
-    RunKind, SettingsChange, TimelineId, Verification,
+use cluster_core::base::postgres::Follows;
+use cluster_core::features::backups::leader::{RETRY_AFTER, scheduled};
+use cluster_core::features::backups::state::catalog::BACKUPS_KEPT;
+use cluster_core::features::backups::state::job::{JobFailure, JobKind, JobRecord};
+use cluster_core::features::backups::state::run::{self, MAX_RUN_ATTEMPTS, RUNS_KEPT};
+use cluster_core::features::drills::objectives::{Objective, ObjectiveStatus, objectives};
+use cluster_core::features::history::entry::HistoryEntry;
+use cluster_core::features::snapshots::leader::UNREACHABLE_LIMIT;
+use cluster_core::features::status::jobs::{Job, JobState, jobs};
+use cluster_core::{
+    Applied, Assignment, BackupOutcome, CataloguedBackup, ClusterState, ClusterView, Command,
+    Epoch, Lsn, MemberName, NodeId, PostgresStatus, Reason, Rejected, RunKind, SettingsChange,
+    StampedCommand, TimelineId, Verdict, Verification, apply,
 };
 
 use crate::cluster::{commit_grant, grant, name, revoke, rule, seal};
-use crate::decisions::Fixture;
+use crate::failover::decisions::Fixture;
 
 const HOUR: u64 = 3_600_000;
 /// 2026-11-23 06:00:00 UTC.
@@ -477,7 +474,7 @@ fn newest_stored_backup_is_remembered_across_failures() {
 fn verified(verdict: run::Verdict) -> BackupOutcome {
     BackupOutcome::Verified(Box::new(Verification {
         verdict,
-        level: cluster_core::model::settings::recovery::VerifyLevel::Start,
+        level: cluster_core::features::backups::state::run::VerifyLevel::Start,
         backup: Some("one".to_owned()),
         bytes: 9,
         rto_ms: Some(20_000),
@@ -784,10 +781,10 @@ fn a_job_fails_if_the_member_that_must_run_it_lacks_it() {
 
 #[test]
 fn an_upgrade_gets_a_verified_backup_without_a_schedule() {
-    use cluster_core::change::command::UpgradeCommand;
-    use cluster_core::decide::explain::jobs::{is_protection_pending, missing_protection};
-    use cluster_core::model::RequestId;
-    use cluster_core::model::operations::upgrade::{Converted, UpgradeSpec, UpgradeStage};
+    use cluster_core::RequestId;
+    use cluster_core::features::status::jobs::{is_protection_pending, missing_protection};
+    use cluster_core::features::upgrade::commands::UpgradeCommand;
+    use cluster_core::features::upgrade::state::{Converted, UpgradeSpec, UpgradeStage};
 
     let report = |major, at: u64| Command::ReportBackups {
         stored: vec![CataloguedBackup {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::model::cluster::state::FastForward;
-use cluster_core::model::operations::request::Step;
-use cluster_core::model::settings::{Durability, Mode};
-use cluster_core::model::{
-    Epoch, Incarnation, Lsn, RequestId, RequestKind, SyncQuorumId, TimelineId,
+use cluster_core::base::durability::Mode;
+use cluster_core::features::failover::state::FastForward;
+use cluster_core::features::planned_work::state::request::Step;
+use cluster_core::features::settings::values::Durability;
+use cluster_core::{
+    Applied, Command, Epoch, Incarnation, Lsn, Rejected, RequestId, RequestKind, SyncQuorumId,
+    TimelineId,
 };
 
 use crate::cluster::{

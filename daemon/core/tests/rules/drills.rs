@@ -2,22 +2,23 @@
 
 use std::time::Duration;
 
-use cluster_core::change::command::{COMMAND_VERSION, DrillCommand};
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
-use cluster_core::decide::leader::drills::{decide, plan};
-use cluster_core::decide::leader::snapshots::UNREACHABLE_LIMIT;
-use cluster_core::decide::{Reason, Verdict};
-use cluster_core::model::backup::drill::{
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::durability::Mode;
+use cluster_core::base::finding::Code;
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::features::drills::commands::DrillCommand;
+use cluster_core::features::drills::leader::{decide, plan};
+use cluster_core::features::drills::state::{
     DRILLS_KEPT, Drill, DrillFault, DrillKind, DrillOutcome, DrillRequest, DrillResult,
 };
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
-use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{Assignment, Cause, Epoch, NodeId, SettingsChange};
+use cluster_core::features::snapshots::leader::UNREACHABLE_LIMIT;
+use cluster_core::{
+    Applied, Assignment, Cause, ClusterView, Command, Epoch, NodeId, Reason, Rejected,
+    SettingsChange, StampedCommand, Verdict, apply,
+};
 
 use crate::cluster::name;
-use crate::decisions::Fixture;
+use crate::failover::decisions::Fixture;
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;

@@ -4,13 +4,13 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use cluster_core::decide::RULES;
-use cluster_core::decide::reason::ALL;
+use cluster_core::RULES;
+use cluster_core::cluster::reason::ALL;
 
 const HEAD: &str = "\
 # Rules and reasons
 
-<!-- generated from daemon/core/src/decide -->
+<!-- generated from daemon/core/src/cluster -->
 
 ";
 

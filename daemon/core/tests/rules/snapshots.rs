@@ -4,24 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_core::change::command::SnapshotSpec;
-use cluster_core::change::{Applied, Command, Rejected};
-use cluster_core::decide::leader::snapshots::{UNREACHABLE_LIMIT, fail_if_unreachable};
-use cluster_core::decide::{Reason, Verdict};
-use cluster_core::model::backup::snapshot::{
+use cluster_core::base::durability::Mode;
+use cluster_core::features::settings::values::MemberSettings;
+use cluster_core::features::snapshots::commands::SnapshotSpec;
+use cluster_core::features::snapshots::leader::{UNREACHABLE_LIMIT, fail_if_unreachable};
+use cluster_core::features::snapshots::state::{
     FILES_KEPT, MEMBER_UNREACHABLE, MemberPart, Origin, PartStatus, SNAPSHOTS_KEPT, SnapshotFile,
 };
-use cluster_core::model::cluster::view::ClusterView;
-use cluster_core::model::settings::{MemberSettings, Mode};
-use cluster_core::model::{
-    Addresses, ClusterId, ClusterState, Epoch, Generation, Lsn, MemberKind, NodeId, Settings,
-    SnapshotId, TimelineId,
+use cluster_core::{
+    Addresses, Applied, ClusterId, ClusterState, ClusterView, Command, Epoch, Generation, Lsn,
+    MemberKind, NodeId, Reason, Rejected, Settings, SnapshotId, TimelineId, Verdict,
 };
 
 use crate::cluster::{
     commit, commit_grant, formed, grant, must_apply, name, revoke, rule, seal, serving,
 };
-use crate::decisions::Fixture;
+use crate::failover::decisions::Fixture;
 
 fn id(number: u128) -> SnapshotId {
     SnapshotId::from_random(number)
@@ -170,13 +168,13 @@ fn only_the_newest_files_of_a_member_are_kept_and_the_catalogue_is_bounded() {
     let last = SNAPSHOTS_KEPT as u128 + 5;
     for number in 1..=last {
         let mut take = |command| {
-            let stamp = cluster_core::change::StampedCommand {
+            let stamp = cluster_core::StampedCommand {
                 version: 1,
                 at_unix_ms: 0,
                 command,
             };
             let index = u64::try_from(number).expect("small");
-            cluster_core::change::apply(&mut state, index, &stamp).expect("applied");
+            cluster_core::apply(&mut state, index, &stamp).expect("applied");
         };
         take(begin(number, "b"));
         take(part(number, "b"));

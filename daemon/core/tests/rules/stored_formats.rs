@@ -3,9 +3,8 @@
 //!
 //! Never edit the files in `stored/`. A new format gets new files.
 
-use cluster_core::change::command::{COMMAND_VERSION, StampedCommand};
-use cluster_core::change::{Command, apply};
-use cluster_core::model::ClusterState;
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::{ClusterState, Command, StampedCommand, apply};
 
 /// Commands of format 1 as version 0.1.0 wrote them; `tests/compatibility` has a fixture for every variant.
 const COMMANDS: &str = include_str!("../stored/commands-1.jsonl");

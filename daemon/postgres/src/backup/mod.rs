@@ -11,11 +11,10 @@ use std::path::Path;
 
 use cluster_backup::format::manifest::OWN_WAL;
 use cluster_backup::wal::database_copies;
-use cluster_core::model::backup::origin::SOURCE_FILE;
-use cluster_core::model::backup::snapshot::RESTORED_NOTE;
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::wal::timeline::{PLACEHOLDER, parse_history};
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::{PLACEHOLDER, parse_history};
+use cluster_core::features::restore::state::origin::SOURCE_FILE;
+use cluster_core::features::snapshots::state::RESTORED_NOTE;
+use cluster_core::{Lsn, TimelineId, WalEnd};
 use cluster_host::wal::SegmentName;
 use cluster_host::{disk_space, files};
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_backup::take::messages::{Started, Stopped, WalPosition};
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use tokio_postgres::Row;
 
 use crate::session::{Session, Text};

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 
 /// The offset of `xlp_pageaddr` in every page header.
 const PAGE_ADDRESS: u64 = 8;

@@ -1,6 +1,6 @@
 //! The state file that records which backup repository this member uses.
 
-use cluster_core::model::cluster::member::RepositoryIdentity;
+use cluster_core::features::backups::state::archive_report::RepositoryIdentity;
 
 use crate::{Error, StateDir};
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::cluster::parameters::{ParameterRefusal, RefusedParameter};
-use cluster_core::model::settings::access::words;
+use cluster_core::features::settings::access::words;
+use cluster_core::features::settings::pending::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 
 use super::config_files::HBA;
@@ -166,7 +166,7 @@ impl Sessions {
             found.push(match key {
                 Some((key, _)) => (Some(key.clone()), message),
                 None => {
-                    let line = cluster_core::model::settings::secrets::mask_line(line);
+                    let line = cluster_core::features::settings::secrets::mask_line(line);
                     (None, format!("`{line}`: {message}"))
                 }
             });

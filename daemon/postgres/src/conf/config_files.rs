@@ -10,10 +10,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 pub(crate) use cluster_backup::local::layout::MANUAL_START_CONF;
-use cluster_core::model::MemberName;
-use cluster_core::model::replication::slots::{SPARE_SLOTS, limit_for};
-use cluster_core::model::replication::sync_standbys::members_named;
-use cluster_core::model::settings::parameters;
+use cluster_core::MemberName;
+use cluster_core::features::replication::state::sync_standbys::members_named;
+use cluster_core::features::settings::parameters;
+use cluster_core::features::slots::state::{SPARE_SLOTS, limit_for};
 use cluster_host::files::if_exists;
 use cluster_host::system;
 use clusterd_guard::mutants::{self, Mutant};

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use cluster_core::model::cluster::postgres::Follows;
-use cluster_core::model::replication::standby_cluster;
-use cluster_core::model::{Epoch, MemberName};
+use cluster_core::base::postgres::Follows;
+use cluster_core::base::remote_primary;
+use cluster_core::{Epoch, MemberName};
 pub use postgres_protocol::escape::{
     escape_identifier as quote_identifier, escape_literal as quote_literal,
 };
@@ -66,7 +66,7 @@ fn base<'a>(
 ) -> Vec<(&'a str, String)> {
     let mut pairs = Vec::new();
     let address = (upstream.host.as_str(), upstream.port);
-    if upstream.member.as_str() == standby_cluster::REMOTE {
+    if upstream.member.as_str() == remote_primary::REMOTE {
         pairs.push(("target_session_attrs", "read-write".to_owned()));
         pairs.extend(to_other_cluster(options, address, user, settings));
         return pairs;
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
     use crate::conf::conf_file::quote_setting;
     use crate::{Role, Secret};
-    use cluster_core::model::Incarnation;
+    use cluster_core::Incarnation;
 
     fn options() -> PostgresOptions {
         let role = |name: &str| Role {
@@ -335,7 +335,7 @@ mod tests {
             ]
         };
         let remote = Upstream {
-            member: standby_cluster::RemotePrimary::name(),
+            member: remote_primary::RemotePrimary::name(),
             ..upstream()
         };
         let probe = probe(&options, Major(13), "db1", 5432);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::conf_file;
 use crate::mutation::{check, text};
-use cluster_core::model::settings::hba_rule::Rule;
+use cluster_core::features::settings::hba_rule::Rule;
 
 #[test]
 fn a_rewritten_hba_line_matches_the_same_connections() {

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
-use cluster_core::model::cluster::postgres::Sender;
-use cluster_core::model::settings::hba_rule::{Name, Rule};
-use cluster_core::model::settings::pooler_hba::{self, Translation};
-use cluster_core::model::settings::secrets::mask_line;
-use cluster_core::model::settings::{Role, Settings};
+use cluster_core::Settings;
+use cluster_core::base::postgres::Sender;
+use cluster_core::features::endpoint::pooler_hba::{self, Translation};
+use cluster_core::features::settings::hba_rule::{Name, Rule};
+use cluster_core::features::settings::role::Role;
+use cluster_core::features::settings::secrets::mask_line;
 use ipnet::IpNet;
 
 use super::config_files::HBA;

@@ -9,7 +9,7 @@ use std::fmt::{self, Write as _};
 
 use super::conninfo::quote_identifier;
 use crate::options::Gate;
-use cluster_core::model::settings::hba_rule::{Name, Rule, Transport};
+use cluster_core::features::settings::hba_rule::{Name, Rule, Transport};
 
 /// Ends each copied line.
 pub(super) const COPY_MARK: &str = "# copy for the cluster's roles";

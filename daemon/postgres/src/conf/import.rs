@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cluster_core::model::settings::parameters;
+use cluster_core::features::settings::parameters;
 use cluster_host::files::if_exists;
 use serde::{Deserialize, Serialize};
 

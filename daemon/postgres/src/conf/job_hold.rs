@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::settings::libraries::listed;
+use cluster_core::features::settings::libraries::listed;
 
 use crate::{ConfigFiles, ConfigInputs};
 

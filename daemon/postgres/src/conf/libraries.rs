@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::cluster::parameters::PendingRestart;
-use cluster_core::model::settings::libraries::{PARAMETER, combine, is_plain, listed, split};
+use cluster_core::features::settings::libraries::{PARAMETER, combine, is_plain, listed, split};
+use cluster_core::features::settings::pending::PendingRestart;
 use cluster_host::installation::has_library;
 
 use crate::options::ConfigInputs;

@@ -18,7 +18,7 @@ mod subscription_hold;
 
 use std::sync::{Arc, Mutex};
 
-use cluster_core::model::cluster::view::ConfiguredUpstream;
+use cluster_core::cluster::view::ConfiguredUpstream;
 
 use crate::options::Gate;
 use crate::{

@@ -4,10 +4,10 @@
 //! value that it was started with. This module determines whether a lower value is configured, and
 //! whether a restart is enough to apply it.
 
-use cluster_core::model::cluster::parameters::{
+use cluster_core::features::settings::pending::{
     PendingRestart, PendingRestartReport, SERVER_VERSION,
 };
-use cluster_core::model::settings::secrets::mask_value;
+use cluster_core::features::settings::secrets::mask_value;
 
 use crate::datadir::control_data::{RECOVERY_PARAMETERS, RecoveryParameters};
 use crate::{Error, Postgres, Sessions, limits, sql};

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::model::cluster::parameters::{ParameterRefusal, RefusedParameter};
+use cluster_core::features::settings::pending::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 
 use crate::datadir::control_data::RecoveryParameters;
@@ -278,7 +278,7 @@ impl ServerLog {
 /// The message of the first FATAL line in the output.
 fn fatal_message(output: &str) -> Option<String> {
     let (_, message) = output.lines().find_map(|line| line.split_once("FATAL: "))?;
-    Some(cluster_core::model::settings::secrets::mask_message(
+    Some(cluster_core::features::settings::secrets::mask_message(
         message.trim(),
     ))
 }

@@ -1,6 +1,6 @@
 //! Collation library versions on this host and on the latest primary.
 
-use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
+use cluster_core::base::collations::{Collations, PrimaryCollations};
 
 use crate::{Error, Sessions, StateDir, limits, sql};
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::cluster::postgres::Stopped;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::postgres::Stopped;
+use cluster_core::{Lsn, TimelineId};
 
 use crate::{Error, Major};
 

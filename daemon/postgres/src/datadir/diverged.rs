@@ -10,9 +10,9 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::tablespace::is_ignorable;
-use cluster_core::model::site::{DivergedCopy, WalEnd};
-use cluster_core::model::{Incarnation, TimelineId};
+use cluster_core::features::restore::state::tablespace::is_ignorable;
+use cluster_core::features::sites::state::DivergedCopy;
+use cluster_core::{Incarnation, TimelineId, WalEnd};
 use cluster_host::disk_space::FreeSpace;
 use cluster_host::files::{self, if_exists};
 use cluster_host::pid_file::PID_FILE;

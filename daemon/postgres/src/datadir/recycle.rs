@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::tablespace::is_ignorable;
+use cluster_core::features::restore::state::tablespace::is_ignorable;
 use cluster_host::files::{self, if_exists};
 
 use super::swap::{SwapDirs, empty_directory};

@@ -8,8 +8,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::restore::READY_FILE;
-use cluster_core::model::backup::tablespace::work_dir;
+use cluster_core::features::restore::state::READY_FILE;
+use cluster_core::features::restore::state::tablespace::work_dir;
 
 use super::control_data::RecoveryParameters;
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};

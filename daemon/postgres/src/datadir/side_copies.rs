@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::Path;
 
 use cluster_backup::local::mounts::is_mount_point;
-use cluster_core::model::backup::tablespace::work_dir;
+use cluster_core::features::restore::state::tablespace::work_dir;
 use cluster_host::disk_space::FreeSpace;
 use cluster_host::files::{self, if_exists};
 use walkdir::WalkDir;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::backup::tablespace::{tablespace_of, work_dir};
+use cluster_core::features::restore::state::tablespace::{tablespace_of, work_dir};
 
 use super::tree::{is_fixed, with_suffix};
 

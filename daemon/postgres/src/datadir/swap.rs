@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use cluster_backup::local::layout::{self, nested_path};
-use cluster_core::model::backup::tablespace::{tablespace_of, work_dir};
+use cluster_core::features::restore::state::tablespace::{tablespace_of, work_dir};
 
 use super::slot::{DataDirSlot, PRE_RESTORE_SUFFIX};
 use super::tree::{has_no_data, is_fixed, move_contents, relink, remove_tree, with_suffix};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_backup::local::layout;
-use cluster_core::model::backup::tablespace::{mapping, tablespace_of, work_dir};
+use cluster_core::features::restore::state::tablespace::{mapping, tablespace_of, work_dir};
 use tokio::time::Instant;
 
 use super::slot::DataDirSlot;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_backup::local::layout::Layout;
 use cluster_backup::local::mounts::{is_mount_point, resolve};
-use cluster_core::model::backup::tablespace::{is_ignorable, work_dir};
+use cluster_core::features::restore::state::tablespace::{is_ignorable, work_dir};
 use cluster_host::files;
 use cluster_host::user::Owner;
 use rustix::fs::{Access, access};

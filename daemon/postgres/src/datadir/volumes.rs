@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use cluster_backup::local::layout::{Layout, Location, Obstacle, Part};
 use cluster_backup::local::mounts::{is_mount_point, mount_point_of};
-use cluster_core::model::cluster::volumes::{MissingVolume, REPORTED_WITHIN};
+use cluster_core::base::volumes::{MissingVolume, REPORTED_WITHIN};
 use cluster_host::formats::Control;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::collations::Collations;
-use cluster_core::model::cluster::host::DependencyIndex;
+use cluster_core::base::collations::Collations;
+use cluster_core::features::status::host::DependencyIndex;
 use tokio::time::Instant;
 
 use crate::session::Text;
@@ -74,7 +74,7 @@ impl ConfigFiles {
     pub fn own_libraries(&self) -> BTreeSet<String> {
         let inputs = self.inputs();
         let mut all = self.libraries_in_use(&inputs);
-        for name in cluster_core::model::settings::libraries::listed(&inputs.parameters) {
+        for name in cluster_core::features::settings::libraries::listed(&inputs.parameters) {
             all.remove(name);
         }
         all

@@ -1,6 +1,6 @@
 //! Finds the error that ended a server among those that only ended a session.
 
-use cluster_core::model::settings::secrets::{mask_line, mask_message};
+use cluster_core::features::settings::secrets::{mask_line, mask_message};
 
 use super::entry::{Entry, Format};
 

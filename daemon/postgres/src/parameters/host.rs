@@ -71,7 +71,7 @@ fn is_on(parameters: &Parameters, name: &str) -> bool {
 
 /// Whether PostgreSQL reads a Boolean value as true. It accepts any unambiguous prefix.
 pub(crate) fn is_true(value: &str) -> bool {
-    cluster_core::model::units::boolean(value) == Some(true)
+    cluster_core::base::units::boolean(value) == Some(true)
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::settings::parameters::managed;
-use cluster_core::model::settings::secrets::mask_value;
+use cluster_core::features::settings::parameters::managed;
+use cluster_core::features::settings::secrets::mask_value;
 
 use crate::datadir::state::AUTO_CONF;
 use crate::session::Text;
@@ -70,7 +70,7 @@ impl Postgres {
         };
         let mut written = self.config().wanted_parameters(&inputs);
         // These lists are combined, so neither overrides the other.
-        written.remove(cluster_core::model::settings::libraries::PARAMETER);
+        written.remove(cluster_core::features::settings::libraries::PARAMETER);
         for (name, value) in written {
             if options.parameters.get(&name) == Some(&value) {
                 sources.push([name, value, "[postgres.parameters]".to_owned()]);

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_backup::local::layout::{Layout, Obstacle, is_essential};
-use cluster_core::model::TimelineId;
-use cluster_core::model::backup::tablespace::mapping;
+use cluster_core::TimelineId;
+use cluster_core::features::restore::state::tablespace::mapping;
 use cluster_host::{disk_space, files};
 use tokio::sync::watch;
 

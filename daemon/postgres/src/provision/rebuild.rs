@@ -7,8 +7,8 @@ use std::fs::{File, TryLockError};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::model::TimelineId;
-use cluster_core::model::backup::tablespace::tablespace_of;
+use cluster_core::TimelineId;
+use cluster_core::features::restore::state::tablespace::tablespace_of;
 
 use crate::conf::conninfo;
 use crate::datadir::restore::remove_restore_artifacts;

@@ -12,7 +12,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::files;
 use cluster_host::wal::SegmentName;
 use clusterd_guard::mutants::{self, Mutant};

@@ -1,7 +1,7 @@
 //! Plans a rewind in a standby cluster, where the timeline history files replace the ledger.
 
-use cluster_core::model::wal::timeline::HistoryLine;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::HistoryLine;
+use cluster_core::{Lsn, TimelineId};
 
 use crate::options::Upstream;
 use crate::{Error, Postgres, Remote, tool};

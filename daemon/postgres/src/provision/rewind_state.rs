@@ -10,7 +10,7 @@
 
 use std::sync::atomic::Ordering;
 
-use cluster_core::model::Epoch;
+use cluster_core::Epoch;
 
 use crate::datadir::control_data::ControlData;
 use crate::{Error, Postgres, durable_file};

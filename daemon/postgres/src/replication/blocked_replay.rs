@@ -3,7 +3,7 @@
 //! The WAL that it has acknowledged is on disk, so its end of WAL is read from the files. That WAL
 //! may continue on a later timeline than replay has reached.
 
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 use tokio_postgres::Row;
 
 use crate::conf::config_files::APPLY_DELAY;

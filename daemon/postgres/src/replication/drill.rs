@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 
 use crate::conf::conninfo;
 use crate::session::Session;

@@ -8,8 +8,8 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster_core::model::MemberName;
-use cluster_core::model::cluster::postgres::Primary;
+use cluster_core::MemberName;
+use cluster_core::base::postgres::Primary;
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
 use tokio::time::Instant;

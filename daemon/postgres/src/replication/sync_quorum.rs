@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::SyncQuorumId;
+use cluster_core::SyncQuorumId;
 use tokio::time::{Instant, sleep};
 
 use crate::session::{Session, Text};

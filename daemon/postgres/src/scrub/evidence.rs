@@ -1,6 +1,6 @@
 //! Evidence of corruption from outside a scrub, and the file that keeps it across restarts.
 
-use cluster_core::model::operations::integrity::IntegrityReport;
+use cluster_core::features::scrubs::state::IntegrityReport;
 
 use super::is_corruption;
 use crate::{Error, Scrubber, StateDir, durable_file, limits, lock};

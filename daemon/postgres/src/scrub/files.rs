@@ -7,7 +7,7 @@ use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::operations::page::PageFormat;
+use cluster_core::features::scrubs::page::PageFormat;
 use cluster_host::files::if_exists;
 use rustix::fs::{SeekFrom, seek};
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ mod relations;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use cluster_core::model::operations::integrity::Coverage;
+use cluster_core::features::scrubs::state::Coverage;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_postgres::error::SqlState;
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_core::model::operations::page::PageFormat;
+use cluster_core::features::scrubs::page::PageFormat;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use tokio::time::{sleep, timeout};

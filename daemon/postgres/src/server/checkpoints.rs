@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 
 use crate::session::unsigned;
 use crate::{Error, Sessions, limits, sql};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_core::model::settings::parameters;
-use cluster_core::model::{Lsn, PostgresStatus};
+use cluster_core::features::settings::parameters;
+use cluster_core::{Lsn, PostgresStatus};
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 

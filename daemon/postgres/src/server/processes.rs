@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::wal::SegmentName;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

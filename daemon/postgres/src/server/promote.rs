@@ -10,9 +10,8 @@
 
 use std::time::Duration;
 
-use cluster_core::model::backup::archive_position::ArchivePosition;
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
+use cluster_core::features::backups::state::archive_position::ArchivePosition;
+use cluster_core::{Epoch, Lsn, PostgresStatus, TimelineId, WalEnd};
 use cluster_host::files;
 use cluster_host::wal::{SegmentName, timeline_of};
 use tokio::task::JoinHandle;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 use clusterd_guard::protocol::FirstDeadline;
 use tokio::time::{sleep, timeout};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_core::model::replication::slots::SlotRecords;
+use cluster_core::features::slots::state::SlotRecords;
 use cluster_host::files;
 use tokio::time::{Instant, sleep};
 

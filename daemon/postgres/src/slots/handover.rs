@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use cluster_core::decide::member::slots::slot_report;
-use cluster_core::model::Lsn;
-use cluster_core::model::replication::slots::{SlotReport, SlotStatus};
+use cluster_core::Lsn;
+use cluster_core::base::slot::SlotReport;
+use cluster_core::features::slots::member::slot_report;
+use cluster_core::features::slots::state::SlotStatus;
 
 use crate::session::unsigned;
 use crate::{Error, Slots, limits, lock};

@@ -19,11 +19,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_core::decide::member::slots::SlotStep;
-use cluster_core::model::Lsn;
-use cluster_core::model::replication::slots::{
-    MEMBER_SLOT_PREFIX, ObservedSlot, PermanentSlot, ReplicationCapacity, SlotReport,
-};
+use cluster_core::Lsn;
+use cluster_core::base::slot::{MEMBER_SLOT_PREFIX, SlotReport};
+use cluster_core::features::slots::member::SlotStep;
+use cluster_core::features::slots::state::{ObservedSlot, PermanentSlot, ReplicationCapacity};
 use tokio_postgres::error::SqlState;
 
 use crate::options::ConfigInputs;

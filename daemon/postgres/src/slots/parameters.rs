@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::model::units;
+use cluster_core::base::units;
 
 use crate::{ConfigFiles, Error, Postgres, Tools, limits};
 

@@ -1,7 +1,7 @@
 //! Reads the slots and files of a primary as the rewind role, which may read any of its files.
 
-use cluster_core::model::Lsn;
-use cluster_core::model::replication::slots::SlotReport;
+use cluster_core::Lsn;
+use cluster_core::base::slot::SlotReport;
 use cluster_host::wal::SegmentName;
 use serde::Deserialize;
 

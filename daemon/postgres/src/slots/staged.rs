@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::model::Lsn;
-use cluster_core::model::cluster::parameters::PendingRestart;
-use cluster_core::model::replication::slots::{SlotReport, name_problem, pending_name};
+use cluster_core::Lsn;
+use cluster_core::base::slot::{SlotReport, name_problem};
+use cluster_core::features::settings::pending::PendingRestart;
+use cluster_core::features::slots::state::pending_name;
 use cluster_host::files;
 use cluster_host::wal::segments_in;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::ops::{Range, RangeInclusive};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 
 const MAGIC: u32 = 0x0105_1CA1;
 /// The CRC-32C of everything after it.

@@ -12,8 +12,8 @@ mod without_sql;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::model::cluster::postgres::{Primary, Receiver};
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::base::postgres::{Primary, Receiver};
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 use cluster_host::clock::millis;
 use cluster_host::pid_file::{PidFile, ServerStatus};
 use tokio::time::{Instant, timeout};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::wal::segments_in;
 use tokio::time::Instant;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use cluster_backup::wal::wal_reader::Next;
-use cluster_core::model::cluster::postgres::{Primary, Receiver, Sender, Standby};
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::base::postgres::{Primary, Receiver, Sender, Standby};
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::time::timeout;
 use tokio_postgres::Row;

@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use cluster_core::decide::member::UNRESPONSIVE_LIMIT;
-use cluster_core::model::cluster::postgres::{Follows, Primary, Receiver, Standby};
-use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
+use cluster_core::base::postgres::{Follows, Primary, Receiver, Standby};
+use cluster_core::cluster::action::UNRESPONSIVE_LIMIT;
+use cluster_core::{Epoch, Lsn, PostgresStatus, TimelineId};
 use cluster_host::clock::millis;
 use cluster_host::pid_file::PidFile;
 use tokio::task::JoinSet;

@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::address::Address;
+use cluster_core::{Lsn, TimelineId};
 
 use super::server::QUERY_LIMIT;
 use crate::Error;

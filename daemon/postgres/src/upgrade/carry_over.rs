@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use cluster_backup::local::mounts::resolve;
-use cluster_core::model::backup::tablespace::is_ignorable;
+use cluster_core::features::restore::state::tablespace::is_ignorable;
 use cluster_host::files::{self, if_exists};
 use cluster_host::installation::VERSION_FILE;
 use cluster_host::pid_file::PID_FILE;

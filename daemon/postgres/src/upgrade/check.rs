@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_backup::local::layout::nested_path;
 use cluster_backup::storage::pgbackrest;
-use cluster_core::model::operations::upgrade::UpgradeFindings;
+use cluster_core::features::upgrade::state::UpgradeFindings;
 use cluster_host::disk_space;
 use cluster_host::files::bytes_below;
 use tokio::time::{Instant, sleep};

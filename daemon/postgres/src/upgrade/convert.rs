@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use cluster_backup::wal::wal_reader::{self, Segments};
-use cluster_core::model::backup::tablespace::work_dir;
-use cluster_core::model::operations::upgrade::Converted;
-use cluster_core::model::settings::secrets::mask_message;
+use cluster_core::features::restore::state::tablespace::work_dir;
+use cluster_core::features::settings::secrets::mask_message;
+use cluster_core::features::upgrade::state::Converted;
 use cluster_host::pid_file::PID_FILE;
 use cluster_host::{files, shell};
 use walkdir::WalkDir;

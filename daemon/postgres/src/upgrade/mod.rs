@@ -13,7 +13,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster_backup::local::{layout, volume};
-use cluster_core::model::backup::tablespace::work_dir;
+use cluster_core::features::restore::state::tablespace::work_dir;
 use cluster_host::files;
 use cluster_host::installation::{self, VERSION_FILE};
 use cluster_host::pid_file::PID_FILE;

@@ -11,8 +11,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, sym
 use std::path::{Component, Path, PathBuf};
 
 use cluster_backup::local::layout;
-use cluster_core::model::Lsn;
-use cluster_core::model::backup::tablespace::{is_ignorable, work_dir};
+use cluster_core::Lsn;
+use cluster_core::features::restore::state::tablespace::{is_ignorable, work_dir};
 use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 

@@ -6,8 +6,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::model::operations::upgrade::UpgradeFindings;
-use cluster_core::model::settings::access;
+use cluster_core::features::settings::access;
+use cluster_core::features::upgrade::state::UpgradeFindings;
 use cluster_host::clock::millis;
 use tokio::time::{Instant, sleep};
 

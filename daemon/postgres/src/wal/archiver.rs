@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_core::model::backup::archive_position::{ArchivePosition, Inheritance};
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Epoch, Lsn};
+use cluster_core::features::backups::state::archive_position::{ArchivePosition, Inheritance};
+use cluster_core::{Epoch, Lsn, WalEnd};
 use cluster_host::wal::{SegmentName, segments_in};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

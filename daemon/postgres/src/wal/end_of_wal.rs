@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_backup::wal::wal_reader;
 use cluster_backup::wal::wal_reader::Segments;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 
 use crate::{Error, Postgres, ServerProcess, WalDir};
 

@@ -12,10 +12,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use cluster_backup::local::history_file::remove_pending_comment;
-use cluster_core::model::wal::timeline::{
+use cluster_core::base::wal::timeline::{
     HistoryLine, PLACEHOLDER, TimelineSwitch, parse_history, parse_switches, promotion_comment,
 };
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::files;
 use cluster_host::wal::{SegmentName, history_timeline, segments_in};
 use clusterd_guard::mutants;

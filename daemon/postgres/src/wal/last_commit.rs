@@ -2,8 +2,7 @@
 
 use cluster_backup::format::lineage::{self, Histories, SegmentSize};
 use cluster_backup::restore::target::LocalWal;
-use cluster_core::model::Lsn;
-use cluster_core::model::site::WalEnd;
+use cluster_core::{Lsn, WalEnd};
 
 use crate::{Error, WalDir};
 

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::replication::standby_cluster;
-use cluster_core::model::wal::timeline::{TimelineSwitch, parse_switches};
-use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use cluster_core::base::remote_primary;
+use cluster_core::base::wal::timeline::{TimelineSwitch, parse_switches};
+use cluster_core::{Lsn, PostgresStatus, TimelineId};
 
 use crate::options::Upstream;
 use crate::wal::history_files::is_placeholder;
@@ -213,7 +213,7 @@ impl Postgres {
         let target =
             durable_file::blocking(move || postgres.wal().recovery_target(&current)).await??;
         let lineage = self.remote().lineage_of(upstream).await?;
-        let is_primary = upstream.member.as_str() == standby_cluster::REMOTE;
+        let is_primary = upstream.member.as_str() == remote_primary::REMOTE;
         let relation = local.relation_to(&lineage, is_primary);
         // Recovery would insist on a timeline that the upstream does not have. `pg_rewind` finds
         // nothing to do, because no WAL of that timeline was replayed.
@@ -231,7 +231,7 @@ impl Postgres {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::wal::timeline::HistoryLine;
+    use cluster_core::base::wal::timeline::HistoryLine;
 
     use super::LineageRelation::{Behind, Diverged, Follows, OtherDatabase};
     use super::*;

@@ -5,8 +5,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use cluster_core::model::wal::timeline::TimelineSwitch;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::TimelineSwitch;
+use cluster_core::{Lsn, TimelineId};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::time::timeout;

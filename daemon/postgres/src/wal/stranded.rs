@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use cluster_core::model::backup::archive_position::{ArchiveCoverage, DeliveredWal};
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Epoch, Ledger, Lsn};
+use cluster_core::features::backups::coverage::ArchiveCoverage;
+use cluster_core::features::backups::state::archive_position::DeliveredWal;
+use cluster_core::{Epoch, Ledger, Lsn, WalEnd};
 use cluster_host::files::{self, if_exists};
 use cluster_host::wal::SegmentName;
 

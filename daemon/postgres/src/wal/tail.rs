@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use cluster_backup::wal::wal_reader::{self, Next};
-use cluster_core::model::wal::tail::WalTail;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::tail::WalTail;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::wal::{SegmentName, segments_in};
 use nix::sys::signal::Signal;
 

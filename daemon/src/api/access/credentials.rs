@@ -3,25 +3,25 @@
 use axum::http::{HeaderMap, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_core::model::security::access::{AccessState, Binding, Role, TOKEN_PREFIX};
+use cluster_core::features::security::state::access::{AccessState, Binding, Role, TOKEN_PREFIX};
 
 use super::Protocol;
-use crate::ops::access::token_hash;
+use crate::features::security::ops::access::token_hash;
 use crate::sys::secret::AdminToken;
 use crate::sys::tls::{ClientCertificate, Issuer};
 
 /// A valid credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Credential {
+pub(crate) struct Credential {
     /// `token:NAME`, `certificate:CN` or `member-host`; `None` for the admin token, which is shared.
-    pub(super) name: Option<String>,
-    pub(super) role: Role,
-    pub(super) expires_unix_ms: Option<u64>,
+    pub(crate) name: Option<String>,
+    pub(crate) role: Role,
+    pub(crate) expires_unix_ms: Option<u64>,
 }
 
 /// Why a request has no valid token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TokenProblem {
+pub(crate) enum TokenProblem {
     Missing,
     /// It is not the admin token, and does not have the form of a named token.
     Mismatch,
@@ -31,15 +31,15 @@ pub(super) enum TokenProblem {
 }
 
 /// The token in the `Authorization` header.
-pub(super) struct PresentedToken {
+pub(crate) struct PresentedToken {
     text: String,
     /// Whether it is the password of Basic authentication, which browsers store and resend.
-    pub(super) is_basic: bool,
+    pub(crate) is_basic: bool,
 }
 
 impl PresentedToken {
     /// Reads a Bearer token. HTTP also accepts Basic authentication, as Patroni's clients use it.
-    pub(super) fn read(headers: &HeaderMap, protocol: Protocol) -> Result<Self, TokenProblem> {
+    pub(crate) fn read(headers: &HeaderMap, protocol: Protocol) -> Result<Self, TokenProblem> {
         let value = headers.get(header::AUTHORIZATION);
         let value = value.and_then(|value| value.to_str().ok());
         let value = value.ok_or(TokenProblem::Missing)?.trim();
@@ -56,7 +56,7 @@ impl PresentedToken {
         Ok(PresentedToken { text, is_basic })
     }
 
-    pub(super) fn verify(
+    pub(crate) fn verify(
         &self,
         [admin_tokens, host_tokens]: [&[AdminToken]; 2],
         access: &AccessState,
@@ -105,12 +105,12 @@ fn unexpired(name: String, binding: &Binding, unix_ms: u64) -> Option<Credential
 }
 
 /// The handshake has checked the expiry, but a connection can outlive its certificate.
-pub(super) fn is_current(certificate: &ClientCertificate, unix_ms: u64) -> bool {
+pub(crate) fn is_current(certificate: &ClientCertificate, unix_ms: u64) -> bool {
     u64::try_from(certificate.not_after_unix).is_ok_and(|end| unix_ms / 1000 <= end)
 }
 
 /// Returns the role of a certificate that the handshake has verified.
-pub(super) fn of_certificate(
+pub(crate) fn of_certificate(
     certificate: &ClientCertificate,
     access: &AccessState,
     unix_ms: u64,
@@ -130,7 +130,7 @@ pub(super) fn of_certificate(
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::security::access::IssuedCertificate;
+    use cluster_core::features::security::state::access::IssuedCertificate;
 
     use super::*;
 

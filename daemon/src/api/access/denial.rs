@@ -11,7 +11,7 @@ use super::credentials::TokenProblem;
 
 /// Why a request does not reach its handler.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Denial {
+pub(crate) enum Denial {
     PlainText,
     NoCertificate,
     NoTokenConfigured,
@@ -29,11 +29,11 @@ pub(super) enum Denial {
 
 impl Denial {
     /// Whether an existing operation was refused, which the audit log records.
-    pub(super) fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         !matches!(self, Denial::NotFound(_) | Denial::Unsupported)
     }
 
-    pub(super) fn message(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         let text = match self {
             Denial::PlainText => {
                 "this member requires TLS (use https, or give --tls-ca the output of `clusterctl tls \
@@ -69,7 +69,7 @@ impl Denial {
         text.to_owned()
     }
 
-    pub(super) fn grpc_response(&self) -> Response {
+    pub(crate) fn grpc_response(&self) -> Response {
         let code = match self {
             // Clients handle it like a failed handshake: nothing was proposed.
             Denial::PlainText => Code::Unavailable,
@@ -86,7 +86,7 @@ impl Denial {
         Status::new(code, self.message()).into_http::<Body>()
     }
 
-    pub(super) fn http_response(&self) -> Response {
+    pub(crate) fn http_response(&self) -> Response {
         let code = match self {
             Denial::Token(_) | Denial::NoViewer => StatusCode::UNAUTHORIZED,
             Denial::NotFound(_) => StatusCode::NOT_FOUND,

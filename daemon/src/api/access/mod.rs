@@ -1,19 +1,17 @@
 //! Authentication and authorization of every gRPC and HTTP request. Handlers check no tokens.
 
-mod credentials;
-mod denial;
-mod gate;
-mod origin;
+pub(crate) mod credentials;
+pub(crate) mod denial;
+pub(crate) mod origin;
 pub(super) mod table;
 
 use axum::http::Extensions;
-use cluster_core::model::security::access::Role;
+use cluster_core::features::security::state::access::Role;
 use ipnet::IpNet;
 
 use crate::sys::secret::AdminToken;
 
-pub(in crate::api) use gate::{Gate, authenticate, authorize, is_allowed, restriction};
-pub(in crate::api) use origin::Origin;
+pub(crate) use origin::Origin;
 
 /// This member's access settings, apart from the admin token and TLS.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +23,7 @@ pub struct Policy {
     /// The networks from which changes and sensitive reads are allowed; empty allows all.
     pub write_allowlist: Vec<IpNet>,
     /// What a joining host receives; `None` without an admin token.
-    pub enrollment: Option<crate::ops::enrollment::Enrollment>,
+    pub enrollment: Option<crate::features::membership::ops::enrollment::Enrollment>,
 }
 
 /// The API that a listener serves.

@@ -3,24 +3,24 @@
 use std::net::IpAddr;
 
 use axum::http::Extensions;
-use cluster_core::model::settings::security::{HttpClientAuth, Switches};
+use cluster_core::features::settings::switches::{HttpClientAuth, Switches};
 
 /// Request extension: how the caller reached this member.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::api) struct Origin {
-    pub(super) address: Option<IpAddr>,
-    pub(super) has_certificate: bool,
+pub(crate) struct Origin {
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) has_certificate: bool,
     /// Whether this member requires TLS with the operator's own certificates.
-    pub(super) has_own_pki: bool,
+    pub(crate) has_own_pki: bool,
 }
 
 impl Origin {
-    pub(in crate::api) fn of(extensions: &Extensions) -> Origin {
+    pub(crate) fn of(extensions: &Extensions) -> Origin {
         extensions.get::<Origin>().copied().unwrap_or_default()
     }
 
     /// Refuses a change that would exclude this caller, or that could not take effect.
-    pub(in crate::api) fn check(self, before: &Switches, next: &Switches) -> Result<(), String> {
+    pub(crate) fn check(self, before: &Switches, next: &Switches) -> Result<(), String> {
         if next.write_allowlist != before.write_allowlist
             && next.admits(self.address) == Some(false)
         {

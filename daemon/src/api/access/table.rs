@@ -3,17 +3,19 @@
 //! A request that matches no row never reaches a handler.
 
 use axum::http::Method;
-use cluster_core::model::security::access::Role::{self, BackupOperator, DrOperator, Operator};
+use cluster_core::features::security::state::access::Role::{
+    self, BackupOperator, DrOperator, Operator,
+};
 
 use super::Kind;
 
 /// The class of an operation and who may request it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
+pub(crate) enum Rule {
     /// A health check, open to all.
     Probe,
     /// Where the servers are and whether they work. Open to all, or to every role with
-    /// `require_viewer`. A handler adds details only if there is no [`super::restriction`].
+    /// `require_viewer`. A handler adds details only if there is no [`crate::api::gate::restriction`].
     Discover,
     /// Open to every role, and on the admin socket.
     Read,
@@ -34,7 +36,7 @@ pub(super) enum Rule {
 }
 
 impl Rule {
-    pub(super) fn kind(self) -> Kind {
+    pub(crate) fn kind(self) -> Kind {
         match self {
             Rule::Probe => Kind::Probe,
             Rule::Discover | Rule::Read => Kind::Read,
@@ -46,7 +48,7 @@ impl Rule {
     }
 }
 
-pub(super) const OPERATORS: &[Role] = &[Operator];
+pub(crate) const OPERATORS: &[Role] = &[Operator];
 
 const OPERATE: Rule = Rule::Change(OPERATORS);
 const BACK_UP: Rule = Rule::Change(&[BackupOperator, DrOperator]);
@@ -58,7 +60,7 @@ const INSPECT: Rule = Rule::SensitiveRead(&[DrOperator]);
 const ADMINISTER: Rule = Rule::Change(&[]);
 
 /// Returns the rule of a gRPC request.
-pub(super) fn rpc(path: &str) -> Rule {
+pub(crate) fn rpc(path: &str) -> Rule {
     let own = path.strip_prefix("/clusterd.v1.");
     let Some(rpc) = own.and_then(|name| name.split_once('/')) else {
         return match path {
@@ -130,7 +132,7 @@ pub(super) fn rpc(path: &str) -> Rule {
 
 /// Returns the rule of an HTTP request. Like the router, it selects by the first path segment,
 /// ignores extra slashes at both ends, and does not decode percent escapes.
-pub(super) fn route(method: &Method, path: &str) -> Rule {
+pub(crate) fn route(method: &Method, path: &str) -> Rule {
     let path = path.trim_matches('/');
     let (segment, rest) = path.split_once('/').unwrap_or((path, ""));
     match (method.as_str(), segment, rest) {
@@ -157,15 +159,15 @@ pub(super) fn route(method: &Method, path: &str) -> Rule {
 }
 
 /// The first path segments under which anyone may read more than a health check returns.
-pub(in crate::api) const OPEN_SEGMENTS: [&str; 6] =
+pub(crate) const OPEN_SEGMENTS: [&str; 6] =
     ["patroni", "cluster", "dsn", "metrics", "failsafe", "ui"];
 
 /// Those under which a read needs a role.
-pub(in crate::api) const READ_SEGMENTS: [&str; 7] = [
+pub(crate) const READ_SEGMENTS: [&str; 7] = [
     "config", "history", "site", "events", "snapshot", "handoff", "drills",
 ];
 
 /// Whether `path` serves the metrics or the web page.
-pub(super) fn is_monitoring(path: &str) -> bool {
+pub(crate) fn is_monitoring(path: &str) -> bool {
     matches!(path.trim_matches('/'), "metrics" | "ui" | "ui/state")
 }

@@ -7,29 +7,26 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use cluster_core::model::security::audit::AuditRecord;
+use cluster_core::features::security::state::audit::AuditRecord;
 use http_body_util::BodyExt as _;
 
-use super::access::{self, Caller, Kind, Refusal};
+use super::access::{Caller, Kind, Refusal};
+use super::gate;
 use super::limits::RequestSummary;
 use super::listener::Connection;
-use crate::audit::{AuditLog, PendingRecord, new_record};
+use crate::features::security::audit::{AuditLog, PendingRecord, new_record};
 use outcome::StreamWatcher;
-pub(in crate::api) use outcome::with_outcome;
+pub(crate) use outcome::with_outcome;
 
 /// Reading the log page by page would otherwise extend it.
 const UNRECORDED_READS: [&str; 2] = ["Audit/ListAudit", "Audit/VerifyAudit"];
 
 /// Records a request before it runs, and its outcome afterwards.
-pub(in crate::api) async fn record(
-    State(log): State<AuditLog>,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(crate) async fn record(State(log): State<AuditLog>, request: Request, next: Next) -> Response {
     let Some(caller) = request.extensions().get::<Caller>() else {
         return next.run(request).await;
     };
-    let is_allowed = access::is_allowed(request.extensions());
+    let is_allowed = gate::is_allowed(request.extensions());
     let is_recorded = match caller.kind {
         Kind::Change => true,
         Kind::SensitiveRead => !UNRECORDED_READS.contains(&caller.operation.as_str()),
@@ -115,7 +112,7 @@ fn conclude(mut pending: PendingRecord, path: &str, response: Response) -> Respo
 mod tests {
     use axum::body::Bytes;
     use axum::http::header;
-    use cluster_core::model::security::audit::AuditOutcome;
+    use cluster_core::features::security::state::audit::AuditOutcome;
     use cluster_proto::v1;
     use prost::Message as _;
 

@@ -5,13 +5,13 @@
 use axum::body::{Bytes, HttpBody as _};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
-use cluster_core::model::security::audit::AuditOutcome;
+use cluster_core::features::security::state::audit::AuditOutcome;
 use cluster_proto::v1;
 use hyper::body::Frame;
 use prost::Message as _;
 use tonic::Code;
 
-use crate::audit::PendingRecord;
+use crate::features::security::audit::PendingRecord;
 
 const GRPC_PREFIX: &str = "/clusterd.v1.";
 
@@ -54,7 +54,7 @@ pub(super) fn stream_of(path: &str, response: &Response) -> Option<Stream> {
 struct ReportsFailure;
 
 /// Builds the response of a unary call whose outcome is in its message.
-pub(in crate::api) fn with_outcome<T>(has_failed: bool, message: T) -> tonic::Response<T> {
+pub(crate) fn with_outcome<T>(has_failed: bool, message: T) -> tonic::Response<T> {
     let mut response = tonic::Response::new(message);
     if has_failed {
         response.extensions_mut().insert(ReportsFailure);

@@ -1,6 +1,6 @@
 //! Checks the fields of one request against their limits, and summarizes them for the audit log.
 
-use cluster_core::model::security::access::TOKEN_PREFIX;
+use cluster_core::features::security::state::access::TOKEN_PREFIX;
 
 /// The default limit of a string or bytes field, and the limit of a map key.
 pub(super) const MAX_FIELD_BYTES: usize = 1024;

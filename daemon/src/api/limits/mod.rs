@@ -17,8 +17,8 @@ use http_body_util::LengthLimitError;
 use tonic::Status;
 
 use super::access::{Caller, Kind, Protocol};
-
 use inspection::Inspection;
+
 pub use inspection::RequestSummary;
 
 /// How long a client may take to send a request body.
@@ -54,7 +54,7 @@ impl LimitError {
 
 /// Refuses an operator request that exceeds a limit, and adds its [`RequestSummary`] to the
 /// response.
-pub(in crate::api) async fn check(
+pub(crate) async fn check(
     State(protocol): State<Protocol>,
     request: Request,
     next: Next,

@@ -7,7 +7,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 /// Cancels a call that has no response by its deadline. An invalid header is ignored.
-pub(in crate::api) async fn enforce(request: Request, next: Next) -> Response {
+pub(crate) async fn enforce(request: Request, next: Next) -> Response {
     let header = request.headers().get("grpc-timeout");
     let Some(limit) = header.and_then(|value| parse(value.to_str().ok()?)) else {
         return next.run(request).await;

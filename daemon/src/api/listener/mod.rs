@@ -20,12 +20,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::sys::tls::{ClientCertificate, Port, Tls};
-
 use handshake::Accepted;
 use pool::Pool;
+use session::Sessions;
+
 pub use pool::{Counts, DropReason};
 pub(super) use requests::Routes;
-use session::Sessions;
 
 /// How long open HTTP connections may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);

@@ -31,9 +31,9 @@ const APPEND_STREAM: &str = "/clusterd.v1.Raft/AppendStream";
 
 /// A router, and a change to each request before routing.
 #[derive(Clone)]
-pub(in crate::api) struct Routes {
-    pub(in crate::api) router: Router,
-    pub(in crate::api) rewrite: fn(Request) -> Request,
+pub(crate) struct Routes {
+    pub(crate) router: Router,
+    pub(crate) rewrite: fn(Request) -> Request,
 }
 
 impl From<Router> for Routes {

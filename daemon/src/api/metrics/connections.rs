@@ -1,8 +1,7 @@
 //! Metrics of the listeners' connections.
 
 use crate::api::listener::{COUNTS, Counts, DropReason};
-
-use super::scrape::{Scrape, number};
+use crate::api::scrape::{Scrape, number};
 
 pub(super) fn connections(scrape: &mut Scrape) {
     let rows = |value: fn(&Counts) -> u64| -> Vec<(Vec<&'static str>, f64)> {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::{MemberReport, Progress};
+use cluster_core::{MemberReport, Progress};
 
-use crate::notify::callbacks::CallbackStats;
+use crate::api::scrape::{Scrape, number, seconds};
+use crate::features::notifications::callbacks::CallbackStats;
+use crate::features::status::topology;
+use crate::fencing::lease::LeaseView;
 use crate::peer::wire;
-use crate::status::model::{LeaseView, LocalStatus};
-use crate::status::topology;
-
-use super::scrape::{Scrape, number, seconds};
+use crate::reconcile::local_status::LocalStatus;
 
 pub(super) fn daemon_state(scrape: &mut Scrape, local_status: &LocalStatus, lease: &dyn LeaseView) {
     let now = lease.now();
@@ -150,7 +150,7 @@ fn failovers(scrape: &mut Scrape, local_status: &LocalStatus) {
 
 fn probes(scrape: &mut Scrape, own: &MemberReport) {
     let probes = wire::named_probes(&own.health);
-    let rows = |value: fn(&cluster_core::model::cluster::member::Probe) -> f64| -> Vec<_> {
+    let rows = |value: fn(&cluster_core::base::member::Probe) -> f64| -> Vec<_> {
         probes
             .iter()
             .map(|(what, probe)| (vec![*what], value(probe)))

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use cluster_core::model::PostgresStatus;
+use cluster_core::PostgresStatus;
 
-use crate::status::health::Health;
-use crate::status::model::{LeaseView, LocalStatus};
-use crate::status::topology;
-
-use super::scrape::{STATES, Scrape, number, seconds};
+use crate::api::scrape::{STATES, Scrape, number, seconds};
+use crate::features::status::health::Health;
+use crate::features::status::topology;
+use crate::fencing::lease::LeaseView;
+use crate::reconcile::local_status::LocalStatus;
 
 pub(super) fn patroni(
     scrape: &mut Scrape,
@@ -34,7 +34,7 @@ pub(super) fn patroni(
         "clusterd_build_info",
         "Always 1; the label is the version of clusterd.",
         &["version"],
-        &[(vec![crate::api::VERSION], 1.0)],
+        &[(vec![crate::api::options::VERSION], 1.0)],
     );
     scrape.flag(
         "patroni_postgres_running",
@@ -220,7 +220,7 @@ fn patroni_cluster(
 
 /// Encodes the version as Patroni does: `4.1.4` becomes 40104.
 fn version_number() -> f64 {
-    crate::api::PATRONI_VERSION
+    crate::api::options::PATRONI_VERSION
         .split('.')
         .filter_map(|part| part.parse::<u32>().ok())
         .fold(0.0, |number, part| number * 100.0 + f64::from(part))

@@ -8,10 +8,11 @@ use cluster_backup::storage::repository::MAX_JOBS;
 use cluster_backup::{Options, Recipient};
 
 use super::super::archiving::Archives;
-use super::super::file::{BackupTable, ConfigFile, MirrorTable};
+use super::super::file::ConfigFile;
 use super::super::inherited::{BackupSources, Inherited, STREAM_INTERVALS};
 use super::super::{BackupConfig, MirrorTarget, ReadRepository};
 use super::Validator;
+use crate::config::file_tables::{BackupTable, MirrorTable};
 
 /// Each synchronization starts a process and makes several requests.
 const MIN_MIRROR_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use cluster_backup::local::layout::MANUAL_START_CONF;
 use cluster_backup::storage::pgbackrest::is_stanza_location;
-use cluster_core::model::{Lsn, MemberKind};
+use cluster_core::{Lsn, MemberKind};
 use cluster_postgres::BootstrapOptions;
 
-use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable, ConfigFile};
+use super::super::file::ConfigFile;
 use super::Validator;
 use super::backup::backup_binary;
+use crate::config::file_tables::{BackupTable, BootstrapRestoreTable, BootstrapTable};
 
 /// The allowed `initdb` options (PostgreSQL 13 to 18). clusterd itself controls paths, names,
 /// passwords, authentication, checksums and parameters. Options that only write to

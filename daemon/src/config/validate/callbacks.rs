@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_core::model::MemberKind;
-use cluster_core::model::operations::callback::Kind;
+use cluster_core::MemberKind;
+use cluster_core::features::notifications::callback::Kind;
 
 use super::super::CallbackCommand;
-use super::super::file::CallbackTable;
 use super::Validator;
+use crate::config::file_tables::CallbackTable;
 
 /// Long enough to move a virtual IP or update DNS, short enough to notice a hung callback within a
 /// minute.

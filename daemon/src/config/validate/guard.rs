@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
+use super::Validator;
 use crate::config::file::GuardTable;
 use crate::config::{CgroupConfig, GuardConfig, GuardStarter};
-
-use super::Validator;
 
 impl Validator<'_> {
     pub(super) fn guard(&mut self, table: &GuardTable, state_dir: &Path) -> GuardConfig {

@@ -1,18 +1,17 @@
 //! Validates the member list and this member's addresses.
 
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::{Addresses, MemberKind, MemberName};
+use cluster_core::base::address::Address;
+use cluster_core::{Addresses, MemberKind, MemberName};
 use cluster_postgres::PostgresOptions;
 
+use super::Validator;
 use crate::config::Listen;
 use crate::config::file::ConfigFile;
 use crate::raft::ListedMember;
 
-use super::Validator;
-
 /// Defaults unset listeners to the wildcard address, using IPv6 if this member's peer address is
 /// IPv6.
-pub(in crate::config) fn default_listeners(file: &mut ConfigFile) {
+pub(crate) fn default_listeners(file: &mut ConfigFile) {
     let listed = file.members.iter().find(|member| member.name == file.name);
     let peer = file
         .advertise

@@ -28,10 +28,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use cluster_core::model::cluster::address::Address;
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::replication::{archive_only, cascade};
-use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags, units};
+use cluster_core::base::address::Address;
+use cluster_core::base::lease::Preset;
+use cluster_core::base::units;
+use cluster_core::features::replication::{archive_only, cascade};
+use cluster_core::{ClusterName, MemberKind, MemberName, Tags};
 
 use super::file::ConfigFile;
 use super::{Config, Environment, Listen, Secret};
@@ -202,7 +203,7 @@ impl Validator<'_> {
     }
 
     fn kind(&mut self, key: &str, text: &str) -> MemberKind {
-        use MemberKind::{Database, Witness};
+        use cluster_core::MemberKind::{Database, Witness};
         self.keyword(key, text, &[("database", Database), ("witness", Witness)])
     }
 

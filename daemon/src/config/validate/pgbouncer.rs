@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_core::model::MemberKind;
+use cluster_core::MemberKind;
 
-use super::super::file::PgbouncerTable;
 use super::super::{LocalPgbouncer, PgbouncerConfig};
 use super::Validator;
 use super::security::SecretSource;
+use crate::config::file_tables::PgbouncerTable;
 
 /// PgBouncer's conventional admin user.
 const DEFAULT_USER: &str = "pgbouncer";

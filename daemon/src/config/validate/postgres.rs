@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::cluster::address::without_brackets;
-use cluster_core::model::cluster::view::DurableState;
-use cluster_core::model::settings::parameters;
-use cluster_core::model::{MemberKind, MemberName, units};
+use cluster_core::base::address::without_brackets;
+use cluster_core::base::units;
+use cluster_core::cluster::view::DurableState;
+use cluster_core::features::settings::parameters;
+use cluster_core::{MemberKind, MemberName};
 use cluster_postgres::{AppDatabase, BootstrapOptions, PostgresOptions, ReplicationTls, Role};
 use nix::unistd::{Uid, User};
 

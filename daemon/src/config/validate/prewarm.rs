@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_core::model::units;
+use cluster_core::base::units;
 
 use super::super::PrewarmConfig;
 use super::super::file::PostgresTable;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use ipnet::IpNet;
 
-use super::super::file::SecurityTable;
 use super::super::{Secret, Security};
 use super::Validator;
+use crate::config::file_tables::SecurityTable;
 use crate::sys::tls::{HttpClientAuth, SourceCas, Tls, TlsFiles, TlsMode};
 
 /// Minimum length of the cluster secret and the admin token. 16 random bytes are 24 characters in

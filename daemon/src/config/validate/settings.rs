@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::model::settings::access::AccessChange;
-use cluster_core::model::settings::table::SETTINGS;
-use cluster_core::model::settings::value::Value;
-use cluster_core::model::{MemberName, Settings, SettingsChange};
+use cluster_core::features::settings::access::AccessChange;
+use cluster_core::features::settings::table::SETTINGS;
+use cluster_core::features::settings::value::Value;
+use cluster_core::{MemberName, Settings, SettingsChange};
 
 use super::{Validator, Values, scalar};
 use crate::raft::ListedMember;
@@ -13,7 +13,7 @@ use crate::raft::ListedMember;
 const AUTOMATIC: &str = "auto_sync_standbys";
 
 /// Every key of `[settings]` with its default.
-pub(in crate::config) fn defaults() -> Values {
+pub(crate) fn defaults() -> Values {
     let tables =
         ["zones", "parameters", "hba"].map(|key| (key.to_owned(), toml::Table::new().into()));
     let mut defaults = Values::from(tables);

@@ -1,11 +1,11 @@
 //! Validates `[[webhooks]]`.
 
-use cluster_core::model::settings::webhook::Service;
+use cluster_core::features::notifications::state::Service;
 
-use super::super::file::WebhookTable;
 use super::super::{Severity, WebhookConfig};
 use super::Validator;
 use super::security::SecretSource;
+use crate::config::file_tables::WebhookTable;
 
 impl Validator<'_> {
     pub(super) fn webhooks(&mut self, tables: &mut [WebhookTable]) -> Vec<WebhookConfig> {

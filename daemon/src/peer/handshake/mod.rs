@@ -13,8 +13,8 @@ mod tests;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::change::feature::TooOld;
-use cluster_core::model::NodeId;
+use cluster_core::NodeId;
+use cluster_core::cluster::feature_version::TooOld;
 use ring::digest;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;

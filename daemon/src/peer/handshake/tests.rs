@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use cluster_core::model::NodeId;
+use cluster_core::NodeId;
 use cluster_proto::v1;
 use tonic::service::Interceptor as _;
 use tonic::{Code, Request, Response, Status};

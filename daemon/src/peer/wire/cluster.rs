@@ -1,12 +1,13 @@
 //! Encodes the status of the cluster and its members.
 
-use cluster_core::decide::explain::{Check, Outcome};
-use cluster_core::decide::{BlockedFailover, SyncStatus};
-use cluster_core::model::cluster::member::{Health, LongOperation, Probe};
-use cluster_core::model::cluster::state::HistoryEntry;
-use cluster_core::model::settings::Mode;
-use cluster_core::model::{
-    Addresses, ChangeKind, EpochState, Estimate, EventKind, Phase, PrimaryChange, SyncQuorum, Tags,
+use cluster_core::base::durability::Mode;
+use cluster_core::base::member::Probe;
+use cluster_core::cluster::report::LongOperation;
+use cluster_core::features::history::entry::HistoryEntry;
+use cluster_core::features::status::checks::{Check, Outcome};
+use cluster_core::{
+    Addresses, BlockedFailover, ChangeKind, EpochState, Estimate, EventKind, Health, Phase,
+    PrimaryChange, SyncQuorum, SyncStatus, Tags,
 };
 use cluster_host::clock::millis;
 use cluster_proto::v1;
@@ -52,8 +53,8 @@ pub fn primary_change(change: &PrimaryChange) -> v1::PrimaryChange {
     v1::PrimaryChange {
         kind: change.kind.to_string(),
         title: change.title(),
-        why: cluster_core::model::text::shortened(change.why()),
-        cause: cluster_core::model::text::shortened(&change.cause.to_string()),
+        why: cluster_core::base::text::shortened(change.why()),
+        cause: cluster_core::base::text::shortened(&change.cause.to_string()),
         is_unplanned: change.kind.is_unplanned(),
         from: change.from.as_ref().map(ToString::to_string),
         outage_ms: change.outage.ms(),
@@ -82,7 +83,7 @@ pub fn history(entry: &HistoryEntry, changes: &[PrimaryChange]) -> v1::HistoryEn
         member: name_or_empty(entry.member.as_ref()),
         timeline: entry.timeline.map(|timeline| timeline.0),
         lsn: entry.lsn.map(|lsn| lsn.0),
-        reason: cluster_core::model::text::shortened(&entry.reason),
+        reason: cluster_core::base::text::shortened(&entry.reason),
     }
 }
 

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::change::Command;
-use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, SyncQuorumId};
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::{
+    Command, Epoch, Incarnation, MemberName, MemberReport, ReceivedReport, SyncQuorumId,
+};
 use cluster_host::clock::millis;
 use cluster_proto::v1;
 
-use crate::peer::messages::{AgedVerdict, MergedView, NotLeader, RenewAnswer, RenewRequest};
-
 use super::{Error, invalid, member_name, name_or_empty, optional_name};
+use crate::peer::messages::{AgedVerdict, MergedView, NotLeader, RenewAnswer, RenewRequest};
 
 /// Version of the report encoding that this build writes.
 pub const REPORT_VERSION: u32 = 1;

@@ -1,11 +1,9 @@
 //! Encodes and decodes operator requests, schedules and maintenance windows.
 
-use cluster_core::model::operations::request::Step;
-use cluster_core::model::operations::schedule::{Role, ScheduledAction, version_text};
-use cluster_core::model::text::shortened;
-use cluster_core::model::{
-    Maintenance, MemberName, Request, RequestKind, RequestOutcome, Schedule,
-};
+use cluster_core::base::text::shortened;
+use cluster_core::features::planned_work::state::request::Step;
+use cluster_core::features::planned_work::state::schedule::{Role, ScheduledAction, version_text};
+use cluster_core::{Maintenance, MemberName, Request, RequestKind, RequestOutcome, Schedule};
 use cluster_proto::v1;
 
 use super::{Error, member_name, name_or_empty, optional_name};
@@ -97,7 +95,7 @@ pub fn request(request: &Request) -> v1::Request {
         at_unix_ms: request.at_unix_ms,
         step: at.into(),
         to: name_or_empty(request.target()),
-        text: cluster_core::model::settings::secrets::mask_message(&text),
+        text: cluster_core::features::settings::secrets::mask_message(&text),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Encodes the cluster settings and their revisions.
 
-use cluster_core::model::cluster::parameters::PendingRestart;
-use cluster_core::model::cluster::state::SettingsRevision;
-use cluster_core::model::replication::slots::SlotReport;
-use cluster_core::model::settings::MemberSettings;
-use cluster_core::model::settings::access;
-use cluster_core::model::settings::table::SETTINGS;
-use cluster_core::model::{MemberName, Settings};
+use cluster_core::base::slot::SlotReport;
+use cluster_core::features::settings::access;
+use cluster_core::features::settings::pending::PendingRestart;
+use cluster_core::features::settings::revision::SettingsRevision;
+use cluster_core::features::settings::table::SETTINGS;
+use cluster_core::features::settings::values::MemberSettings;
+use cluster_core::{MemberName, Settings};
 use cluster_proto::v1;
 
 use super::{Error, invalid};
@@ -151,7 +151,7 @@ pub fn settings_revision(revision: &SettingsRevision) -> v1::SettingsRevision {
     v1::SettingsRevision {
         revision: revision.revision,
         at_unix_ms: revision.at_unix_ms,
-        by: cluster_core::model::text::shortened(&revision.by),
+        by: cluster_core::base::text::shortened(&revision.by),
         changes: revision.changes.clone(),
         rows: settings_rows(&revision.settings),
     }

@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_core::change::Command;
-use cluster_core::model::cluster::lease::Preset;
-use cluster_core::model::cluster::member::Health;
-use cluster_core::model::cluster::postgres::{Receiver, Standby};
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::replication::sync_standbys::{
+use cluster_core::base::durability::Mode;
+use cluster_core::base::lease::Preset;
+use cluster_core::base::postgres::{Receiver, Standby};
+use cluster_core::features::replication::state::sync_standbys::{
     ObservedStandby, SyncReport, VerifiedQuorum,
 };
-use cluster_core::model::settings::access::AccessList;
-use cluster_core::model::settings::{MemberSettings, Mode};
-use cluster_core::model::{
-    Addresses, Epoch, Incarnation, Lsn, MemberReport, NodeId, PostgresStatus, RecoverySettings,
-    RequestKind, Settings, SyncQuorumId, Tags, TimelineId,
+use cluster_core::features::settings::access::AccessList;
+use cluster_core::features::settings::values::MemberSettings;
+use cluster_core::{
+    Addresses, Command, Epoch, Health, Incarnation, Lsn, MemberReport, NodeId, PostgresStatus,
+    ReceivedReport, RecoverySettings, RequestKind, Settings, SyncQuorumId, Tags, TimelineId,
 };
 use cluster_proto::v1;
 
@@ -180,7 +178,7 @@ fn every_request_kind_round_trips() {
             kind
         );
         let (version, body) = encode_command(&Command::Ask {
-            id: cluster_core::model::RequestId("r1".to_owned()),
+            id: cluster_core::RequestId("r1".to_owned()),
             kind: kind.clone(),
             by: "tester".to_owned(),
         });

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_core::model::cluster::callers::{ROUND_TRIP_LIMIT, is_quorum};
-use cluster_core::model::cluster::lease::LeaderVote;
+use cluster_core::base::lease::LeaderVote;
+use cluster_core::features::failover::callers::{ROUND_TRIP_LIMIT, is_quorum};
 use clusterd_guard::mutants::{self, Mutant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

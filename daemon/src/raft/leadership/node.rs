@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use cluster_core::change::command::COMMAND_VERSION;
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand};
-use cluster_core::model::NodeId;
-use cluster_core::model::cluster::lease::{LeaderVote, LeaseTimes};
+use cluster_core::base::lease::{LeaderVote, LeaseTimes};
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::{Applied, Command, NodeId, Rejected, StampedCommand};
 use cluster_host::clock::now_unix_ms;
 use openraft::ServerState;
 use openraft::error::{ClientWriteError, RaftError};
@@ -27,7 +26,7 @@ use crate::raft::transport::inbox::Inbox;
 use crate::raft::transport::network::{PeerClient, TransportContext};
 use crate::raft::types::{Identity, LogId, Raft, Vote};
 
-pub(in crate::raft) struct Shared {
+pub(crate) struct Shared {
     pub raft: Raft,
     pub machine: StateMachine,
     pub log: LogStore,

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::callers::is_quorum;
-use cluster_core::model::cluster::lease::{BACKOFF_AFTER_TIMEOUTS, MAX_BACKOFF_TIMEOUTS};
+use cluster_core::base::lease::{BACKOFF_AFTER_TIMEOUTS, MAX_BACKOFF_TIMEOUTS};
+use cluster_core::features::failover::callers::is_quorum;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 

@@ -1,11 +1,11 @@
-//! Applies the rules of [`cluster_core::model::cluster::callers`] to the running Raft node.
+//! Applies the rules of [`cluster_core::features::failover::callers`] to the running Raft node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::model::cluster::callers::{UnreachableFor, call_timeout};
+use cluster_core::features::failover::callers::{UnreachableFor, call_timeout};
 
 use super::node::Shared;
 use crate::raft::boottime;

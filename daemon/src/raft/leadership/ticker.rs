@@ -4,19 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::Command;
-use cluster_core::model::NodeId;
-use cluster_core::model::cluster::lease::LeaderVote;
+use cluster_core::base::lease::LeaderVote;
+use cluster_core::{Command, NodeId};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
-
-use crate::sys::timers;
 
 use super::node::Shared;
 use super::pre_vote::PreVote;
 use crate::raft::results::Role;
 use crate::raft::transport::check_quorum::QuorumAction;
+use crate::sys::timers;
 
 /// The tick interval of a leader that is not ready or has suspended heartbeats.
 const TICK: Duration = Duration::from_millis(50);

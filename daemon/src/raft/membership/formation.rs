@@ -11,8 +11,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::change::feature::{self, TooOld};
-use cluster_core::model::cluster::lease::LeaseTimes;
+use cluster_core::base::lease::LeaseTimes;
+use cluster_core::cluster::feature_version::{self, TooOld};
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
 use futures_util::future::join_all;
@@ -117,7 +117,7 @@ impl JoinClient {
         let reply = self.call("Probe", (to, address), message, send).await?;
         if reply.name != to {
             Err(JoinError::OtherMember(reply.name))
-        } else if reply.feature_version < feature::OLDEST {
+        } else if reply.feature_version < feature_version::OLDEST {
             Err(JoinError::TooOld(TooOld))
         } else {
             Ok(reply)

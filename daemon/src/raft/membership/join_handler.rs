@@ -10,15 +10,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster_core::model::MemberName;
+use cluster_core::MemberName;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::{DataDir, GroupStatus, Joiner, MemberList};
 use crate::raft::results::Refusal;
 use crate::raft::storage::log_store::LogStore;
 use crate::raft::types::Identity;
-
-use super::{DataDir, GroupStatus, Joiner, MemberList};
 
 /// The response to a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,10 +56,10 @@ pub struct IdentityOffer {
 /// Handles group formation and join requests. Clones share their state.
 #[derive(Clone)]
 pub struct JoinHandler {
-    pub(in crate::raft) shared: Arc<JoinState>,
+    pub(crate) shared: Arc<JoinState>,
 }
 
-pub(in crate::raft) struct JoinState {
+pub(crate) struct JoinState {
     pub own: MemberName,
     pub list: MemberList,
     pub data_dir: DataDir,
@@ -73,7 +72,7 @@ pub(in crate::raft) struct JoinState {
 }
 
 impl JoinHandler {
-    pub(in crate::raft) fn new(
+    pub(crate) fn new(
         own: MemberName,
         list: MemberList,
         data_dir: DataDir,

@@ -1,9 +1,9 @@
 //! Keeps this build out of a cluster that still runs a release with which it cannot work.
 
-use cluster_core::change::Command;
-use cluster_core::change::command::SecurityCommand;
-use cluster_core::change::command::security::peers::PeersCommand;
-use cluster_core::change::feature::TooOld;
+use cluster_core::Command;
+use cluster_core::cluster::feature_version::TooOld;
+use cluster_core::features::security::commands::SecurityCommand;
+use cluster_core::features::security::commands::peers::PeersCommand;
 use futures_util::future::join_all;
 
 use super::formation::{JoinClient, JoinError};
@@ -17,7 +17,7 @@ use crate::raft::types::PeerNode;
 pub struct OlderMember(String);
 
 /// Whether the store has a recorded feature version, at which older members stop.
-pub(in crate::raft) fn is_recorded(log: &LogStore, machine: &StateMachine) -> bool {
+pub(crate) fn is_recorded(log: &LogStore, machine: &StateMachine) -> bool {
     let is_record = |command: &Command| {
         matches!(command, Command::Security(command)
             if matches!(**command, SecurityCommand::Peers(PeersCommand::RecordFeatureVersion { .. })))
@@ -33,7 +33,7 @@ pub(in crate::raft) fn is_recorded(log: &LogStore, machine: &StateMachine) -> bo
 }
 
 /// Fails if one of the `others` is too old, unless the rest are a majority that will stop it.
-pub(in crate::raft) async fn require_supported(
+pub(crate) async fn require_supported(
     client: &JoinClient,
     others: &[&PeerNode],
 ) -> Result<(), OlderMember> {

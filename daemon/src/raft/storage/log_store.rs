@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
-use cluster_core::change::Command;
+use cluster_core::Command;
 use cluster_host::atomic_file;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError};
@@ -24,8 +24,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::codec;
 use super::engine::{Change, SledEngine, StorageEngine};
 use super::mark::{MarkFile, SYNC_EVERY_BATCHES, StoreMark};
-use super::open;
-use super::open::{Contents, StoreError, key};
+use super::open::{self, Contents, StoreError, key};
 use crate::raft::failure::Failure;
 use crate::raft::size;
 use crate::raft::types::{Entry, Identity, LogId, StorageError, TypeConfig, Vote};

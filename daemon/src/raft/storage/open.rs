@@ -13,10 +13,9 @@ use cluster_host::files;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::codec;
-use super::durable;
 use super::engine::{Change, SledEngine, StorageEngine};
 use super::mark::{MarkFile, StoreMark};
+use super::{codec, durable};
 use crate::raft::types::{Entry, Identity, LogId, Vote};
 
 /// Holds a peer's proof that the store was rolled back.

@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster_core::change::{self, Command, command::COMMAND_VERSION};
-use cluster_core::model::ClusterState;
-use cluster_core::model::cluster::lease::Granter;
+use cluster_core::base::lease::Granter;
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::cluster::{self, invariants};
+use cluster_core::{ClusterState, Command};
 use cluster_host::atomic_file;
 use openraft::storage::RaftStateMachine;
 use openraft::{
@@ -171,8 +172,8 @@ impl StateMachine {
                         &error,
                     ));
                 }
-                let outcome = change::apply(&mut inner.state, log_id.index, &stamp);
-                for violation in change::invariants::check(&inner.state) {
+                let outcome = cluster::apply::apply(&mut inner.state, log_id.index, &stamp);
+                for violation in invariants::check(&inner.state) {
                     tracing::error!(
                         index = log_id.index,
                         reason = violation,
@@ -215,7 +216,7 @@ fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &io::Error)
 }
 
 /// Writes the first snapshot of a store that is being built. The caller syncs it.
-pub(in crate::raft) fn create_snapshot(
+pub(crate) fn create_snapshot(
     directory: &Path,
     meta: SnapshotMeta,
     state: ClusterState,

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::cluster::callers::Callers;
-use cluster_core::model::cluster::lease::LeaseTimes;
+use cluster_core::base::lease::LeaseTimes;
+use cluster_core::features::failover::callers::Callers;
 use tokio::time::Instant;
 
 use super::latency::Latency;
@@ -240,7 +240,7 @@ impl MonitorState {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::cluster::lease::Preset;
+    use cluster_core::base::lease::Preset;
 
     use super::*;
 

@@ -7,8 +7,6 @@ use cluster_proto::v1;
 
 use crate::raft::storage::mark::StoreMark;
 
-pub use crate::sys::secret::{Call, ClusterSecret, MIN_SECRET_LEN};
-
 /// The latest store mark that this process has seen from each peer.
 #[derive(Debug, Default)]
 pub struct SeenMarks {

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use cluster_core::model::{Member, MemberName, NodeId};
+use cluster_core::{Member, MemberName, NodeId};
 use cluster_proto::v1;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use serde::Serialize;
@@ -17,17 +17,16 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::handshake::ClusterSecret;
 use super::locator::Locator;
-use super::network::{Method, TransportContext};
+use super::method::Method;
+use super::network::TransportContext;
 use crate::raft::membership::{GroupStatus, JoinHandler};
-use crate::raft::storage::codec;
-use crate::raft::storage::codec::CodecError;
+use crate::raft::results::Refusal;
+use crate::raft::storage::codec::{self, CodecError};
 use crate::raft::storage::mark::StoreMark;
 use crate::raft::storage::state_machine::AppliedState;
 use crate::raft::types::{Raft, TypeConfig};
-
-pub use crate::raft::results::Refusal;
+use crate::sys::secret::ClusterSecret;
 
 /// The maximum number of nodes whose refusals are logged; more than any group has.
 const MAX_LOGGED_REFUSALS: usize = 64;

@@ -6,7 +6,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
+use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
 use tokio::time::Instant;
 
 /// A follower measures only while it has no leader, so its estimate has to expire.

@@ -7,7 +7,7 @@ use std::net::UdpSocket;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::cluster::address::Address;
+use cluster_core::base::address::Address;
 use tokio::time::Instant;
 
 use crate::raft::membership::ListedMember;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::NodeId;
+use cluster_core::NodeId;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
 use futures_util::future::join_all;
@@ -41,7 +41,7 @@ const CALL_LIMIT: Duration = Duration::from_millis(1500);
 
 /// Both sides of the `Locate` call.
 #[derive(Clone)]
-pub(in crate::raft) struct Locator {
+pub(crate) struct Locator {
     pub raft: Raft,
     pub links: Arc<TransportContext>,
     pub applied: watch::Receiver<Arc<AppliedState>>,

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
-use cluster_core::model::cluster::lease::LeaseTimes;
+use cluster_core::base::lease::LeaseTimes;
+use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
 use clusterd_guard::mutants::{self, Mutant};
@@ -29,9 +29,9 @@ use tonic::transport::Channel;
 
 use super::append_stream::{AppendStream, AppendStreams, StreamTarget};
 use super::check_quorum::QuorumMonitor;
-use super::handshake::{Call, ClusterSecret, SeenMarks};
+use super::handshake::SeenMarks;
 use super::locations::Locations;
-pub use super::method::Method;
+use super::method::Method;
 use crate::peer::handshake;
 use crate::raft::channels::Channels;
 use crate::raft::failure::Failure;
@@ -40,6 +40,7 @@ use crate::raft::storage::codec;
 use crate::raft::storage::log_store::LogStore;
 use crate::raft::storage::mark::StoreMark;
 use crate::raft::types::{Identity, LogId, PeerNode, TypeConfig, Vote, empty_append};
+use crate::sys::secret::{Call, ClusterSecret};
 use crate::sys::tls::Connector;
 
 /// Lets tests drop messages between two nodes.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use cluster_backup::format::restore_messages::RestoreProgress;
-use cluster_core::decide::member::cancel::Cancellation;
-use cluster_core::model::cluster::lease::LeaseTimes;
-use cluster_core::model::cluster::view::Divergence;
-use cluster_core::model::{ClusterState, Lsn, TimelineId};
+use cluster_core::base::lease::LeaseTimes;
+use cluster_core::cluster::cancel::Cancellation;
+use cluster_core::cluster::view::Divergence;
+use cluster_core::{ClusterState, Lsn, TimelineId};
 use cluster_postgres::Progress;
 use tokio::sync::watch;
 
@@ -42,7 +42,7 @@ pub struct ActionContext {
 
 impl ActionContext {
     /// Publishes the progress of a restore from the repository, or withdraws it.
-    pub(super) fn show(&self, restore: Option<RestoreProgress>) {
+    pub(crate) fn show(&self, restore: Option<RestoreProgress>) {
         self.progress.send_replace(Progress {
             done_bytes: restore.as_ref().map_or(0, |restore| restore.done_bytes),
             total_bytes: restore.as_ref().and_then(|restore| restore.total_bytes),
@@ -53,7 +53,7 @@ impl ActionContext {
 
     /// Runs a step that may be dropped at any await point, unless the action is cancelled. Every wait for
     /// another server is such a step. All other steps run to their end.
-    pub(super) fn cancellable<T>(
+    pub(crate) fn cancellable<T>(
         &self,
         step: impl Future<Output = T>,
     ) -> impl Future<Output = Result<T, Error>> {

@@ -1,38 +1,30 @@
 //! Connects the control loops to the other members: forwards proposals, reports and lease renewals
 //! to the leader, and answers them when this member is the leader.
 
-mod endpoint_validation;
-mod handlers;
-mod member_authentication;
-mod other_site;
-mod renewals;
 mod reporter;
 mod reports;
-mod upgrade_package;
-mod validation;
-mod wal_copy;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_core::change::{Command, feature};
-use cluster_core::model::cluster::callers::ROUND_TRIP_LIMIT;
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::state::Identity;
-use cluster_core::model::{MemberName, MemberReport, NodeId};
+use cluster_core::base::lease::BootTime;
+use cluster_core::cluster::feature_version;
+use cluster_core::cluster::state::Identity;
+use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
+use cluster_core::{Command, MemberName, MemberReport, NodeId};
 use cluster_postgres::Postgres;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::fencing::lease::now;
+use super::local_status::Propose;
+use crate::features::sites::other_site::OtherSite;
+use crate::fencing::host_clock::now;
 use crate::peer::client::{Error as PeerError, Peers, Target};
-use crate::peer::messages::{AgedVerdict, MergedView};
+use crate::peer::messages::{AgedVerdict, MergedView, ProposeError, VerdictLine};
 use crate::raft::{ClusterStore, ProposeError as RaftProposeError};
-use crate::status::model::{Propose, ProposeError, VerdictLine};
-use crate::status::other_site::OtherSite;
 
 pub use reporter::Reporter;
 pub use reports::Reports;
@@ -81,10 +73,10 @@ pub struct Backend {
 }
 
 /// The leader's name and address.
-struct LeaderAddress {
-    identity: Identity,
-    name: MemberName,
-    address: String,
+pub(crate) struct LeaderAddress {
+    pub(crate) identity: Identity,
+    pub(crate) name: MemberName,
+    pub(crate) address: String,
 }
 
 impl Backend {
@@ -95,14 +87,14 @@ impl Backend {
         role.is_leader && role.is_ready
     }
 
-    pub(super) fn lock_leader_status(&self) -> MutexGuard<'_, LeaderStatus> {
+    pub(crate) fn lock_leader_status(&self) -> MutexGuard<'_, LeaderStatus> {
         self.leader_status
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The last known leader.
-    fn leader(&self) -> Option<LeaderAddress> {
+    pub(crate) fn leader(&self) -> Option<LeaderAddress> {
         let applied = self.store.state();
         let identity = applied.state.identity.clone()?;
         let role = self.store.role();
@@ -119,7 +111,7 @@ impl Backend {
         })
     }
 
-    fn name_of(&self, node: Option<NodeId>) -> Option<MemberName> {
+    pub(super) fn name_of(&self, node: Option<NodeId>) -> Option<MemberName> {
         self.store
             .state()
             .state
@@ -210,10 +202,10 @@ impl Backend {
     }
 
     /// Proposes a command if this member is the leader and every member can apply it.
-    pub(super) async fn propose_here(&self, command: Command) -> Result<(), RaftProposeError> {
+    pub(crate) async fn propose_here(&self, command: Command) -> Result<(), RaftProposeError> {
         let state = Arc::clone(&self.store.state().state);
         if let Err(rejected) =
-            feature::check(command.feature_version(), &state, &self.reports.with_ages())
+            feature_version::check(command.feature_version(), &state, &self.reports.with_ages())
         {
             // Only the leader has the reports of all members.
             return Err(if self.is_ready_leader() {
@@ -229,7 +221,7 @@ impl Backend {
     }
 }
 
-fn to_propose_error(error: RaftProposeError) -> ProposeError {
+pub(super) fn to_propose_error(error: RaftProposeError) -> ProposeError {
     match error {
         RaftProposeError::Rejected(rejected) => ProposeError::Rejected(rejected),
         RaftProposeError::NotLeader { .. } => {

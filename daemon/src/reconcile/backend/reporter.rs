@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::{MemberName, MemberReport, PostgresStatus};
+use cluster_core::base::lease::BootTime;
+use cluster_core::{MemberName, MemberReport, PostgresStatus, ReceivedReport};
 use tokio::sync::watch;
 
-use crate::fencing::lease::now;
+use super::Backend;
+use crate::fencing::host_clock::now;
 use crate::peer::messages::MergedView;
 use crate::reconcile::loop_status::LoopStatus;
-
-use super::Backend;
 
 /// Sends a report immediately if it has changed significantly or a site is changing its role,
 /// otherwise at most five times a second, and publishes the merged view that the leader returns.
@@ -75,7 +73,7 @@ impl Reporter {
             report.health.is_supervised = self.is_supervised && runs_primary;
             report.health.is_restarting |= restarting.is_none() && runs_primary;
             let has_changed = sent.as_ref().is_none_or(|before| {
-                cluster_core::decide::pacing::is_significant_change(before, &report)
+                cluster_core::cluster::pacing::is_significant_change(before, &report)
             });
             let (asked_at, now) = (now(), tokio::time::Instant::now());
             if !has_changed && now < due && !self.backend.is_any_site_changing_role() {

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster_core::decide::pacing::is_significant_change;
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::view::ReceivedReport;
-use cluster_core::model::{MemberName, MemberReport};
+use cluster_core::base::lease::BootTime;
+use cluster_core::cluster::pacing::is_significant_change;
+use cluster_core::{MemberName, MemberReport, ReceivedReport};
 use tokio::sync::Notify;
 
-use crate::fencing::lease::now;
+use crate::fencing::host_clock::now;
 
 /// The latest report that this process has received from each member. Kept after losing leadership,
 /// until another leader has a newer one, because a lost primary's stale report still shows its last position.

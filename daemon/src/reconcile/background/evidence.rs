@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
 use tokio::time::Instant;
 
 /// How long a run may take before its task counts as hung. Longer than the timeout of a statement.

@@ -5,47 +5,48 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::backup::archive_position::{ArchivePosition, DeliveredWal};
-use cluster_core::model::backup::run::FailedBackup;
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::collations::{Collations, PrimaryCollations};
-use cluster_core::model::cluster::endpoint::{AddressesReport, EndpointReport};
-use cluster_core::model::cluster::finding::Code;
-use cluster_core::model::cluster::host::HostFacts;
-use cluster_core::model::cluster::member::{ArchiveReport, Health, RepositoryIdentity};
-use cluster_core::model::cluster::parameters::{ParameterRefusal, PendingRestartReport};
-use cluster_core::model::cluster::volumes::MissingVolume;
-use cluster_core::model::operations::integrity::IntegrityReport;
-use cluster_core::model::operations::open::ManualJob;
-use cluster_core::model::progress::Progress;
-use cluster_core::model::replication::slots::{SlotListing, SlotReport, SlotStatus};
-use cluster_core::model::settings::effect::SettingsEffect;
-use cluster_core::model::settings::repository::BackupSetupReport;
-use cluster_core::model::site::{RemoteProbe, SurvivingWal};
-use cluster_core::model::{ArchiveAudit, Epoch, Lsn};
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::collations::{Collations, PrimaryCollations};
+use cluster_core::base::finding::Code;
+use cluster_core::base::progress::Progress;
+use cluster_core::base::slot::SlotReport;
+use cluster_core::base::volumes::MissingVolume;
+use cluster_core::features::backups::state::archive_position::{ArchivePosition, DeliveredWal};
+use cluster_core::features::backups::state::archive_report::{ArchiveReport, RepositoryIdentity};
+use cluster_core::features::backups::state::job::ManualJob;
+use cluster_core::features::backups::state::repository::BackupSetupReport;
+use cluster_core::features::backups::state::run::FailedBackup;
+use cluster_core::features::endpoint::state::{AddressesReport, EndpointReport};
+use cluster_core::features::scrubs::state::IntegrityReport;
+use cluster_core::features::settings::effect::SettingsEffect;
+use cluster_core::features::settings::pending::{ParameterRefusal, PendingRestartReport};
+use cluster_core::features::sites::state::{RemoteProbe, SurvivingWal};
+use cluster_core::features::slots::state::{SlotListing, SlotStatus};
+use cluster_core::features::status::host::HostFacts;
+use cluster_core::{ArchiveAudit, Epoch, Health, Lsn};
 use cluster_postgres::Slots;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::commit_watch::CommitFindings;
 use super::evidence::Evidence;
 use super::probes::Probes;
-use super::slots::source::PrimarySlots;
-use crate::status::job_store::JobStore;
+use crate::features::replication::commit_findings::CommitFindings;
+use crate::features::slots::primary_slots::PrimarySlots;
+use crate::features::status::job_store::JobStore;
 use crate::sys::carry_over;
 
 /// The latest results of the background tasks.
 #[derive(Default)]
 pub struct Findings {
     inner: Mutex<Inner>,
-    pub(super) archive: Option<watch::Receiver<Option<ArchiveReport>>>,
+    pub(crate) archive: Option<watch::Receiver<Option<ArchiveReport>>>,
     pub(super) audit: Option<watch::Receiver<Option<ArchiveAudit>>>,
     pub(super) restoring: Option<watch::Receiver<Option<String>>>,
     pub(super) reads_repository: bool,
     pub(super) has_restore_command: bool,
     pub(super) backs_up_primary_only: bool,
-    pub(super) written: Notify,
+    pub(crate) written: Notify,
     pub(super) remote_changed: Notify,
     /// How many prepared statements have failed on this primary because their columns had changed.
     pub stale_plans: AtomicU64,
@@ -54,39 +55,39 @@ pub struct Findings {
 }
 
 #[derive(Default)]
-pub(super) struct Inner {
+pub(crate) struct Inner {
     pub(super) jobs: Option<watch::Receiver<Vec<ManualJob>>>,
     pub(super) failed_backup: Option<watch::Receiver<Option<FailedBackup>>>,
-    pub(super) probes: Probes,
+    pub(crate) probes: Probes,
     pub(super) backup_progress: Option<watch::Receiver<Option<Progress>>>,
-    pub(super) checkpointed: Epoch,
-    pub(super) archive_position: Option<ArchivePosition>,
-    pub(super) delivered_wal: Option<DeliveredWal>,
-    pub(super) wal_holders: Vec<cluster_core::model::MemberName>,
+    pub(crate) checkpointed: Epoch,
+    pub(crate) archive_position: Option<ArchivePosition>,
+    pub(crate) delivered_wal: Option<DeliveredWal>,
+    pub(crate) wal_holders: Vec<cluster_core::MemberName>,
     pub(super) free_bytes: Option<u64>,
-    pub(super) commits: CommitFindings,
+    pub(crate) commits: CommitFindings,
     pub(super) strangers_ended: u64,
-    pub(super) pending: Option<PendingRestartReport>,
-    pub(super) refusal: Option<ParameterRefusal>,
+    pub(crate) pending: Option<PendingRestartReport>,
+    pub(crate) refusal: Option<ParameterRefusal>,
     /// The settings revision that the server has loaded, and for which role.
-    pub(super) loaded_settings: Option<(u64, cluster_core::model::settings::Role)>,
-    pub(super) settings_effect: SettingsEffect,
-    pub(super) slots: Vec<SlotReport>,
+    pub(crate) loaded_settings: Option<(u64, cluster_core::features::settings::role::Role)>,
+    pub(crate) settings_effect: SettingsEffect,
+    pub(crate) slots: Vec<SlotReport>,
     slot_listing: Option<SlotListing>,
     own_slots: Option<Slots>,
-    pub(super) remote_slots: PrimarySlots,
-    pub(super) collations: Option<Collations>,
-    pub(super) host: Option<Box<HostFacts>>,
+    pub(crate) remote_slots: PrimarySlots,
+    pub(crate) collations: Option<Collations>,
+    pub(crate) host: Option<Box<HostFacts>>,
     pub(super) of_primary: Option<PrimaryCollations>,
-    pub(super) checks: Evidence,
+    pub(crate) checks: Evidence,
     pub(super) backup: Option<Box<BackupSetupReport>>,
-    pub(super) repository: Option<RepositoryIdentity>,
+    pub(crate) repository: Option<RepositoryIdentity>,
     pub(super) has_foreign_repository: bool,
-    pub(super) integrity: Option<Box<IntegrityReport>>,
-    pub(super) missing_volume: Option<Box<MissingVolume>>,
-    pub(super) remote: Option<Box<RemoteProbe>>,
-    pub(super) last_commit: Option<Box<SurvivingWal>>,
-    pub(super) addresses: Option<Box<AddressesReport>>,
+    pub(crate) integrity: Option<Box<IntegrityReport>>,
+    pub(crate) missing_volume: Option<Box<MissingVolume>>,
+    pub(crate) remote: Option<Box<RemoteProbe>>,
+    pub(crate) last_commit: Option<Box<SurvivingWal>>,
+    pub(crate) addresses: Option<Box<AddressesReport>>,
     pub(super) endpoint: Option<Box<EndpointReport>>,
 }
 
@@ -199,7 +200,7 @@ impl Findings {
     }
 
     /// Records the primary's flush position, whose advance shows that its storage works.
-    pub(in crate::reconcile) fn note_flushed(&self, flushed: Lsn) {
+    pub(crate) fn note_flushed(&self, flushed: Lsn) {
         self.lock().probes.note_flushed(flushed);
     }
 
@@ -271,15 +272,15 @@ impl Findings {
         }
     }
 
-    pub(in crate::reconcile) fn set_integrity(&self, report: IntegrityReport) {
+    pub(crate) fn set_integrity(&self, report: IntegrityReport) {
         self.lock().integrity = Some(Box::new(report));
     }
 
-    pub(in crate::reconcile) fn set_missing_volume(&self, missing: Option<MissingVolume>) {
+    pub(crate) fn set_missing_volume(&self, missing: Option<MissingVolume>) {
         self.lock().missing_volume = missing.map(Box::new);
     }
 
-    pub(super) fn set_remote(&self, probe: Option<RemoteProbe>) {
+    pub(crate) fn set_remote(&self, probe: Option<RemoteProbe>) {
         // A primary's position changes all the time, and nothing waits for it.
         let awaited = |probe: Option<&RemoteProbe>| {
             let server = probe?.server?;
@@ -296,11 +297,11 @@ impl Findings {
     }
 
     /// Resolves when the probe of another cluster has a result that should be reported at once.
-    pub(in crate::reconcile) fn remote_changed(&self) -> Notified<'_> {
+    pub(crate) fn remote_changed(&self) -> Notified<'_> {
         self.remote_changed.notified()
     }
 
-    pub(in crate::reconcile) fn set_pending(&self, found: Option<PendingRestartReport>) {
+    pub(crate) fn set_pending(&self, found: Option<PendingRestartReport>) {
         self.lock().pending = found;
     }
 
@@ -313,57 +314,50 @@ impl Findings {
         edit(self.lock().host.get_or_insert_default());
     }
 
-    pub(in crate::reconcile) fn set_collations(&self, found: Option<Collations>) {
+    pub(crate) fn set_collations(&self, found: Option<Collations>) {
         self.lock().collations = found;
     }
 
-    pub(in crate::reconcile) fn set_collations_of_primary(
-        &self,
-        collations: Option<PrimaryCollations>,
-    ) {
+    pub(crate) fn set_collations_of_primary(&self, collations: Option<PrimaryCollations>) {
         self.lock().of_primary = collations;
     }
 
     /// The collations of the last primary that reported them.
-    pub(in crate::reconcile) fn collations_of_primary(&self) -> Option<PrimaryCollations> {
+    pub(crate) fn collations_of_primary(&self) -> Option<PrimaryCollations> {
         self.lock().of_primary.clone()
     }
 
-    pub(in crate::reconcile) fn set_slots(
-        &self,
-        found: Vec<SlotReport>,
-        listing: Option<SlotListing>,
-    ) {
+    pub(crate) fn set_slots(&self, found: Vec<SlotReport>, listing: Option<SlotListing>) {
         let mut inner = self.lock();
         (inner.slots, inner.slot_listing) = (found, listing);
     }
 
     /// Includes the status of these slots in every report. A start changes it at once.
-    pub(in crate::reconcile) fn watch_slots(&self, slots: Slots) {
+    pub(crate) fn watch_slots(&self, slots: Slots) {
         self.lock().own_slots = Some(slots);
     }
 
     /// Discards the pending restarts after parameters were written, so that they are queried again.
-    pub(in crate::reconcile) fn invalidate_pending(&self) {
+    pub(crate) fn invalidate_pending(&self) {
         self.lock().pending = None;
         self.written.notify_one();
     }
 
     /// Resolves at the next call of `invalidate_pending`.
-    pub(in crate::reconcile) fn pending_invalidated(&self) -> Notified<'_> {
+    pub(crate) fn pending_invalidated(&self) -> Notified<'_> {
         self.written.notified()
     }
 
     /// The commits known to bypass synchronous replication.
-    pub(in crate::reconcile) fn commits(&self) -> CommitFindings {
+    pub(crate) fn commits(&self) -> CommitFindings {
         self.lock().commits.clone()
     }
 
-    pub(in crate::reconcile) fn set_commits(&self, found: CommitFindings) {
+    pub(crate) fn set_commits(&self, found: CommitFindings) {
         self.lock().commits = found;
     }
 
-    pub(in crate::reconcile) fn count_foreign_walsenders(&self, count: usize) {
+    pub(crate) fn count_foreign_walsenders(&self, count: usize) {
         self.lock().strangers_ended += count as u64;
     }
 
@@ -372,7 +366,7 @@ impl Findings {
         self.lock().checkpointed
     }
 
-    pub(super) fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
+    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use cluster_core::model::Lsn;
-use cluster_core::model::cluster::lease::BootTime;
-use cluster_core::model::cluster::member::Probe;
+use cluster_core::Lsn;
+use cluster_core::base::lease::BootTime;
+use cluster_core::base::member::Probe;
 use cluster_host::clock::millis;
 use cluster_postgres::Probed;
 
-use crate::fencing::lease::now;
-
 use super::{PROBE_INTERVAL, PROBE_STUCK_AFTER};
+use crate::fencing::host_clock::now;
 
 #[derive(Default)]
-pub(super) struct Probes {
+pub(crate) struct Probes {
     pub data: ProbeHistory,
     /// `None` while WAL is on the data volume.
     pub separate_wal: Option<ProbeHistory>,
@@ -45,7 +44,7 @@ impl Probes {
 }
 
 #[derive(Default)]
-pub(super) struct ProbeHistory {
+pub(crate) struct ProbeHistory {
     last_ok: Option<(BootTime, Duration)>,
     progress_at: Option<BootTime>,
     has_failed: bool,

@@ -1,14 +1,13 @@
 //! Write probes and free space of the data and WAL volumes.
 
-use cluster_core::model::cluster::finding::Code;
+use cluster_core::base::finding::Code;
 use cluster_host::disk_space::FreeSpace;
 use cluster_host::error_chain;
 use cluster_postgres::Probed;
 use tokio::time::timeout;
 
-use crate::sys::timers::interval;
-
 use super::{BackgroundTasks, PROBE_INTERVAL, PROBE_STUCK_AFTER};
+use crate::sys::timers::interval;
 
 /// A volume with fewer free bytes counts as full: two WAL segments of a new cluster.
 const FULL_VOLUME_BYTES: u64 = 8 << 20;

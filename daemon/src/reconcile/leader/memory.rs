@@ -1,12 +1,12 @@
 //! What the leader loop keeps for its tasks and its log. The core has what decisions need.
 
-use cluster_core::decide::Reason;
-use cluster_core::decide::leader::memory::LeaderMemory;
-use cluster_core::model::cluster::lease::LeaderVote;
+use cluster_core::Reason;
+use cluster_core::base::lease::LeaderVote;
+use cluster_core::cluster::leader_memory::LeaderMemory;
 use tokio::task::JoinHandle;
 
-use super::outage::OutageTimer;
-use crate::status::model::VerdictLine;
+use crate::features::failover::outage::OutageTimer;
+use crate::peer::messages::VerdictLine;
 
 /// State kept for the duration of one leadership.
 #[derive(Default)]
@@ -14,10 +14,10 @@ pub(super) struct LoopState {
     pub(super) core: LeaderMemory,
     pub(super) vote: Option<LeaderVote>,
     pub(super) replacing: Option<JoinHandle<()>>,
-    pub(super) verdict: Option<VerdictLine>,
+    pub(crate) verdict: Option<VerdictLine>,
     /// The text of the verdict that was logged when it was published and is not yet acted on.
     pub(super) logged_verdict: Option<String>,
-    pub(super) outage: OutageTimer,
+    pub(crate) outage: OutageTimer,
 }
 
 impl LoopState {

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_core::decide::RuleVerdict;
-
-use crate::fencing::lease::now;
-use crate::status::model::VerdictLine;
+use cluster_core::RuleVerdict;
 
 use super::LeaderLoop;
 use super::memory::LoopState;
+use crate::fencing::host_clock::now;
+use crate::peer::messages::VerdictLine;
 
 impl LeaderLoop {
     /// Publishes a verdict, and logs it if it has changed.

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_core::decide::leader::summarize;
-use cluster_core::decide::{RuleVerdict, decide_cluster};
-use cluster_core::model::cluster::view::{ClusterView, ReceivedReport};
-use cluster_core::model::{ClusterState, MemberName, NodeId};
+use cluster_core::cluster::leader::summarize;
+use cluster_core::{
+    ClusterState, ClusterView, MemberName, NodeId, ReceivedReport, RuleVerdict, decide_cluster,
+};
 use cluster_host::clock::now_unix_ms;
-
-use crate::fencing::lease::now;
 
 use super::LeaderLoop;
 use super::memory::LoopState;
+use crate::fencing::host_clock::now;
 
 impl LeaderLoop {
     pub(super) fn decide(&self, memory: &mut LoopState, state: &Arc<ClusterState>) -> RuleVerdict {

@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
-use cluster_core::decide::Reason;
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::finding::Code;
-use cluster_core::model::operations::upgrade::UpgradeStage;
-use cluster_core::model::{ClusterState, MemberReport, PostgresStatus};
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
+use cluster_core::features::upgrade::state::UpgradeStage;
+use cluster_core::{ClusterState, MemberReport, PostgresStatus, Reason};
 use cluster_postgres::{Major, Postgres};
-
-use crate::fencing::lease::now;
-use crate::status::site::is_warm_leader;
 
 use super::MemberLoop;
 use super::memory::LoopState;
+use crate::features::sites::status::is_warm_leader;
+use crate::fencing::host_clock::now;
 
 /// A standby that has not streamed for this long is reported. Longer than a failover with preset `lan`.
 const DISCONNECTED_LIMIT_MS: u64 = 5000;

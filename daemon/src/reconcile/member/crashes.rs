@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use cluster_core::decide::Reason;
-use cluster_core::model::PostgresStatus;
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::lease::BootTime;
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::lease::BootTime;
+use cluster_core::{PostgresStatus, Reason};
 
 /// This many crashes within [`WINDOW`] are reported.
 const LIMIT: usize = 3;

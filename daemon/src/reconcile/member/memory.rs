@@ -3,27 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::decide::member::UpgradeStep;
-use cluster_core::decide::member::memory::MemberMemory;
-use cluster_core::decide::pacing::member_may_idle;
-use cluster_core::decide::sync::standby_watch::StandbyWatch;
-use cluster_core::decide::{Action, MemberVerdict};
-use cluster_core::model::cluster::check::CheckResult;
-use cluster_core::model::cluster::lease::{BootTime, LeaseTimes};
-use cluster_core::model::cluster::member::SealReport;
-use cluster_core::model::cluster::view::DurableState;
-use cluster_core::model::replication::sync_standbys::SyncReport;
-use cluster_core::model::{ClusterState, Lsn, PostgresStatus};
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::lease::{BootTime, LeaseTimes};
+use cluster_core::cluster::action::UpgradeStep;
+use cluster_core::cluster::member_memory::MemberMemory;
+use cluster_core::cluster::pacing::member_may_idle;
+use cluster_core::cluster::view::DurableState;
+use cluster_core::features::replication::standby_watch::StandbyWatch;
+use cluster_core::features::replication::state::sync_standbys::SyncReport;
+use cluster_core::{Action, ClusterState, Lsn, MemberVerdict, PostgresStatus, SealReport};
 use cluster_postgres::Reconnections;
 use tokio::time::Instant;
 
-use crate::fencing::lease::now;
-use crate::status::model::VerdictLine;
-
 use super::crashes::Crashes;
-use super::diverged::DivergedCopies;
 use super::running::action_name;
-use crate::reconcile::background::sync_quorum::QuorumStatus;
+use crate::features::replication::tasks::sync_quorum::QuorumStatus;
+use crate::features::sites::diverged::DivergedCopies;
+use crate::fencing::host_clock::now;
+use crate::peer::messages::VerdictLine;
 use crate::reconcile::observe::Observation;
 
 /// Interval when nothing is happening except client writes.

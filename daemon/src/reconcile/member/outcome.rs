@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use cluster_core::decide::Action;
+use cluster_core::Action;
 use cluster_host::error_chain;
 use tokio::time::Instant;
-
-use crate::fencing::lease::now;
-use crate::reconcile::actions::{ActionOutcome, Error};
 
 use super::MemberLoop;
 use super::memory::LoopState;
 use super::running::describe;
+use crate::fencing::host_clock::now;
+use crate::reconcile::actions::{ActionOutcome, Error};
 
 /// Delay before retrying a proposal that did not reach the leader.
 const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(40);

@@ -1,31 +1,29 @@
 //! Publishes each iteration's results: the report to the leader, the local status, and the input
 //! for callbacks.
 
-use cluster_core::change::feature::FEATURE_VERSION;
-use cluster_core::decide::MemberVerdict;
+use cluster_core::base::finding::Code;
+use cluster_core::base::lease::LeaseTimes;
+use cluster_core::cluster::feature_version::FEATURE_VERSION;
+use cluster_core::cluster::report::LongOperation;
+use cluster_core::cluster::view::DurableState;
+use cluster_core::features::failover::state::flush_marks::FlushMarks;
+use cluster_core::{MemberReport, MemberVerdict, MemberView, PostgresStatus};
 use cluster_postgres::intact_links;
 
-use cluster_core::model::cluster::finding::Code;
-use cluster_core::model::cluster::lease::LeaseTimes;
-use cluster_core::model::cluster::member::LongOperation;
-use cluster_core::model::cluster::view::{DurableState, MemberView};
-use cluster_core::model::wal::flush_marks::FlushMarks;
-use cluster_core::model::{MemberReport, PostgresStatus};
 use cluster_host::clock::millis;
 
-use crate::fencing::lease::now;
-use crate::notify::callbacks::{ServerObservation, ServerState};
-use crate::raft::AppliedState;
-use crate::reconcile::background::parameters::{refusal, role};
-use crate::status::model::LeaseView;
-use crate::sys::tasks;
-
+use super::MemberLoop;
 use super::checks::omit_expected_failures;
 use super::memory::LoopState;
 use super::running::{RESTARTING, is_long};
-use super::{LoopStatus, MemberLoop};
-
+use crate::features::notifications::callbacks::{ServerObservation, ServerState};
+use crate::features::settings::tasks::parameters::{refusal, role};
+use crate::fencing::host_clock::now;
+use crate::fencing::lease::LeaseView;
+use crate::raft::AppliedState;
+use crate::reconcile::loop_status::LoopStatus;
 use crate::reconcile::observe::Observation;
+use crate::sys::tasks;
 
 impl MemberLoop {
     /// Passes the observed state to the callbacks before any action is taken on it. Never blocks.

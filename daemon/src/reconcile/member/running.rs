@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster_core::decide::Action;
-use cluster_core::decide::member::cancel::{Cancellation, cancellation};
-use cluster_core::decide::member::restart::STARTING_PRIMARY;
-use cluster_core::model::ClusterState;
-use cluster_core::model::cluster::member::LongOperation;
-use cluster_core::model::cluster::view::MemberView;
+use cluster_core::cluster::cancel::Cancellation;
+use cluster_core::cluster::report::LongOperation;
+use cluster_core::features::planned_work::member::restart::STARTING_PRIMARY;
+use cluster_core::{Action, ClusterState, MemberView, cancellation};
 use cluster_host::clock::millis;
 use cluster_postgres::Progress;
 use tokio::sync::watch;
@@ -129,7 +127,7 @@ mod tests {
     fn a_clone_is_described_with_its_source() {
         let clone = Action::Clone {
             from: "m1".parse().unwrap(),
-            epoch: cluster_core::model::Epoch(3),
+            epoch: cluster_core::Epoch(3),
             request: None,
             in_place: None,
         };

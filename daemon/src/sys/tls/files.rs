@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use cluster_core::model::settings::security::HttpClientAuth;
+pub use cluster_core::features::settings::switches::HttpClientAuth;
 use pkcs8::der::pem::PemLabel;
 use pkcs8::{EncryptedPrivateKeyInfoRef, LineEnding, SecretDocument};
 use rustls::ClientConfig;

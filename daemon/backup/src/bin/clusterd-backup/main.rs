@@ -32,7 +32,8 @@ use cluster_backup::restore::Target;
 use cluster_backup::storage::repository::MAX_JOBS;
 use cluster_backup::storage::{identity, succession};
 use cluster_backup::{Options, Repository};
-use cluster_core::model::{Lsn, TimelineId, units};
+use cluster_core::base::units;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::manual;
 
 /// Recovery treats an ordinary failure of `restore_command` as a missing file and ends normally. An
@@ -393,7 +394,7 @@ fn main() -> ExitCode {
 }
 
 fn escaped(text: std::fmt::Arguments<'_>) -> String {
-    cluster_core::model::terminal::escape(&text.to_string())
+    cluster_core::base::terminal::escape(&text.to_string())
 }
 
 /// Runs `work`, and prints its progress once it has any.

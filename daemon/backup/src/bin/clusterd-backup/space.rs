@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_core::model::units::show_bytes;
+use cluster_core::base::units::show_bytes;
 use cluster_host::disk_space;
 
 /// The space that a copy leaves free.

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use cluster_core::model::Lsn;
-use cluster_core::model::operations::page::PageFormat;
+use cluster_core::Lsn;
+use cluster_core::features::scrubs::page::PageFormat;
 use cluster_host::files::if_exists;
 use rustix::fs::{Advice, Mode, OFlags};
 

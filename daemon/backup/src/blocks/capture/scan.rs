@@ -5,7 +5,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_core::model::operations::page::content_hash;
+use cluster_core::features::scrubs::page::content_hash;
 use tokio::sync::mpsc;
 
 use super::packs::Encoded;

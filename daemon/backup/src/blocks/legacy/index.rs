@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_core::model::operations::page::content_hash;
+use cluster_core::features::scrubs::page::content_hash;
 use cluster_host::files::remove_tree;
 use serde::{Deserialize, Serialize};
 

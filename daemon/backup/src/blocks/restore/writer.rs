@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use age::x25519::Identity;
-use cluster_core::model::operations::page::content_hash;
+use cluster_core::features::scrubs::page::content_hash;
 use rustix::fs::FallocateFlags;
 
 use super::placement::Placement;

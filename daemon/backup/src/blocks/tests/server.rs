@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::{Epoch, Lsn, TimelineId};
 
 use crate::blocks::*;
 use crate::codec::keys;

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::{Epoch, Lsn, TimelineId};
 
 use super::*;
 use crate::format::names::{self, WalName};

@@ -1,6 +1,6 @@
 //! Finds the timeline that was in use at a time.
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 use jiff::Timestamp;
 
 use super::events::Event;

@@ -6,7 +6,7 @@ use std::io::{self, Seek as _};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster_core::model::TimelineId;
+use cluster_core::TimelineId;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 

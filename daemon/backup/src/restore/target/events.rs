@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::formats::Formats;
 use jiff::Timestamp;
 

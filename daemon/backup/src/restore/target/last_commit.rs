@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 
 use super::events;
 use crate::format::lineage;
@@ -68,7 +68,7 @@ impl LocalWal {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use cluster_core::model::TimelineId;
+    use cluster_core::TimelineId;
 
     use super::*;
 

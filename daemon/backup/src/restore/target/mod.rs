@@ -15,7 +15,7 @@ mod timeline_wal;
 
 use std::fmt;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use jiff::Timestamp;
 
 pub use last_commit::LocalWal;

@@ -6,8 +6,8 @@ use std::cell::Cell;
 use std::path::Path;
 use std::{fs, io};
 
-use cluster_core::model::site::{SurvivingWal, WalEnd};
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::features::sites::state::SurvivingWal;
+use cluster_core::{Lsn, TimelineId, WalEnd};
 use cluster_host::error_chain;
 use tokio::runtime::Handle;
 
@@ -182,7 +182,7 @@ impl Continuation {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::Epoch;
+    use cluster_core::Epoch;
 
     use super::*;
     use crate::restore::target::last_commit::tests::{COMMIT, SEGMENT, Wal};

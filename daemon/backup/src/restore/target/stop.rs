@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use jiff::{SignedDuration, Timestamp};
 
 use super::events::{Event, Kind};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cluster_core::model::{Epoch, Lsn};
+use cluster_core::{Epoch, Lsn};
 use cluster_host::clock::now_signed_ms;
 
 use super::*;

@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use cluster_core::model::{ClusterId, ClusterState, TimelineId};
+use cluster_core::{ClusterId, ClusterState, TimelineId};
 
 use crate::format::names;
 use crate::storage::succession::Succession;

@@ -1,6 +1,6 @@
 //! A record of ownership. Its name holds all of it, so one listing reads every record.
 
-use cluster_core::model::ClusterState;
+use cluster_core::ClusterState;
 
 use crate::format::generation::ClusterGeneration;
 use crate::format::{digest, names};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use cluster_core::model::{Epoch, Lsn, MemberName};
+use cluster_core::{Epoch, Lsn, MemberName};
 use serde::Deserialize;
 
 use crate::format::manifest::{FORMAT, Manifest, StoredFile};
@@ -199,7 +199,7 @@ impl Backup {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::TimelineId;
+    use cluster_core::TimelineId;
 
     use super::*;
 

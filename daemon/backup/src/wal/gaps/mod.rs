@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::model::{CataloguedBackup, Lsn, TimelineId};
+use cluster_core::{CataloguedBackup, Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::format::lineage;

@@ -1,7 +1,7 @@
 //! Distinguishes WAL gaps from running uploads and pruned WAL.
 
-use cluster_core::model::Epoch;
-use cluster_core::model::wal::timeline::HistoryLine;
+use cluster_core::Epoch;
+use cluster_core::base::wal::timeline::HistoryLine;
 
 use super::*;
 use crate::format::lineage::Segment;

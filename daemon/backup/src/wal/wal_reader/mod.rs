@@ -12,7 +12,7 @@ mod tests;
 use std::io;
 use std::ops::Range;
 
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::files::if_exists;
 
 pub use pages::Segments;

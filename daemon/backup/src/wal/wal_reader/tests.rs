@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId};
 
 use super::{Next, Segments, after, end_of_wal};
 

@@ -2,29 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_core::change::command::security::tls::TlsCommand;
-use cluster_core::change::command::{
-    COMMAND_VERSION, DrillCommand, MaintenanceSpec, ScheduleSpec, SecurityCommand, SiteCommand,
-    SnapshotSpec, UpgradeCommand,
-};
-use cluster_core::change::conflicts::Start;
-use cluster_core::change::{Applied, Command, Rejected, StampedCommand, apply};
-use cluster_core::model::backup::drill::{DrillFault, DrillKind, DrillRequest, DrillRunner};
-use cluster_core::model::backup::restore::{RestoreSpec, RestoreTarget, RestoredCopy};
-use cluster_core::model::operations::open::{
+use cluster_core::base::operation::{
     HandoffPhase, OperationKind as Kind, RestorePhase, UpgradePhase,
 };
-use cluster_core::model::operations::quorum_recovery::{QuorumRecovery, RaftGeneration};
-use cluster_core::model::operations::schedule::{DueTime, ScheduledAction};
-use cluster_core::model::operations::upgrade::{UpgradeSpec, UpgradeStage};
-use cluster_core::model::replication::standby_cluster::RemotePrimary;
-use cluster_core::model::security::tls::{Authority, TlsMode};
-use cluster_core::model::site::{
-    Confirmation, HandoffStep, Pairing, Side, SiteTerm, StepState, WalEnd,
+use cluster_core::base::remote_primary::RemotePrimary;
+use cluster_core::cluster::command::COMMAND_VERSION;
+use cluster_core::cluster::conflicts::Start;
+use cluster_core::features::drills::commands::DrillCommand;
+use cluster_core::features::drills::state::{DrillFault, DrillKind, DrillRequest, DrillRunner};
+use cluster_core::features::planned_work::commands::{MaintenanceSpec, ScheduleSpec};
+use cluster_core::features::planned_work::state::schedule::{DueTime, ScheduledAction};
+use cluster_core::features::quorum_recovery::state::{QuorumRecovery, RaftGeneration};
+use cluster_core::features::restore::state::{RestoreSpec, RestoreTarget, RestoredCopy};
+use cluster_core::features::security::commands::SecurityCommand;
+use cluster_core::features::security::commands::tls::TlsCommand;
+use cluster_core::features::security::state::tls::{Authority, TlsMode};
+use cluster_core::features::sites::commands::SiteCommand;
+use cluster_core::features::sites::state::{
+    Confirmation, HandoffStep, Pairing, Side, SiteTerm, StepState,
 };
-use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, Lsn, MemberKind, Recurrence, RequestId, RequestKind, RunKind,
-    SnapshotId, TimelineId,
+use cluster_core::features::snapshots::commands::SnapshotSpec;
+use cluster_core::features::upgrade::commands::UpgradeCommand;
+use cluster_core::features::upgrade::state::{UpgradeSpec, UpgradeStage};
+use cluster_core::{
+    Applied, ClusterState, Command, Epoch, Incarnation, Lsn, MemberKind, Recurrence, Rejected,
+    RequestId, RequestKind, RunKind, SnapshotId, StampedCommand, TimelineId, WalEnd, apply,
 };
 
 use crate::cluster::{name, revoke, serving, set};

@@ -4,16 +4,16 @@ mod fixtures;
 
 use std::path::Path;
 
-use cluster_core::change::Command;
-use cluster_core::change::command::{DrillCommand, SiteCommand};
-use cluster_core::change::conflicts::{self, Conflict, Start, conflict};
-use cluster_core::decide::quorum_recovery::{RecoverySpec, recover};
-use cluster_core::model::operations::open::{
+use cluster_core::base::operation::{
     HandoffPhase, OperationKind as Kind, RestorePhase, UpgradePhase,
 };
-use cluster_core::model::operations::schedule::ScheduleSlot;
-use cluster_core::model::{
-    ClusterState, Epoch, Incarnation, NodeId, RequestId, RequestOutcome, TimelineId,
+use cluster_core::cluster::conflicts::{self, Conflict, Start, conflict};
+use cluster_core::features::drills::commands::DrillCommand;
+use cluster_core::features::planned_work::state::schedule::ScheduleSlot;
+use cluster_core::features::quorum_recovery::apply::{RecoverySpec, recover};
+use cluster_core::features::sites::commands::SiteCommand;
+use cluster_core::{
+    ClusterState, Command, Epoch, Incarnation, NodeId, RequestId, RequestOutcome, TimelineId,
 };
 use strum::IntoEnumIterator;
 

@@ -234,7 +234,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::TimelineId;
+    use cluster_core::TimelineId;
 
     use super::*;
 

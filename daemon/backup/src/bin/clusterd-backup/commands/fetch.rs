@@ -12,7 +12,7 @@ use cluster_backup::local::pinned::Pinned;
 use cluster_backup::storage::identity;
 use cluster_backup::wal::{partial, standby};
 use cluster_backup::{Options, Repository};
-use cluster_core::model::TimelineId;
+use cluster_core::TimelineId;
 use cluster_host::wal::SegmentName;
 use cluster_host::{executable, shell};
 

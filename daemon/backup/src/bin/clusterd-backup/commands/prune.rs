@@ -27,7 +27,7 @@ pub struct Flags {
     #[command(flatten)]
     unlock: IdentityArgs,
     /// Keep point-in-time recovery possible this far back ("7d", "36h").
-    #[arg(long, value_parser = cluster_core::model::units::duration)]
+    #[arg(long, value_parser = cluster_core::base::units::duration)]
     keep_window: Duration,
     /// Prune only the database with this system identifier, and those that upgrades replaced with it.
     #[arg(long)]

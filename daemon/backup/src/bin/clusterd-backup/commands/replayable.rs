@@ -3,8 +3,7 @@
 use anyhow::Result;
 use clap::Args;
 use cluster_backup::restore::target::replayable;
-use cluster_core::model::site::WalEnd;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::{Lsn, TimelineId, WalEnd};
 
 use crate::{IdentityArgs, RepositoryArgs};
 

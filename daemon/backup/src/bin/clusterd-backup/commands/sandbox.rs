@@ -23,7 +23,7 @@ pub struct Flags {
     #[command(flatten)]
     copy: rebuild::Flags,
     /// Remove the server this long after it starts accepting connections ("30m", "2h").
-    #[arg(long, default_value = "2h", value_parser = cluster_core::model::units::duration)]
+    #[arg(long, default_value = "2h", value_parser = cluster_core::base::units::duration)]
     keep_for: Duration,
 }
 

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use cluster_backup::Error;
 use cluster_backup::format::time::format_time;
 use cluster_backup::snapshot::{self, Document, Restore};
-use cluster_core::model::backup::tablespace::parse_mapping;
+use cluster_core::features::restore::state::tablespace::parse_mapping;
 use cluster_host::error_chain;
 
 /// The exit code, as in clusterctl, for a refused restore or a damaged file. Nothing was changed.

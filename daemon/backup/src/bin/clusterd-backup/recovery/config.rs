@@ -180,7 +180,7 @@ pub fn parameter(text: &str) -> Result<(String, String), String> {
     if FIXED.iter().any(|(fixed, _)| *fixed == name) {
         return Err(format!("{name} cannot be changed in a restored copy"));
     }
-    match cluster_core::model::settings::parameters::problem(&name, value) {
+    match cluster_core::features::settings::parameters::problem(&name, value) {
         Some(problem) => Err(problem.to_string()),
         None => Ok((name, value.to_owned())),
     }

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::Lsn;
-use cluster_core::model::settings::secrets::mask_message;
+use cluster_core::Lsn;
+use cluster_core::features::settings::secrets::mask_message;
 use tokio::time::Instant;
 
 /// The number of error lines that a failure repeats.

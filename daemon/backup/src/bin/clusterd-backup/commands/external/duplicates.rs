@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster_core::model::TimelineId;
+use cluster_core::TimelineId;
 use cluster_host::files::{self, if_exists};
 use cluster_host::wal::{SegmentName, segments_in, timeline_of};
 use tokio::time::Instant;

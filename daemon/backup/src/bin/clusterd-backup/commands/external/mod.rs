@@ -14,8 +14,8 @@ use clap::Subcommand;
 use cluster_backup::format::lineage::SegmentSize;
 use cluster_backup::format::names::WalName;
 use cluster_backup::local::history_file;
-use cluster_core::model::TimelineId;
-use cluster_core::model::wal::timeline::parse_history;
+use cluster_core::TimelineId;
+use cluster_core::base::wal::timeline::parse_history;
 
 /// The temporary copy of an archived file, beside the one that it is compared with.
 fn archived_copy(path: &str) -> String {

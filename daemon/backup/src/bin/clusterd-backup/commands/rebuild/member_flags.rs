@@ -8,7 +8,7 @@ use clap::Args;
 use cluster_backup::restore::Plan;
 use cluster_backup::unpack::tablespaces;
 use cluster_backup::unpack::tablespaces::MemberLayout;
-use cluster_core::model::backup::tablespace::{is_ignorable, parse_mapping};
+use cluster_core::features::restore::state::tablespace::{is_ignorable, parse_mapping};
 use cluster_host::files;
 
 /// With these arguments, tablespaces are restored to their original locations. Otherwise they go

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use cluster_backup::restore::Plan;
-use cluster_core::model::backup::tablespace::is_ignorable;
+use cluster_core::features::restore::state::tablespace::is_ignorable;
 use cluster_host::installation::VERSION_FILE;
 use walkdir::WalkDir;
 

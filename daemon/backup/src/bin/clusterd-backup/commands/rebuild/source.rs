@@ -11,10 +11,11 @@ use cluster_backup::restore::target::Route;
 use cluster_backup::restore::{self, RestoreRequest, Target};
 use cluster_backup::storage::{configuration, identity, owner};
 use cluster_backup::unpack::tablespaces::TablespaceLayout;
-use cluster_core::model::TimelineId;
-use cluster_core::model::backup::origin::{BackupOrigin, RestoreSource, SavedConfiguration};
-use cluster_core::model::settings::parameters;
-use cluster_core::model::settings::secrets::MASK;
+use cluster_core::TimelineId;
+use cluster_core::features::restore::configuration::{RestoreSource, SavedConfiguration};
+use cluster_core::features::restore::state::origin::BackupOrigin;
+use cluster_core::features::settings::parameters;
+use cluster_core::features::settings::secrets::MASK;
 use cluster_host::clock::now_signed_ms;
 use cluster_host::error_chain;
 

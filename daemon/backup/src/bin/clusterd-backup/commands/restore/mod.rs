@@ -16,7 +16,7 @@ use cluster_backup::restore::{self, Plan, Target, Transferred};
 use cluster_backup::storage::{damage, identity};
 use cluster_backup::verify::files::verify_files;
 use cluster_backup::{Error, Repository};
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 
 use crate::operator;
 use crate::recovery::{self, Prepared};

@@ -7,7 +7,7 @@ use cluster_backup::Repository;
 use cluster_backup::format::time::format_time;
 use cluster_backup::progress::Meter;
 use cluster_backup::restore::{Plan, Target};
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::installation;
 
 use super::destination::{Destination, Replay, is_recovering};

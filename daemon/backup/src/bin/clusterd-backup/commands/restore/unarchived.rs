@@ -8,7 +8,7 @@ use anyhow::Result;
 use cluster_backup::format::names::WalName;
 use cluster_backup::wal::archive::SegmentHeader;
 use cluster_backup::{Repository, wal};
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use cluster_host::files::{self, if_exists};
 use cluster_host::wal::{history_timeline, segment_of};
 use jiff::Timestamp;

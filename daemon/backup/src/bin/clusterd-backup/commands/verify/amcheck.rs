@@ -5,7 +5,7 @@ use std::fmt;
 use std::process::Output;
 
 use anyhow::{Result, bail};
-use cluster_core::model::settings::secrets::may_quote_rows;
+use cluster_core::features::settings::secrets::may_quote_rows;
 
 /// The exit code after all relations were checked, with at least one finding.
 const HAS_FINDINGS: i32 = 2;

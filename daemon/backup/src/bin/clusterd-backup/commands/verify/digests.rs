@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster_core::model::Lsn;
+use cluster_core::Lsn;
 use tokio_postgres::{CancelToken, Client, Config, NoTls};
 
 /// Replay pauses at the next record, which can take a while after a large one.

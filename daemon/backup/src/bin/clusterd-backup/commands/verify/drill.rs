@@ -10,8 +10,8 @@ use anyhow::{Context, Result, anyhow};
 use clap::{Args, Subcommand};
 use cluster_backup::verify::promotion::PromotedCopy;
 use cluster_backup::verify::report::{Findings, Level};
-use cluster_core::model::wal::timeline::parse_history;
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::base::wal::timeline::parse_history;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::clock::millis;
 use tokio::time::Instant;
 
@@ -47,7 +47,7 @@ pub struct PromoteFlags {
     #[command(flatten)]
     standby: Standby,
     /// Abort after this time ("90s", "30m", "6h").
-    #[arg(long, value_parser = cluster_core::model::units::duration)]
+    #[arg(long, value_parser = cluster_core::base::units::duration)]
     timeout: Duration,
 }
 

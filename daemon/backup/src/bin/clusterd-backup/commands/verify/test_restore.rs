@@ -58,7 +58,7 @@ impl TestRestore<'_> {
         self.unpack(&route).await?;
         let stop = route.stop(self.of.repository, limit, &self.copy).await?;
         if !crate::commands::confined::is_enforced() {
-            let unpacked = Some((&*self.copy, cluster_core::model::Lsn::ZERO));
+            let unpacked = Some((&*self.copy, cluster_core::Lsn::ZERO));
             route
                 .reject_tablespaces(self.of.repository, stop.end, unpacked, |_| true)
                 .await?;

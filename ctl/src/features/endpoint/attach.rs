@@ -1,0 +1,261 @@
+//! `endpoint invite`, `attach` and `detach`: set up PgBouncer on an application host.
+
+use std::path::Path;
+
+use cluster_core::base::address::Address;
+use cluster_core::features::endpoint::dsn::{Dsn, Target};
+use cluster_core::features::endpoint::state::pool_mode::PoolMode;
+use cluster_core::features::endpoint::state::setting::DEFAULT_PORT;
+use cluster_core::features::security::state::access::{Role, check_token_name};
+use cluster_pooler::config::LOCAL_POOL_SIZE;
+use cluster_proto::v1::{self, access_client::AccessClient};
+use clusterd_guard::privileges::Account;
+use serde_json::json;
+
+use super::args::{Attach, Detach, InviteHost};
+use super::attachment::{
+    self, CLUSTER_FILE, KnownCluster, Login, OPTIONS_FILE, PoolerOptions, STATE_DIR,
+};
+use super::cluster::{connection_strings, fetch, warn_or_ask};
+use super::logins::{rehearse, verify};
+use crate::context::Context;
+use crate::exit::{CliError, ExitKind};
+use crate::host::systemd::{self, ATTACH, systemctl};
+use crate::host::{files, pgbouncer, refused, usage};
+use crate::installer::invite::find_endpoints;
+use crate::installer::join::authority;
+use crate::installer::join_string::{JoinString, Purpose};
+use crate::options::Global;
+use crate::output::Report;
+use crate::request::requester;
+
+/// The users that PgBouncer's packages create.
+const USERS: [&str; 2] = ["pgbouncer", "postgres"];
+
+pub(super) async fn invite(context: &Context, args: &InviteHost) -> Result<(), CliError> {
+    let name = format!("endpoint-{}", args.name);
+    check_token_name(&name).map_err(usage)?;
+    let (endpoints, authority) = Box::pin(find_endpoints(&context.client)).await?;
+    let message = v1::CreateTokenRequest {
+        name: name.clone(),
+        role: Role::Viewer.to_string(),
+        lifetime_ms: None,
+        by: requester(Some("application host")),
+        dry_run: false,
+    };
+    let call =
+        |channel, request| async move { AccessClient::new(channel).create_token(request).await };
+    let token = Box::pin(context.client.change_on(None, message, call))
+        .await?
+        .token;
+    let string = JoinString {
+        endpoints,
+        authority,
+        token,
+    }
+    .encode(Purpose::Application)?;
+    eprintln!(
+        "Run `{}` on each host of the application. The string has the viewer role until you run \
+         `clusterctl token revoke {name}`.",
+        Purpose::Application.command()
+    );
+    context.write(&Report::single("join_string", &string))
+}
+
+fn require_root() -> Result<(), CliError> {
+    if !nix::unistd::Uid::effective().is_root() || !Path::new("/run/systemd/system").is_dir() {
+        return Err(usage(
+            "this command manages a service; run it as root, on a host with systemd",
+        ));
+    }
+    Ok(())
+}
+
+pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliError> {
+    let string = args
+        .string
+        .as_ref()
+        .map(|text| JoinString::read(text, Purpose::Application))
+        .transpose()?;
+    let read = |path: &Path| {
+        std::fs::read_to_string(path).map_err(|cause| usage(format!("--passfile: {cause}")))
+    };
+    let logins = args
+        .passfile
+        .as_deref()
+        .map(|path| attachment::parse_passfile(&read(path)?))
+        .transpose()?;
+    let chosen = args
+        .pooling
+        .chosen()
+        .map_err(|error| usage(error.for_flags()))?;
+    require_root()?;
+    let stored: Option<PoolerOptions> = attachment::load(OPTIONS_FILE)?;
+    let missing = || {
+        usage(
+            "this host is not attached yet; give the string from `clusterctl endpoint invite`, and --passfile",
+        )
+    };
+    let passwords = logins.as_ref().map(|all| {
+        all.iter()
+            .map(|it| (it.role.clone(), it.password.clone()))
+            .collect()
+    });
+    let old_mode = stored.as_ref().map(|it| &it.pool_mode);
+    let pool_mode = chosen.or(old_mode.cloned()).unwrap_or(PoolMode::SESSION);
+    let options = PoolerOptions {
+        port: args
+            .port
+            .or(stored.as_ref().map(|it| it.port))
+            .unwrap_or(DEFAULT_PORT),
+        pool_size: args
+            .pool_size
+            .or_else(|| kept_pool_size(stored.as_ref()?, &pool_mode)),
+        pool_mode,
+        token: string
+            .as_ref()
+            .map(|it| &it.token)
+            .or(stored.as_ref().map(|it| &it.token))
+            .ok_or_else(missing)?
+            .clone(),
+        passwords: passwords
+            .or(stored.as_ref().map(|it| it.passwords.clone()))
+            .ok_or_else(missing)?,
+    };
+    let mut named = args.pooling.transaction_role.iter();
+    if let Some(role) = named.find(|it| !options.passwords.contains_key(*it)) {
+        return Err(usage(format!(
+            "--transaction-role: the password file has no role {role}"
+        )));
+    }
+    pgbouncer::check_version()?;
+    let owner = USERS.iter().find_map(|name| Account::by_name(name).ok());
+    let owner = owner.ok_or_else(|| refused("this host has no user pgbouncer or postgres"))?;
+    let binary_dir = systemd::binary_dir()?;
+    if let Some(problem) = systemd::binary_dir_problem(&binary_dir) {
+        return Err(refused(format!(
+            "{problem}; install clusterctl in /usr/local/bin"
+        )));
+    }
+    let is_running = systemd::is_active(ATTACH)?;
+    if !is_running || stored.as_ref().is_none_or(|it| it.port != options.port) {
+        pgbouncer::check_port(options.port)?;
+    }
+    let client = match &string {
+        Some(string) => Box::pin(authority::connect(string)).await?,
+        None => attachment::load::<KnownCluster>(CLUSTER_FILE)?
+            .ok_or_else(missing)?
+            .client(&options.token),
+    };
+    let cluster = KnownCluster::of(fetch(&client).await?)
+        .ok_or_else(|| refused("the cluster has no built-in CA"))?;
+    let who = |channel| async move {
+        AccessClient::new(channel)
+            .who_am_i(v1::WhoAmIRequest {})
+            .await
+    };
+    if !Box::pin(client.read_on(who))
+        .await?
+        .actor
+        .starts_with("token:")
+    {
+        let text = "the token has been revoked; get a new string with `clusterctl endpoint invite`";
+        return Err(CliError::new(ExitKind::NotAllowed, text));
+    }
+    if let Some(logins) = &logins {
+        let config = options.pooler_config(options.port, &cluster);
+        Box::pin(rehearse(&client, config, logins, &owner)).await?;
+    }
+    let address = Address::new("127.0.0.1", options.port).map_err(CliError::unexpected)?;
+    // The service follows changes of the passwords and the pool size without a restart.
+    // That of an earlier release could not report that its pool mode is confirmed.
+    let restarts = stored.as_ref().is_some_and(|it| {
+        (it.port, &it.token, &it.pool_mode) != (options.port, &options.token, &options.pool_mode)
+    });
+    let mut costs = options.pool_mode.costs(old_mode);
+    if restarts && old_mode.is_some_and(|it| it.effective() == options.pool_mode.effective()) {
+        costs.push("PgBouncer restarts, which ends its connections".to_owned());
+    }
+    for cost in &costs {
+        warn_or_ask(global.yes || args.dry_run, "endpoint attach", cost)?;
+    }
+    if args.dry_run {
+        let text = format!("Would run PgBouncer at {address} in {ATTACH}. Nothing was changed.");
+        return Report::single("text", &text).write(global.output);
+    }
+    pgbouncer::retire_unused_service()?;
+    if restarts {
+        systemctl(&["stop", ATTACH])?;
+    }
+    if restarts || !is_running {
+        files::write_state(
+            Path::new(STATE_DIR),
+            CLUSTER_FILE,
+            &json!(cluster).to_string(),
+            &owner,
+        )?;
+    }
+    files::write_state(
+        Path::new(STATE_DIR),
+        OPTIONS_FILE,
+        &json!(options).to_string(),
+        &owner,
+    )?;
+    systemd::install_attach_unit(&binary_dir, &owner.name)?;
+    systemctl(&["enable", "--now", ATTACH])?;
+    let stored_logins = options.passwords.into_iter().map(|(role, password)| Login {
+        database: None,
+        role,
+        password,
+    });
+    for login in logins.unwrap_or_else(|| stored_logins.collect()) {
+        Box::pin(verify(&address, &login)).await.map_err(|cause| {
+            let text = format!(
+                "{ATTACH} is installed, but {cause}. See `journalctl -u {ATTACH}`, and then repeat this command"
+            );
+            CliError::new(ExitKind::Failed, text)
+        })?;
+    }
+    let dsn = Dsn::new(vec![address.clone()], Target::Pooler);
+    let human = format!(
+        "PgBouncer follows the primary at {address}.\nPool mode: {}\n\n{}",
+        options.pool_mode,
+        connection_strings("Connection strings", &dsn)
+    );
+    let data = json!({ "dsn": dsn.libpq(), "url": dsn.url(), "jdbc": dsn.jdbc() });
+    Report::record(human, data, ["dsn"], [&dsn.libpq()]).write(global.output)
+}
+
+/// Releases up to 0.4.0 also stored their default size, which is too small for sessions.
+fn kept_pool_size(stored: &PoolerOptions, mode: &PoolMode) -> Option<u16> {
+    let gains_sessions = stored.pool_mode.effective() == PoolMode::Transaction
+        && mode.effective() != PoolMode::Transaction;
+    stored
+        .pool_size
+        .filter(|size| !gains_sessions || *size != LOCAL_POOL_SIZE)
+}
+
+pub(super) fn detach(global: &Global, args: &Detach) -> Result<(), CliError> {
+    require_root()?;
+    let unit = systemd::local_unit(ATTACH);
+    let text = if !unit.exists() && !Path::new(STATE_DIR).exists() {
+        "This host is not attached.".to_owned()
+    } else if args.dry_run {
+        format!("Would stop and remove {ATTACH}, and remove {STATE_DIR}. Nothing was changed.")
+    } else {
+        warn_or_ask(
+            global.yes,
+            "endpoint detach",
+            "PgBouncer stops, and applications that use it cannot connect",
+        )?;
+        if unit.exists() {
+            systemctl(&["disable", "--now", ATTACH])?;
+            files::remove(&unit)?;
+            systemctl(&["daemon-reload"])?;
+        }
+        let removed = cluster_host::files::remove_tree(Path::new(STATE_DIR));
+        removed.map_err(|cause| files::error("remove", Path::new(STATE_DIR), cause))?;
+        "This host is detached. Its token stays valid until `clusterctl token revoke`.".to_owned()
+    };
+    Report::single("text", &text).write(global.output)
+}

@@ -1,0 +1,4 @@
+//! Callbacks and webhooks.
+
+pub mod args;
+pub(crate) mod webhook;

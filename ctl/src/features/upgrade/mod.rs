@@ -1,0 +1,4 @@
+//! In-place upgrades to a new major version of PostgreSQL.
+
+pub mod args;
+pub(crate) mod commands;

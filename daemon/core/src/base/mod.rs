@@ -1,0 +1,45 @@
+//! Identifiers, WAL positions, leases, quorums and other types that every feature uses.
+
+pub mod address;
+mod cause;
+pub mod check;
+pub mod collations;
+mod cron;
+pub mod delivery;
+pub mod durability;
+pub mod epoch;
+pub mod epoch_state;
+pub mod finding;
+pub mod ids;
+mod keyword;
+pub mod lease;
+pub mod lineage;
+pub mod member;
+pub mod operation;
+pub mod postgres;
+pub mod progress;
+pub mod recurrence;
+mod rejected;
+pub mod remote_primary;
+pub mod slot;
+pub mod sync_quorum;
+pub mod terminal;
+pub mod text;
+pub mod units;
+pub mod volumes;
+pub mod wal;
+
+pub use cause::Cause;
+pub use epoch::{Epoch, Generation};
+pub use epoch_state::{EpochState, Phase};
+pub use ids::{ClusterId, ClusterName, Incarnation, MemberName, NodeId, RequestId, SyncQuorumId};
+pub use keyword::InvalidKeyword;
+pub use member::{Addresses, Member, MemberKind, SealReport, Tags};
+pub use postgres::PostgresStatus;
+pub use recurrence::Recurrence;
+pub use rejected::Rejected;
+pub use sync_quorum::SyncQuorum;
+pub use wal::end::WalEnd;
+pub use wal::ledger::{Ledger, LedgerEntry, Position};
+pub use wal::lsn::Lsn;
+pub use wal::timeline::TimelineId;

@@ -1,0 +1,99 @@
+//! The cluster feature version: a command is proposed only once every member can apply it.
+
+use std::collections::BTreeMap;
+
+use super::command::Command;
+use super::report::ReceivedReport;
+use super::state::ClusterState;
+use crate::base::{MemberName, Rejected};
+use crate::features::endpoint::state::pool_mode::PoolMode;
+use crate::features::settings::change::SettingsChange;
+use crate::features::settings::values::Settings;
+
+/// The feature version of release 0.4.0, the oldest with which this build can run.
+pub const OLDEST: u32 = 16;
+
+/// The feature version of this build. Increase it when `apply` accepts something new, or when the
+/// leader starts to rely on new behavior of other members.
+pub const FEATURE_VERSION: u32 = 17;
+
+/// From this version on, a grant can continue a timeline, and poolers can give each client a session.
+pub const PLAIN_DEFAULTS: u32 = 17;
+
+/// Another member or the paired site has a feature version below [`OLDEST`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it runs a release older than 0.4.0; upgrade to 0.4.0 first, or stop every member and upgrade \
+     them together"
+)]
+pub struct TooOld;
+
+fn names_pool_mode(change: &SettingsChange) -> bool {
+    let whole = change.whole.iter().map(|it| &it.endpoint);
+    let mut endpoints = whole.chain(&change.endpoint).flatten();
+    endpoints.any(|it| it.pool_mode != PoolMode::Unconfirmed)
+}
+
+fn has_plain_switch(settings: &Settings) -> bool {
+    settings.return_to_strict || settings.accept_subscription_loss || settings.hold_jobs
+}
+
+impl Command {
+    /// The lowest supported feature version that applies this command with the same result as this build.
+    pub fn feature_version(&self) -> u32 {
+        match self {
+            Command::Grant(grant) if grant.continues => PLAIN_DEFAULTS,
+            Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
+            Command::Form { requires_tls, .. } if *requires_tls => PLAIN_DEFAULTS,
+            Command::ChangeSettings { change, .. }
+                if names_pool_mode(change)
+                    || change
+                        .return_to_strict
+                        .or(change.accept_subscription_loss)
+                        .or(change.hold_jobs)
+                        .is_some()
+                    || change.whole.as_deref().is_some_and(has_plain_switch) =>
+            {
+                PLAIN_DEFAULTS
+            }
+            Command::Form { settings, .. }
+            | Command::Restored { settings, .. }
+            | Command::RestoredBackup { settings, .. }
+                if has_plain_switch(settings) =>
+            {
+                PLAIN_DEFAULTS
+            }
+            _ => OLDEST,
+        }
+    }
+}
+
+/// Checks that every member supports feature version `required`.
+///
+/// # Errors
+/// A member runs an older version, or has not reported its version.
+pub fn check(
+    required: u32,
+    state: &ClusterState,
+    reports: &BTreeMap<MemberName, ReceivedReport>,
+) -> Result<(), Rejected> {
+    // A new leader has no report of an unreachable member.
+    if required <= OLDEST || Some(required) <= state.security.peers.feature_version {
+        return Ok(());
+    }
+    let version = |name: &MemberName| reports.get(name)?.report.health.feature_version;
+    let older: Vec<&str> = state
+        .members
+        .keys()
+        .filter(|name| version(name) < Some(required))
+        .map(MemberName::as_str)
+        .collect();
+    if older.is_empty() {
+        return Ok(());
+    }
+    Err(Rejected::Refused(format!(
+        "this change requires feature version {required} on every member; upgrade or start \
+         clusterd on {}",
+        older.join(", ")
+    )))
+}

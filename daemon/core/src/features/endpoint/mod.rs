@@ -1,0 +1,6 @@
+//! The addresses and poolers through which applications connect.
+
+pub mod dsn;
+pub(crate) mod findings;
+pub mod pooler_hba;
+pub mod state;

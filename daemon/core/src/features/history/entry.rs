@@ -1,0 +1,180 @@
+//! History entries, and their kind, actor, outcome and message.
+//!
+//! Release 0.1.0 rejects a snapshot with unknown fields, so its events store only a kind and a text.
+//! Everything else is derived here, and only [`stored_text`] interprets the text.
+
+use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
+
+use crate::base::{Epoch, Lsn, MemberName, TimelineId};
+
+/// The actor of a change of primary that a drill caused is this prefix and the drill's id.
+pub const DRILL_ACTOR: &str = "drill ";
+
+/// One history entry, for display and for `/history`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HistoryEntry {
+    /// Log index.
+    pub index: u64,
+    /// The time of the event, in Unix milliseconds on the proposer's clock. Display only.
+    pub at_unix_ms: u64,
+    /// The epoch that the event belongs to.
+    pub epoch: Epoch,
+    /// The name of an [`EventKind`]. A string, because a later version may add kinds.
+    pub what: String,
+    /// The affected member.
+    pub member: Option<MemberName>,
+    /// The epoch's timeline, if any.
+    pub timeline: Option<TimelineId>,
+    /// The LSN at which that timeline starts, if any.
+    pub lsn: Option<Lsn>,
+    /// The reason's code and text.
+    pub reason: String,
+    /// The operator who caused the event. Only events of feature version 4 and later store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// For an activation: the milliseconds since the previous primary was last known to accept
+    /// writes. Only feature version 5 and later store it. Version 10 also stores it for the grant
+    /// of a site promotion or quorum recovery, and for the demotion of a paired site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage_ms: Option<u64>,
+}
+
+/// The kind of an event. The kebab-case names are stored and released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
+#[allow(missing_docs)]
+pub enum EventKind {
+    // Bootstrap.
+    Formed,
+    Initialize,
+    Initialized,
+    /// The cluster was bootstrapped from a snapshot.
+    Restored,
+    StandbyLeader,
+    Timeline,
+
+    // Changes of primary.
+    Revoked,
+    Released,
+    MembersMissing,
+    FastForward,
+    Granted,
+    /// The promotion reset unlogged tables or sequences.
+    UnloggedReset,
+    Promoted,
+    Activated,
+
+    // Synchronous replication.
+    RuleProposed,
+    RuleActivated,
+    #[strum(serialize = "rule-withdrawn")]
+    QuorumWithdrawn,
+    CommitsOverridden,
+    WaitsCancelled,
+    /// Replication connections that belong to no member were terminated.
+    StrangersEnded,
+
+    // Operations.
+    Request,
+    RequestEnded,
+    Scheduled,
+    Unscheduled,
+    ScheduleDropped,
+    Settings,
+    Paused,
+    Resumed,
+    Maintenance,
+    MaintenanceEnded,
+    ScrubRequested,
+    CorruptionFound,
+    CorruptionCleared,
+
+    // Membership.
+    MemberAdded,
+    MemberJoined,
+    MemberRemoved,
+    Replace,
+    Replaced,
+    /// The survivors of a lost Raft majority formed a new group.
+    QuorumRecovered,
+
+    // Backup jobs and snapshots.
+    Backup,
+    BackupCompleted,
+    BackupFailed,
+    Verify,
+    VerifyCompleted,
+    VerifyFailed,
+    Prune,
+    PruneCompleted,
+    PruneFailed,
+    Snapshot,
+    SnapshotCompleted,
+    SnapshotFailed,
+    SnapshotMissing,
+
+    // In-place restore.
+    Restore,
+    RestoreCopied,
+    /// The cluster switched to the restored data.
+    RestoreTurned,
+    RestoreConfirmed,
+    RestoreFailed,
+    RestoreUndo,
+    RestoreUndone,
+
+    // Major upgrades.
+    /// An upgrade entered its next stage.
+    Upgrade,
+    /// An undo began, which discards the commits of the new version.
+    UpgradeUndo,
+    UpgradeConfirmed,
+    UpgradeFailed,
+
+    // Sites.
+    SitePaired,
+    SiteUnpaired,
+    /// An operator allowed the site to open without asking the other one.
+    SiteConfirmed,
+    SiteDemotion,
+    SiteDemoted,
+    SiteDemotionFailed,
+    SitePromotion,
+    SiteSuperseded,
+    SiteRejoined,
+    DivergedDataDiscarded,
+    Handoff,
+    HandoffStepCompleted,
+    HandoffFailed,
+
+    // Drills.
+    Drill,
+    DrillPassed,
+    DrillFailed,
+    DrillSkipped,
+
+    // Security.
+    /// The mode or a CA of built-in TLS changed.
+    TlsChanged,
+
+    // Lasting problems, in a cluster that has a webhook.
+    ProblemStarted,
+    ProblemEnded,
+}
+
+/// The state in which an event leaves the operation that it belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+pub enum Outcome {
+    /// The operation has started or advanced. A later event reports its result.
+    Pending,
+    /// The operation is complete.
+    Succeeded,
+    /// The operation failed or was cancelled.
+    Failed,
+}
+
+/// Number of history entries that are retained.
+pub const HISTORY_KEPT: usize = 500;

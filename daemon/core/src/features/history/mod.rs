@@ -1,0 +1,6 @@
+//! The history of events, and the changes of primary in it.
+
+pub mod display;
+pub mod entry;
+pub mod primary_change;
+pub mod reader;

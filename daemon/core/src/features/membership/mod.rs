@@ -1,0 +1,7 @@
+//! Membership: forming a cluster, and adding, replacing and removing members.
+
+pub mod absent;
+pub mod apply;
+pub mod leader;
+pub mod operations;
+pub mod reachability;

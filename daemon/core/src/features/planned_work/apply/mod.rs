@@ -1,0 +1,5 @@
+//! Applies the commands for planned work.
+
+pub(crate) mod maintenance;
+pub(crate) mod requests;
+pub(crate) mod schedule;

@@ -1,0 +1,11 @@
+//! Planned work: switchovers, restarts, reloads, pauses, schedules and maintenance.
+
+pub mod admission;
+pub mod apply;
+pub mod commands;
+pub mod leader;
+pub mod member;
+pub(crate) mod operations;
+mod spare;
+pub mod state;
+pub mod target;

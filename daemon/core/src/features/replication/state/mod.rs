@@ -1,0 +1,4 @@
+//! What is stored and reported about replication.
+
+pub mod sync_bypass;
+pub mod sync_standbys;

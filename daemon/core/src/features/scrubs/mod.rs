@@ -1,0 +1,6 @@
+//! Scrubs, which find and repair corrupt data.
+
+pub(crate) mod apply;
+pub mod leader;
+pub mod page;
+pub mod state;

@@ -1,0 +1,5 @@
+//! Replication slots, and their copies that follow the primary.
+
+pub mod member;
+pub mod state;
+pub(crate) mod switchover;

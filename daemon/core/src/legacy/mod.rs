@@ -1,0 +1,4 @@
+//! Reads what earlier releases stored in a form that is no longer written.
+
+pub(crate) mod schedules;
+pub mod stored_text;

@@ -1,0 +1,4 @@
+//! Membership: forming a cluster, and adding, replacing and removing members.
+
+mod dissolve;
+mod members;

@@ -1,0 +1,88 @@
+//! Generates `docs/reference/settings.md` from the table of settings. The test fails if the page is
+//! stale, and `UPDATE_DOCS=1` rewrites it.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use cluster_core::features::settings::descriptor::Descriptor;
+use cluster_core::features::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SETTINGS};
+use cluster_core::features::settings::value::Value;
+
+const HEAD: &str = "\
+# Cluster settings
+
+<!-- generated from daemon/core/src/features/settings/table.rs -->
+
+Settings apply to the whole cluster, and are [changed](configuration.md#changing-settings) with `clusterctl settings set KEY=VALUE`.
+An empty value (`rpo=`) restores the default, unless the setting requires a value. Where a second name is given in
+parentheses, input accepts both and output uses the second. The field is the key in `settings show -o json` and `-o yaml`,
+where `off` is null.
+
+| Type | Examples |
+|---|---|
+| boolean | `true`, `on`, `yes`, `1`; `false`, `off`, `no`, `0`; in any letter case |
+| [duration](configuration.md#durations) | `250ms`, `5min`, `7d` |
+| size | `512kB`, `16MB`, `4GB`, in powers of 1024 |
+| [schedule](values.md#schedules) | `off`, `every 6h`, `daily 02:00`, `weekly sun 02:00` or cron's `30 2 * * mon-fri`, in UTC |
+";
+
+fn row(setting: &Descriptor) -> String {
+    let name = match setting.alias {
+        Some(alias) => format!("`{alias}` (`{}`)", setting.key),
+        None => format!("`{}`", setting.key),
+    };
+    let default = match setting.default_value() {
+        Value::Unset => "none".to_owned(),
+        value => format!("`{value}`"),
+    };
+    let mut help = setting.help.to_owned();
+    if let Some((_, _, limit)) = setting.invalid {
+        let _ = write!(help, " The value {limit}.");
+    }
+    if setting.is_required {
+        help.push_str(" Requires a value.");
+    }
+    let (kind, field) = (setting.type_name, setting.field());
+    format!("| {name} | {kind} | {default} | {help} | `{field}` |\n")
+}
+
+fn page() -> String {
+    let mut page = HEAD.to_owned();
+    for (title, is_recovery) in [("General", false), ("Backup and recovery", true)] {
+        let _ = writeln!(page, "\n## {title}\n");
+        page.push_str(
+            "| Setting | Type | Default | Description | Field |\n|---|---|---|---|---|\n",
+        );
+        let settings = SETTINGS.iter();
+        page.extend(
+            settings
+                .filter(|setting| setting.is_recovery == is_recovery)
+                .map(row),
+        );
+    }
+    for (title, keys) in [
+        ("Zones, parameters, access rules and slots", KEY_PATTERNS),
+        ("Per-member settings (`--member`)", MEMBER_SETTINGS),
+    ] {
+        let _ = writeln!(page, "\n## {title}\n\n| Setting | Description |\n|---|---|");
+        for (key, help) in keys {
+            let _ = writeln!(page, "| `{key}` | {help} |");
+        }
+    }
+    page
+}
+
+#[test]
+fn settings_page_matches_the_table() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/settings.md");
+    let wanted = page();
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(&file, &wanted).expect("docs/reference/settings.md is writable");
+    }
+    let found = std::fs::read_to_string(&file).expect("docs/reference/settings.md is readable");
+    assert!(
+        wanted == found,
+        "docs/reference/settings.md is stale; \
+         run UPDATE_DOCS=1 cargo test --test rules settings_page"
+    );
+}

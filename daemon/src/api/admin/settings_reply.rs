@@ -1,0 +1,40 @@
+//! The reply to `GetSettings`.
+
+use std::sync::Arc;
+
+use cluster_proto::v1;
+
+use super::AdminService;
+use crate::features::settings;
+use crate::peer::wire;
+
+impl AdminService {
+    /// Only an admin sees possible secrets and the rules of this host.
+    pub(super) async fn settings_reply(&self, is_admin: bool) -> v1::SettingsReply {
+        let host_rules = if is_admin {
+            self.validator.host_rules().await
+        } else {
+            Vec::new()
+        };
+        let local_status = self.cluster.local_status();
+        let state = &if is_admin {
+            Arc::clone(&local_status.state)
+        } else {
+            Arc::new(settings::ops::without_secrets(&local_status.state))
+        };
+        let priorities = state.databases().map(|(name, _)| v1::SyncPriority {
+            member: name.to_string(),
+            priority: state.sync_priority(name),
+            is_set: state.settings.members.contains_key(name),
+        });
+        let revisions = state.settings_log.iter().map(wire::settings_revision);
+        v1::SettingsReply {
+            settings: Some(wire::encode_settings(&state.settings)),
+            priorities: priorities.collect(),
+            revision: state.settings_revision(),
+            rows: wire::settings_rows(&state.settings),
+            host_rules,
+            revisions: crate::features::settings::revisions::fitting(revisions),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Archives the segments that this member has kept because the primary lacks them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use async_trait::async_trait;
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
+use cluster_postgres::StrandedSegment;
+use futures_util::{StreamExt as _, stream};
+
+use crate::reconcile::background::BackgroundTasks;
+use crate::sys::timers::interval;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How many segments are uploaded to the repository at a time.
+const CONCURRENCY: usize = 4;
+const REMEDY: &str =
+    "repair archiving, and keep this host's disk until the member has archived them";
+
+/// The repository's WAL archive.
+#[async_trait]
+pub trait WalRepository: Send + Sync {
+    /// Succeeds also if the repository already has the segment.
+    async fn push(&self, segment: StrandedSegment) -> Result<()>;
+}
+
+impl BackgroundTasks {
+    /// Runs until the runtime ends.
+    pub async fn deliver_stranded_wal(self, repository: Option<Arc<dyn WalRepository>>) {
+        let mut tick = interval(RETRY_INTERVAL);
+        let report = |problem: Option<String>| {
+            let result = problem.map(|problem| CheckResult::failed(problem, REMEDY));
+            self.findings.set_check(Code::UnarchivedWal, result);
+        };
+        let mut failure = None;
+        loop {
+            tick.tick().await;
+            let segments = match self.postgres.stranded_segments().await {
+                Ok(segments) => segments,
+                Err(error) => {
+                    tracing::debug!(%error, "could not list the WAL that this member has to archive");
+                    continue;
+                }
+            };
+            let Some(first) = segments.first() else {
+                report(None);
+                failure = None;
+                continue;
+            };
+            let (count, first) = (segments.len(), first.path.display());
+            let kept = format!("{count} WAL segments, from {first} on");
+            if failure.is_none() {
+                report(Some(format!("it is archiving {kept}")));
+            }
+            let delivered = self.deliver(segments, repository.as_deref()).await;
+            let why = delivered.err().map(|error| format!("{error:#}"));
+            if why.is_some() && why != failure {
+                tracing::warn!(why, "could not archive WAL that the primary lacks");
+            }
+            failure = why;
+            report(
+                failure
+                    .as_ref()
+                    .map(|why| format!("could not archive {kept}: {why}")),
+            );
+        }
+    }
+
+    /// Keeps track of the other members that have such segments, also after they have stopped.
+    pub(crate) async fn remember_wal_holders(self) {
+        let mut tick = interval(RETRY_INTERVAL);
+        loop {
+            tick.tick().await;
+            let (state, reports) = (
+                self.state.borrow().state.clone(),
+                self.merged.borrow().clone(),
+            );
+            let holders = &mut self.findings.lock().wal_holders;
+            let others = state.members.keys().filter(|name| **name != self.me);
+            let holds = |name: &&_| match reports.get(*name) {
+                Some(seen) => seen.report.health.fails(Code::UnarchivedWal),
+                None => holders.contains(name),
+            };
+            *holders = others.filter(holds).cloned().collect();
+        }
+    }
+
+    /// Goes in order and stops at the first failure, as PostgreSQL does.
+    async fn deliver(
+        &self,
+        segments: Vec<StrandedSegment>,
+        repository: Option<&dyn WalRepository>,
+    ) -> Result<()> {
+        let has_archive = self.postgres.options().archive_command.is_some();
+        anyhow::ensure!(has_archive, "this member has no archive");
+        let mut pushed = stream::iter(segments)
+            .map(|segment| async move {
+                if let Some(repository) = repository {
+                    repository.push(segment.clone()).await?;
+                }
+                anyhow::Ok(segment)
+            })
+            .buffered(CONCURRENCY)
+            .boxed();
+        while let Some(segment) = pushed.next().await.transpose()? {
+            if !self.is_delivered(&segment) {
+                self.postgres.archive_externally(&segment).await?;
+            }
+            {
+                let delivered = &mut self.findings.lock().delivered_wal;
+                *delivered = Some(segment.wal.after(*delivered));
+            }
+            self.postgres.remove_stranded(&segment).await?;
+        }
+        Ok(())
+    }
+
+    fn is_delivered(&self, segment: &StrandedSegment) -> bool {
+        let reports = self.merged.borrow();
+        let mut delivered = reports
+            .values()
+            .filter_map(|it| it.report.health.delivered_wal);
+        delivered.any(|it| it.includes(&segment.wal))
+    }
+}

@@ -1,0 +1,45 @@
+//! The gRPC service that starts, lists and cancels drills.
+
+use std::sync::Arc;
+
+use cluster_proto::v1;
+use tonic::{Request, Response, Status};
+
+use super::ops;
+use crate::api::access::attributed;
+use crate::api::handle::ClusterHandle;
+use crate::fencing::lease::LeaseView;
+
+pub(crate) struct DrillService {
+    pub cluster: ClusterHandle,
+    pub lease: Arc<dyn LeaseView>,
+}
+
+#[tonic::async_trait]
+impl v1::drills_server::Drills for DrillService {
+    async fn start_drill(
+        &self,
+        request: Request<v1::StartDrillRequest>,
+    ) -> Result<Response<v1::StartDrillReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        let drill = ops::start(&self.cluster, self.lease.as_ref(), params).await?;
+        Ok(Response::new(v1::StartDrillReply { drill: Some(drill) }))
+    }
+
+    async fn list_drills(
+        &self,
+        _: Request<v1::ListDrillsRequest>,
+    ) -> Result<Response<v1::ListDrillsReply>, Status> {
+        let drills = ops::list(&self.cluster);
+        Ok(Response::new(v1::ListDrillsReply { drills }))
+    }
+
+    async fn cancel_drill(
+        &self,
+        request: Request<v1::CancelDrillRequest>,
+    ) -> Result<Response<v1::CancelDrillReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        let drill = ops::cancel(&self.cluster, params.by).await?;
+        Ok(Response::new(v1::CancelDrillReply { drill: Some(drill) }))
+    }
+}

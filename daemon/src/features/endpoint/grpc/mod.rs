@@ -1,0 +1,4 @@
+//! The gRPC services for the endpoint.
+
+pub mod discovery;
+pub mod poolers;

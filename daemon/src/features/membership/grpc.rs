@@ -1,0 +1,50 @@
+//! The gRPC service that gives a joining host its secrets.
+
+use cluster_proto::v1;
+use cluster_proto::v1::enrollment_server::{Enrollment, EnrollmentServer};
+use tonic::{Request, Response, Status};
+
+use super::ops::enrollment;
+use crate::api::handle::ClusterHandle;
+use crate::api::listener::Connection;
+use crate::sys::tls::Tls;
+
+pub(crate) struct EnrollmentService {
+    cluster: ClusterHandle,
+    enrollment: Option<enrollment::Enrollment>,
+    tls: Tls,
+}
+
+pub(crate) fn service(
+    cluster: ClusterHandle,
+    enrollment: Option<enrollment::Enrollment>,
+    tls: Tls,
+) -> EnrollmentServer<EnrollmentService> {
+    EnrollmentServer::new(EnrollmentService {
+        cluster,
+        enrollment,
+        tls,
+    })
+}
+
+#[tonic::async_trait]
+impl Enrollment for EnrollmentService {
+    async fn enroll(
+        &self,
+        request: Request<v1::EnrollRequest>,
+    ) -> Result<Response<v1::EnrollReply>, Status> {
+        let connection = request.extensions().get::<Connection>();
+        let is_tls = connection.is_some_and(|connection| connection.is_tls);
+        let allow_join = self.tls.switches().allow_join;
+        let reply = enrollment::enroll(
+            &self.cluster,
+            self.enrollment
+                .as_ref()
+                .filter(|it| allow_join.unwrap_or(it.allow_join)),
+            // A join string cannot verify an external certificate.
+            is_tls && !self.tls.has_external(),
+            request.into_inner(),
+        );
+        Ok(Response::new(reply.await?))
+    }
+}

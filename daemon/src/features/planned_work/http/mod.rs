@@ -1,0 +1,4 @@
+//! The HTTP handlers for planned work.
+
+pub(crate) mod schedule;
+pub mod writes;

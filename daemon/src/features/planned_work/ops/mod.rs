@@ -1,0 +1,5 @@
+//! Operators' requests about planned work, independent of the transport.
+
+pub(crate) mod maintenance;
+pub(crate) mod requests;
+pub mod schedule;

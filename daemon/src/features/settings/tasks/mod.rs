@@ -1,0 +1,4 @@
+//! Background tasks for settings.
+
+mod access;
+pub mod parameters;

@@ -1,0 +1,4 @@
+//! Findings about sites.
+
+pub(crate) mod promotion;
+pub(crate) mod sites;

@@ -1,0 +1,4 @@
+//! The HTTP handlers for sites.
+
+mod handoff;
+mod site_roles;

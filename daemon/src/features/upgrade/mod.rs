@@ -1,0 +1,6 @@
+//! In-place upgrades to a new major version of PostgreSQL.
+
+mod actions;
+pub mod grpc;
+pub(crate) mod ops;
+mod package;

@@ -1,0 +1,5 @@
+//! The addresses and poolers through which applications connect.
+
+mod drivers;
+pub mod pooler;
+mod proxy;
