@@ -301,7 +301,7 @@ async fn web_page_is_self_contained_and_runs_no_other_scripts() {
 #[tokio::test]
 async fn web_page_state_matches_status_and_omits_private_details() {
     let mut board = in_sync(board("a", primary()));
-    board.own.health.archive = Some(ArchiveReport {
+    board.own.health.backups.archive = Some(ArchiveReport {
         stream_failure: None,
         newest: None,
         recoverable_unix_ms: Some(1_795_304_110_000),

@@ -374,16 +374,17 @@ async fn the_cluster_document_lists_members_as_patroni_does() {
 #[tokio::test]
 async fn cluster_document_reports_synchronous_standbys() {
     let mut sync = in_sync(board("a", primary()));
-    sync.own.health.cancelled_waits = 3;
-    sync.own.health.strangers_ended = 4;
-    sync.own.health.archive = Some(ArchiveReport {
+    sync.own.health.replication.cancelled_waits = 3;
+    sync.own.health.replication.strangers_ended = 4;
+    sync.own.health.backups.archive = Some(ArchiveReport {
         stream_failure: None,
         newest: None,
         recoverable_unix_ms: Some(1_790_000_000_500),
         waiting: 3,
         failure: None,
     });
-    sync.own.health.commit_overrides = vec!["role app: synchronous_commit = off".to_owned()];
+    sync.own.health.replication.commit_overrides =
+        vec!["role app: synchronous_commit = off".to_owned()];
     let world = World::new(sync);
     let running = serve(&world, None, None).await;
     let body = get(running.http, "/cluster").await.json();
@@ -631,7 +632,7 @@ async fn pending_restart_is_reported_with_old_and_new_value() {
         ..PendingRestartReport::default()
     };
     let started = primary.started_unix_ms;
-    board.own.health.pending_restart = Some(pending(started));
+    board.own.health.settings.pending_restart = Some(pending(started));
     let world = World::new(board.clone());
     let running = serve(&world, None, None).await;
     let body = get(running.http, "/patroni").await.json();
@@ -656,7 +657,7 @@ async fn pending_restart_is_reported_with_old_and_new_value() {
     let line = r#"patroni_pending_restart{name="a",scope="batman"} 1"#;
     assert!(text.lines().any(|found| found == line), "{line}");
     // A pending restart reported for another postmaster does not apply to this one.
-    board.own.health.pending_restart = Some(pending(started + 1));
+    board.own.health.settings.pending_restart = Some(pending(started + 1));
     world.show(board);
     let body = get(running.http, "/patroni").await.json();
     assert_eq!(body.get("pending_restart"), None);

@@ -244,6 +244,66 @@ fn feature_version_9() -> Result<()> {
     check::<backup::snapshot::Document>("feature-9/snapshot_document", Policy::Extensible)
 }
 
+/// The sampler cannot see flattened fields, so each part of a member's health is sampled alone.
+fn health_samples() -> Result<samples::Samples<Value>> {
+    fn of<T: Serialize + DeserializeOwned>(_: T) -> Result<samples::Samples<Value>> {
+        let samples::Samples { values, enums } = samples::of::<T>()?;
+        let values: Result<_, _> = values.iter().map(serde_json::to_value).collect();
+        let values = values?;
+        Ok(samples::Samples { values, enums })
+    }
+    let cluster_core::Health {
+        failover,
+        replication,
+        slots,
+        membership,
+        settings,
+        backups,
+        restore,
+        sites,
+        scrubs,
+        endpoint,
+        status,
+        flush_marks: _,
+    } = cluster_core::Health::default();
+    let parts = [
+        of(failover)?,
+        of(replication)?,
+        of(slots)?,
+        of(membership)?,
+        of(settings)?,
+        of(backups)?,
+        of(restore)?,
+        of(sites)?,
+        of(scrubs)?,
+        of(endpoint)?,
+        of(status)?,
+    ];
+    let enums = parts.iter().flat_map(|part| part.enums.clone()).collect();
+    let values = parts.into_iter().flat_map(|part| part.values).collect();
+    Ok(samples::Samples { values, enums })
+}
+
+/// Flattening loses a field whose name another part has, and fails on a map with numeric keys.
+#[test]
+fn every_part_of_the_health_survives_a_report() -> Result<()> {
+    let name = "feature-17/health";
+    let current = health_samples()?.values;
+    fixtures::lines(&format!("{name}.jsonl"), || {
+        Ok(current.iter().map(Value::to_string).collect())
+    })?;
+    check::<cluster_core::Health>(name, Policy::Extensible)?;
+    for sample in current {
+        let health: cluster_core::Health = serde_json::from_str(&sample.to_string())?;
+        let text = serde_json::to_string(&health)?;
+        let again: cluster_core::Health = serde_json::from_str(&text)?;
+        ensure!(again == health, "{sample} became {text}");
+        let lost = missing(&sample, &serde_json::from_str(&text)?, "");
+        ensure!(lost.is_empty(), "{sample}: lost or changed {lost:?}");
+    }
+    Ok(())
+}
+
 /// Requests that the daemon sends only if the guard announces them.
 const ANNOUNCED_GUARD_REQUESTS: [&str; 5] = [
     "accept_connections",
@@ -262,6 +322,7 @@ fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {
             "member_report",
             samples::of::<cluster::report::MemberReport>()?.enums,
         ),
+        ("member_report.health", health_samples()?.enums),
         ("guard_request", samples::of::<guard::RequestLine>()?.enums),
         ("guard_reply", samples::of::<guard::GuardLine>()?.enums),
     ] {

@@ -169,7 +169,7 @@ impl LocalStatus {
         let others = others.map(|(name, seen)| (name, &*seen.report));
         let all = others.chain([(&self.me, &self.own)]);
         ArchiveAudit::newest(
-            all.filter_map(|(name, report)| Some((name, report.health.audit.as_ref()?))),
+            all.filter_map(|(name, report)| Some((name, report.health.backups.audit.as_ref()?))),
         )
     }
 
@@ -181,7 +181,7 @@ impl LocalStatus {
         } else {
             &self.reports.get(holder)?.report
         };
-        report.health.archive.as_ref()?.newest.as_deref()
+        report.health.backups.archive.as_ref()?.newest.as_deref()
     }
 
     /// Whether this member is serving as the primary. Requires a valid lease, an activated epoch, a

@@ -67,14 +67,17 @@ fn report_of<'a>(status: &'a LocalStatus, name: &MemberName) -> Option<&'a Membe
 
 fn has_successor(status: &LocalStatus) -> bool {
     let mut members = status.state.databases();
-    members.any(|(name, _)| report_of(status, name).is_some_and(|it| !it.health.is_leaving))
+    members
+        .any(|(name, _)| report_of(status, name).is_some_and(|it| !it.health.membership.is_leaving))
 }
 
 /// Whether another member is stopping as the primary, or handing over.
 fn needs_vote(status: &LocalStatus) -> bool {
     let is_moving = status.state.moving_request().is_some();
     match primary(status) {
-        Some(name) => report_of(status, name).is_some_and(|it| it.health.is_leaving || is_moving),
+        Some(name) => {
+            report_of(status, name).is_some_and(|it| it.health.membership.is_leaving || is_moving)
+        }
         None => is_moving && has_successor(status),
     }
 }

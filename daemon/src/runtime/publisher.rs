@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::base::lease::BootTime;
+use cluster_core::cluster::feature_version::FEATURE_VERSION;
 use cluster_core::cluster::pacing::is_significant_change;
+use cluster_core::features::membership::health::MembershipHealth;
 use cluster_core::{MemberKind, MemberName, MemberReport, NodeId, PostgresStatus, ReceivedReport};
 use tokio::sync::watch;
 
@@ -78,7 +80,10 @@ pub(super) fn initial_report(config: &Config, durable: &DurableRecord) -> Member
         applied_index: 0,
         not_promotable: Vec::new(),
         health: cluster_core::Health {
-            feature_version: Some(cluster_core::cluster::feature_version::FEATURE_VERSION),
+            membership: MembershipHealth {
+                feature_version: Some(FEATURE_VERSION),
+                is_leaving: false,
+            },
             ..Default::default()
         },
         busy: None,

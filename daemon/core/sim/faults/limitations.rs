@@ -14,6 +14,7 @@ impl World {
         if self.nodes[node].lacks_locale {
             let failed = CheckResult::failed("a locale is missing", "install it");
             health
+                .status
                 .checks
                 .insert(Code::DatabaseDependencies.name().to_owned(), failed);
         }

@@ -157,7 +157,7 @@ impl World {
     /// Adds the status of routine operations to a health report.
     pub fn add_health(&self, node: usize, postgres: &PostgresStatus, health: &mut Health) {
         if self.injected_drills.is_some() {
-            (health.checks).insert(Code::StateVolume.name().to_owned(), CheckResult::Passed);
+            (health.status.checks).insert(Code::StateVolume.name().to_owned(), CheckResult::Passed);
         }
         let started = match postgres {
             PostgresStatus::Standby(standby) => standby.started_unix_ms,
@@ -166,11 +166,11 @@ impl World {
         };
         let operations = &self.nodes[node].operations;
         // Only one member has a repository, so at times no member can take a backup.
-        health.has_repository = self.has_backups && node == 1;
-        health.commits_watched = self.nodes[node].postgres.commits.is_some();
-        health.cancelled_waits = operations.cancelled_waits;
+        health.backups.has_repository = self.has_backups && node == 1;
+        health.replication.commits_watched = self.nodes[node].postgres.commits.is_some();
+        health.replication.cancelled_waits = operations.cancelled_waits;
         let wanted = self.state_of(node).settings.parameters.get(PARAMETER);
-        let mut pending = health.pending_restart.take().unwrap_or_default();
+        let mut pending = health.settings.pending_restart.take().unwrap_or_default();
         pending.of_unix_ms = started;
         if wanted != operations.parameter.as_ref() {
             let value = |text: Option<&String>| text.cloned().unwrap_or_default();
@@ -181,16 +181,17 @@ impl World {
                 is_held: false,
             });
             let is_invalid = wanted.is_some_and(|value| value == INVALID_VALUE);
-            health.refusal = (operations.has_refused && is_invalid).then(|| ParameterRefusal {
-                parameters: vec![RefusedParameter {
-                    name: PARAMETER.to_owned(),
-                    wanted: Some(INVALID_VALUE.to_owned()),
-                    kept: operations.parameter.clone(),
-                }],
-                why: "invalid value".to_owned(),
-            });
+            health.settings.refusal =
+                (operations.has_refused && is_invalid).then(|| ParameterRefusal {
+                    parameters: vec![RefusedParameter {
+                        name: PARAMETER.to_owned(),
+                        wanted: Some(INVALID_VALUE.to_owned()),
+                        kept: operations.parameter.clone(),
+                    }],
+                    why: "invalid value".to_owned(),
+                });
         }
-        health.pending_restart = Some(pending);
+        health.settings.pending_restart = Some(pending);
     }
 
     /// Advances the daemon's operations, once per second.

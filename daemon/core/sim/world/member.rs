@@ -189,13 +189,12 @@ impl World {
             || pending_restart.is_some()
             || host.missing_volume.is_some())
         .then(|| {
-            Box::new(Health {
-                reads_archive,
-                data_volume: probe,
-                pending_restart,
-                missing_volume: self.missing_volume(node),
-                ..Health::default()
-            })
+            let mut health = Box::<Health>::default();
+            health.failover.reads_archive = reads_archive;
+            health.failover.data_volume = probe;
+            health.failover.missing_volume = self.missing_volume(node);
+            health.settings.pending_restart = pending_restart;
+            health
         });
         let busy = host.daemon.work.as_ref().map(|work| LongOperation {
             detail: String::new(),
@@ -631,9 +630,11 @@ impl World {
         self.add_health(node, &observation.postgres, &mut health);
         self.add_site_health(node, &mut health);
         self.receive_reports(node, leader);
-        health.integrity = self.scrub(node, &observation.postgres);
-        health.feature_version = Some(cluster_core::cluster::feature_version::FEATURE_VERSION);
-        health.keeps_previous_data = self.nodes[node].durable.intact_previous_data().cloned();
+        health.scrubs.integrity = self.scrub(node, &observation.postgres);
+        health.membership.feature_version =
+            Some(cluster_core::cluster::feature_version::FEATURE_VERSION);
+        health.restore.keeps_previous_data =
+            self.nodes[node].durable.intact_previous_data().cloned();
         let host = &self.nodes[node];
         // A member that the leader cannot call probes all others.
         let probes = |other: &usize| {
@@ -642,7 +643,7 @@ impl World {
                 && self.is_responsive(*other)
                 && self.network.can_call(*other, node)
         };
-        health.callers = (0..self.nodes.len())
+        health.failover.callers = (0..self.nodes.len())
             .filter(probes)
             .map(|it| self.names[it].clone())
             .collect();
@@ -651,12 +652,12 @@ impl World {
             let is_running = host.host_up && !host.host_frozen;
             node == leader && is_running && !host.daemon_up && self.network.can_call(node, *other)
         };
-        health.refused_by = (0..self.nodes.len())
+        health.failover.refused_by = (0..self.nodes.len())
             .filter(refuses)
             .map(|it| self.names[it].clone())
             .collect();
         // Hosts with and without a service manager.
-        health.is_supervised = node.is_multiple_of(2);
+        health.failover.is_supervised = node.is_multiple_of(2);
 
         let mut report = Box::new(MemberReport {
             member: host.name.clone(),

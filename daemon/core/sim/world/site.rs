@@ -167,7 +167,7 @@ impl World {
             at_unix_ms: 0,
             end: Some(data.wal_end()),
         };
-        health.diverged_copies = host.postgres.diverged.iter().map(copy).collect();
+        health.sites.diverged_copies = host.postgres.diverged.iter().map(copy).collect();
         let source = state.settings.standby_cluster.as_ref();
         let Some(source) = source.filter(|_| state.standby_leader.as_ref() == Some(&host.name))
         else {
@@ -180,7 +180,7 @@ impl World {
             end: data.wal_end(),
             is_in_history: own.is_some_and(|own| own.history.starts_with(&data.history)),
         });
-        health.remote = Some(Box::new(RemoteProbe {
+        health.sites.remote = Some(Box::new(RemoteProbe {
             target: source.to_string(),
             server,
             ..RemoteProbe::default()

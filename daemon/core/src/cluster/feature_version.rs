@@ -81,7 +81,7 @@ pub fn check(
     if required <= OLDEST || Some(required) <= state.security.peers.feature_version {
         return Ok(());
     }
-    let version = |name: &MemberName| reports.get(name)?.report.health.feature_version;
+    let version = |name: &MemberName| reports.get(name)?.report.health.membership.feature_version;
     let older: Vec<&str> = state
         .members
         .keys()

@@ -16,7 +16,7 @@ use crate::features::{restore, sites, upgrade};
 /// Decides this member's next action.
 pub fn decide_member(view: &MemberView) -> MemberVerdict {
     let verdict = volumes::review(view, next_step(view));
-    if view.health.is_leaving && verdict.action.starts_work() {
+    if view.health.membership.is_leaving && verdict.action.starts_work() {
         return idle(Reason::OnRequest(
             "this member was asked to leave".to_owned(),
         ));

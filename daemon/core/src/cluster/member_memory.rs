@@ -124,7 +124,7 @@ impl MemberMemory {
         self.failed_upstream
             .take_if(|(_, at)| now.since(*at) >= SOURCE_RETRY_DELAY);
         self.space_shortage.take_if(|(shortage, at)| {
-            let fits = seen.health.free_bytes >= Some(shortage.needs_bytes);
+            let fits = seen.health.failover.free_bytes >= Some(shortage.needs_bytes);
             now.since(*at)
                 >= if fits {
                     RETRY_WITH_SPACE

@@ -39,7 +39,7 @@ pub fn is_significant_change(before: &MemberReport, now: &MemberReport) -> bool 
 
 /// The standby that the target of a demotion has, whose position the leader waits for.
 fn remote_server(report: &MemberReport) -> Option<RemoteServer> {
-    let server = report.health.remote.as_ref()?.server;
+    let server = report.health.sites.remote.as_ref()?.server;
     server.filter(|server| !server.is_primary)
 }
 

@@ -42,8 +42,8 @@ impl BackupFixture {
         let mut fixture = Fixture::new();
         for member in ["a", "b", "c"] {
             let report = fixture.report(member);
-            report.health.has_repository = true;
-            report.health.reads_repository = true;
+            report.health.backups.has_repository = true;
+            report.health.backups.reads_repository = true;
             report.daemon_start = format!("{member}-1");
             if let PostgresStatus::Standby(standby) = &mut report.postgres {
                 standby.follows = Some(Follows {
@@ -121,6 +121,7 @@ impl BackupFixture {
         self.fixture
             .report(member)
             .health
+            .backups
             .job_records
             .insert(kind.id(""), record);
     }
@@ -341,7 +342,7 @@ fn interrupted_backup_is_resumed_once_on_its_member() {
             if is_restart {
                 report.daemon_start.push('+');
             } else {
-                report.health.failed_backup = Some(run::FailedBackup {
+                report.health.backups.failed_backup = Some(run::FailedBackup {
                     at_unix_ms: cluster.now,
                     is_resumable: true,
                 });
@@ -356,7 +357,11 @@ fn member_with_a_finding_is_the_last_choice() {
     let mut cluster = BackupFixture::new("every 1h");
     for (suspect, chosen) in [("c", "b"), ("b", "a"), ("a", "c")] {
         let health = &mut cluster.fixture.report(suspect).health;
-        health.integrity.get_or_insert_default().suspect("an index");
+        health
+            .scrubs
+            .integrity
+            .get_or_insert_default()
+            .suspect("an index");
         assert_eq!(cluster.begins(), name(chosen));
         cluster.is_stored();
         cluster.now += HOUR;
@@ -368,7 +373,11 @@ fn last_attempt_uses_a_member_with_a_finding_if_the_intact_one_keeps_failing() {
     let mut cluster = BackupFixture::new("daily 02:00");
     for suspect in ["a", "b"] {
         let health = &mut cluster.fixture.report(suspect).health;
-        health.integrity.get_or_insert_default().suspect("an index");
+        health
+            .scrubs
+            .integrity
+            .get_or_insert_default()
+            .suspect("an index");
     }
     for member in ["c", "c", "b"] {
         assert_eq!(cluster.begins(), name(member));
@@ -418,13 +427,18 @@ fn backup_of_lost_member_is_abandoned_only_after_timeout() {
 fn ineligible_members_are_not_assigned_and_reason_is_reported() {
     let mut cluster = BackupFixture::new("daily 02:00");
     for standby in ["b", "c"] {
-        cluster.fixture.report(standby).health.has_repository = false;
+        cluster
+            .fixture
+            .report(standby)
+            .health
+            .backups
+            .has_repository = false;
     }
     let Verdict::Propose(_, reason) = cluster.decide(ALL_REPORTED) else {
         panic!("expected the primary to take the backup");
     };
     assert_eq!(reason, Reason::BackupDue(name("a")));
-    cluster.fixture.report("a").health.has_repository = false;
+    cluster.fixture.report("a").health.backups.has_repository = false;
     let Verdict::Wait(Reason::BackupWaits(message)) = cluster.decide(ALL_REPORTED) else {
         panic!("expected the backup to wait");
     };
@@ -545,7 +559,7 @@ fn failed_verification_is_retried_but_timed_out_one_is_not() {
 fn member_without_read_access_backs_up_but_cannot_verify_or_prune() {
     let mut cluster = BackupFixture::new("off");
     cluster.change("prune_schedule", "daily 02:00");
-    cluster.fixture.report("c").health.reads_repository = false;
+    cluster.fixture.report("c").health.backups.reads_repository = false;
     assert_eq!(cluster.begins(), name("b"));
     let pruned = BackupOutcome::Pruned {
         what: "nothing deleted".to_owned(),
@@ -554,7 +568,12 @@ fn member_without_read_access_backs_up_but_cannot_verify_or_prune() {
     assert!(cluster.is_idle());
     cluster.now += 24 * HOUR;
     for member in ["a", "b"] {
-        cluster.fixture.report(member).health.reads_repository = false;
+        cluster
+            .fixture
+            .report(member)
+            .health
+            .backups
+            .reads_repository = false;
     }
     let Verdict::Wait(Reason::BackupWaits(message)) = cluster.decide(ALL_REPORTED) else {
         panic!(
@@ -751,7 +770,12 @@ fn a_job_is_pending_until_it_is_late_and_a_manual_run_counts() {
     assert_eq!(job.last_success_unix_ms, Some(cluster.now));
     assert_eq!(job.state, JobState::Pending);
     for member in ["a", "b", "c"] {
-        cluster.fixture.report(member).health.reads_repository = false;
+        cluster
+            .fixture
+            .report(member)
+            .health
+            .backups
+            .reads_repository = false;
     }
     assert!(cluster.job(JobKind::Verification).is_failing());
 }
@@ -775,7 +799,7 @@ fn a_job_fails_if_the_member_that_must_run_it_lacks_it() {
     let mut cluster = BackupFixture::new("off");
     cluster.record("c", JobKind::ArchiveCommand, JobRecord::default());
     assert!(cluster.job(JobKind::ArchiveCommand).is_failing());
-    cluster.fixture.report("a").health.has_repository = false;
+    cluster.fixture.report("a").health.backups.has_repository = false;
     assert!(cluster.job(JobKind::Archive).is_failing());
 }
 

@@ -57,8 +57,8 @@ impl Cluster {
         let mut fixture = Fixture::new();
         for member in ["a", "b", "c"] {
             let health = &mut fixture.report(member).health;
-            health.reads_repository = true;
-            (health.checks).insert(Code::StateVolume.name().to_owned(), CheckResult::Passed);
+            health.backups.reads_repository = true;
+            (health.status.checks).insert(Code::StateVolume.name().to_owned(), CheckResult::Passed);
         }
         Cluster {
             fixture,
@@ -169,7 +169,7 @@ fn a_failover_drill_needs_a_healthy_and_idle_cluster() {
             "daemon of c",
         ),
         (
-            |cluster| cluster.fixture.report("b").health.checks.clear(),
+            |cluster| cluster.fixture.report("b").health.status.checks.clear(),
             "state-volume of b",
         ),
         (

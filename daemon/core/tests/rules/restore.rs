@@ -247,11 +247,11 @@ fn undo_is_refused_when_no_member_has_pre_restore_data() {
     for (member, report) in &mut fixture.reports {
         report.report_mut().incarnation = None;
         report.report_mut().postgres = PostgresStatus::Empty;
-        report.report_mut().health.keeps_previous_data = (*member == name("b")).then(id);
+        report.report_mut().health.restore.keeps_previous_data = (*member == name("b")).then(id);
     }
     assert_eq!(undo_obstacle(&fixture), None, "b has its pre-restore data");
     let b = fixture.reports.get_mut(&name("b")).expect("b");
-    b.report_mut().health.keeps_previous_data = None;
+    b.report_mut().health.restore.keeps_previous_data = None;
     assert!(undo_obstacle(&fixture).is_some_and(|error| error.contains("no member has")));
     let c = fixture.reports.get_mut(&name("c")).expect("c");
     c.age = std::time::Duration::from_secs(60);

@@ -119,8 +119,15 @@ pub(super) async fn send_progress(
             .state
             .granted()
             .and_then(|it| local_status.reports.get(&it.holder));
-        let awaited =
-            primary.and_then(|seen| seen.report.health.poolers.as_ref()?.awaited.as_ref());
+        let awaited = primary.and_then(|seen| {
+            seen.report
+                .health
+                .endpoint
+                .poolers
+                .as_ref()?
+                .awaited
+                .as_ref()
+        });
         if let Some(awaited) = awaited.filter(|_| request.target().is_some()) {
             text = format!("waiting for a pooled transaction ({awaited})");
         }

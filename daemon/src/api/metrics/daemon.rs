@@ -175,7 +175,7 @@ fn probes(scrape: &mut Scrape, own: &MemberReport) {
         what,
         &rows(|probe| f64::from(u8::from(probe.is_stuck || probe.has_failed))),
     );
-    if let Some(free) = own.health.free_bytes {
+    if let Some(free) = own.health.failover.free_bytes {
         scrape.gauge(
             "clusterd_free_bytes",
             "Free bytes on the data volume.",

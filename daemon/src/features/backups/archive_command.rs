@@ -33,7 +33,7 @@ impl BackgroundTasks {
         let mut switched_in = None;
         loop {
             tick.tick().await;
-            let archive = self.findings.health().archive;
+            let archive = self.findings.health().backups.archive;
             let epoch = self.serving_epoch();
             if epoch.is_none() || archive.is_none() && external.is_none() {
                 self.findings.set_check(Code::ArchiveCommand, None);

@@ -37,7 +37,7 @@ impl BackgroundTasks {
                 };
                 let since = self.postgres.archives_since(fork).unwrap_or(oldest);
                 let position = archiver.position(epoch, since, previous);
-                self.findings.lock().archive_position = position;
+                self.findings.lock().health.backups.archive_position = position;
                 (reported, earlier) = (Some(epoch), archiver.current);
             }
             // A former primary waits for the first position before it rejoins.

@@ -95,7 +95,7 @@ pub struct BackupCli {
 impl BackupCli {
     /// The system identifier, if this cluster may use the repository, which others may share.
     pub(crate) fn database(&self, status: &LocalStatus) -> Result<u64, BackupError> {
-        if status.own.health.has_foreign_repository {
+        if status.own.health.backups.has_foreign_repository {
             return Err(cluster_backup::Error::ForeignRepository(self.repository.clone()).into());
         }
         status

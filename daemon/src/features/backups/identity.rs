@@ -143,6 +143,7 @@ impl RepositoryVerifier {
             let newest = latest
                 .own
                 .health
+                .backups
                 .archive
                 .as_ref()
                 .and_then(|it| it.newest.clone());
@@ -199,7 +200,7 @@ impl RepositoryVerifier {
     fn validity(&self, status: &LocalStatus) -> Option<Duration> {
         let others = status.reports.values().map(|seen| &*seen.report);
         let is_suspect = others.chain([&status.own]).any(|report| {
-            let archive = report.health.archive.as_ref();
+            let archive = report.health.backups.archive.as_ref();
             report.health.fails(Code::Repository) || archive.is_some_and(|it| it.failure.is_some())
         });
         let primary = status.state.granted().map(|epoch| &epoch.holder);
@@ -277,7 +278,8 @@ impl RepositoryVerifier {
             .reports
             .iter()
             .filter(|(name, _)| **name != status.me);
-        let reported = others.filter_map(|(_, seen)| seen.report.health.repository.as_ref());
+        let reported =
+            others.filter_map(|(_, seen)| seen.report.health.backups.repository.as_ref());
         let known: Vec<_> = stored.iter().chain(reported).collect();
         let location = self.location().trim_end_matches('/');
         let expected = known.iter().find(|known| known.location == location);

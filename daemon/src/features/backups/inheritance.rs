@@ -129,7 +129,7 @@ impl Inheritance {
         if reloads {
             self.reexec.check().await?;
             // The check took a while, and a new process would start PostgreSQL again.
-            if !self.status.borrow().own.health.is_leaving {
+            if !self.status.borrow().own.health.membership.is_leaving {
                 tracing::info!("applying the cluster's backup configuration");
                 self.reexec.exec_or_exit().await;
             }
@@ -160,7 +160,7 @@ impl Inheritance {
         }
         let inherits = before.store().is_some();
         let mut offers = others(status)
-            .filter_map(|(_, health)| health.backup.as_deref())
+            .filter_map(|(_, health)| health.backups.setup.as_deref())
             .filter(|report| {
                 if inherits {
                     report.is_in_file
@@ -220,10 +220,11 @@ fn obstacle(status: &LocalStatus) -> Option<String> {
     let own = &status.own;
     let has_job = own
         .health
+        .backups
         .jobs
         .iter()
         .any(|job| job.ended_unix_ms.is_none());
-    if own.health.is_leaving || has_job || own.busy.is_some() {
+    if own.health.membership.is_leaving || has_job || own.busy.is_some() {
         return Some("its current operation".to_owned());
     }
     let open = status
@@ -245,7 +246,8 @@ fn is_my_turn(status: &LocalStatus, waited: Duration) -> bool {
     let knows_all = others(status).count() + 1 >= status.state.members.len();
     let is_preceded = others(status).any(|(name, health)| {
         health
-            .backup
+            .backups
+            .setup
             .as_ref()
             .is_some_and(|report| report.wants_reload)
             && precedence(status, name) < precedence(status, &status.me)
@@ -271,15 +273,15 @@ fn differences(one: &Health, other: &Health) -> Vec<&'static str> {
 }
 
 fn location(health: &Health) -> Option<&str> {
-    match &health.backup {
+    match &health.backups.setup {
         Some(report) => Some(report.setup.store()?.location.trim_end_matches('/')),
-        None => Some(&health.repository.as_ref()?.location),
+        None => Some(&health.backups.repository.as_ref()?.location),
     }
 }
 
 /// The recorded identity can be that of a former repository.
 fn identifier(health: &Health) -> Option<&str> {
-    let known = health.repository.as_ref()?;
+    let known = health.backups.repository.as_ref()?;
     (location(health) == Some(&known.location)).then_some(&known.id)
 }
 
@@ -290,7 +292,7 @@ fn compare(status: &LocalStatus, running: &BackupSetup) -> Option<CheckResult> {
     }
     let own = &status.own.health;
     let mut all: Vec<_> = others(status).chain([(&status.me, own)]).collect();
-    all.retain(|(_, health)| health.has_repository);
+    all.retain(|(_, health)| health.backups.has_repository);
     let (name, usual) = all.iter().min_by_key(|(name, health)| {
         let differing = all
             .iter()

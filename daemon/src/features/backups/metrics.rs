@@ -32,7 +32,7 @@ pub(crate) fn jobs(scrape: &mut Scrape, jobs: &[Job]) {
 }
 
 pub(crate) fn archive(scrape: &mut Scrape, own: &MemberReport, jobs: &[Job], wall: Duration) {
-    let Some(archive) = &own.health.archive else {
+    let Some(archive) = &own.health.backups.archive else {
         return;
     };
     scrape.gauge(

@@ -17,7 +17,7 @@ pub(crate) fn entitlement(status: &LocalStatus, location: &str) -> Entitlement {
         .values()
         .map(|seen| &*seen.report)
         .chain([&status.own]);
-    let mut known = reports.filter_map(|report| report.health.repository.as_ref());
+    let mut known = reports.filter_map(|report| report.health.backups.repository.as_ref());
     if known.any(|it| it.location == location.trim_end_matches('/')) {
         Entitlement::EarlierUse
     } else {

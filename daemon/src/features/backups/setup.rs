@@ -148,7 +148,7 @@ impl RepositorySetup {
             read => read?,
         };
         let location = config.repository.trim_end_matches('/').to_owned();
-        let current = status.own.health.repository.as_ref();
+        let current = status.own.health.backups.repository.as_ref();
         if let Some(current) = current.filter(|current| current.location == location) {
             // An unmounted repository must not be started anew.
             identity::require(&reader, &current.id).await?;
@@ -221,7 +221,7 @@ impl RepositorySetup {
 
     async fn confirm_here(&self, request: &v1::ConfirmArchivingRequest) -> Result<Option<String>> {
         let (status, running) = (Arc::clone(&self.status.borrow()), self.sources.running());
-        let checks = &status.own.health.checks;
+        let checks = &status.own.health.status.checks;
         for name in [Code::BackupConfiguration.name(), Code::Repository.name()] {
             if let Some(problem) = checks.get(name).and_then(|result| result.problem()) {
                 anyhow::bail!("{}; {}", problem.message, problem.remedy);
@@ -240,6 +240,7 @@ impl RepositorySetup {
                     && !status
                         .own
                         .health
+                        .status
                         .unknown_checks
                         .contains(Code::Rechecks.name()),
             "it has not checked the repository yet"
@@ -258,12 +259,12 @@ impl RepositorySetup {
             .await?;
         let mut statuses = self.status.clone();
         let archived = statuses.wait_for(|status| {
-            let archive = status.own.health.archive.as_ref();
+            let archive = status.own.health.backups.archive.as_ref();
             archive.is_some_and(|archive| archive.newest.is_some() && archive.newest >= segment)
         });
         if let Ok(Ok(status)) = tokio::time::timeout(ARCHIVE_LIMIT, archived).await {
             // A daemon that has just reloaded cannot date this segment, but it can date the next.
-            let archive = status.own.health.archive.as_ref();
+            let archive = status.own.health.backups.archive.as_ref();
             ensure!(
                 archive.is_some_and(|archive| archive.recoverable_unix_ms.is_some()),
                 "it does not know yet which commits are archived"
@@ -275,6 +276,7 @@ impl RepositorySetup {
             .borrow()
             .own
             .health
+            .backups
             .archive
             .clone()
             .and_then(|archive| archive.failure);

@@ -30,7 +30,7 @@ pub(crate) async fn findings(
     status: &watch::Receiver<Arc<LocalStatus>>,
     job: CopyJob,
 ) -> Result<Vec<String>, BackupError> {
-    let integrity = status.borrow().own.health.integrity.clone();
+    let integrity = status.borrow().own.health.scrubs.integrity.clone();
     let checked = match integrity.and_then(|integrity| integrity.damage) {
         Some(damage) => Err(ScrubError::Corrupt(damage.detail)),
         None => Box::pin(postgres.scrubber().check_files()).await,

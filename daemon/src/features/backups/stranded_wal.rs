@@ -77,7 +77,7 @@ impl BackgroundTasks {
                 self.state.borrow().state.clone(),
                 self.merged.borrow().clone(),
             );
-            let holders = &mut self.findings.lock().wal_holders;
+            let holders = &mut self.findings.lock().health.backups.wal_holders;
             let others = state.members.keys().filter(|name| **name != self.me);
             let holds = |name: &&_| match reports.get(*name) {
                 Some(seen) => seen.report.health.fails(Code::UnarchivedWal),
@@ -109,7 +109,7 @@ impl BackgroundTasks {
                 self.postgres.archive_externally(&segment).await?;
             }
             {
-                let delivered = &mut self.findings.lock().delivered_wal;
+                let delivered = &mut self.findings.lock().health.backups.delivered_wal;
                 *delivered = Some(segment.wal.after(*delivered));
             }
             self.postgres.remove_stranded(&segment).await?;
@@ -121,7 +121,7 @@ impl BackgroundTasks {
         let reports = self.merged.borrow();
         let mut delivered = reports
             .values()
-            .filter_map(|it| it.report.health.delivered_wal);
+            .filter_map(|it| it.report.health.backups.delivered_wal);
         delivered.any(|it| it.includes(&segment.wal))
     }
 }

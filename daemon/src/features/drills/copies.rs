@@ -218,7 +218,7 @@ fn recoverable_unix_ms(status: &LocalStatus) -> Option<u64> {
     } else {
         &status.reports.get(holder)?.report
     };
-    report.health.archive.as_ref()?.recoverable_unix_ms
+    report.health.backups.archive.as_ref()?.recoverable_unix_ms
 }
 
 /// `None` for a time in the future, which only shows that the clocks differ.

@@ -20,7 +20,7 @@ pub fn evaluate(local_status: &LocalStatus, now: BootTime, wall: Duration) -> Ve
     }
     let members = topology::members(local_status, now);
     let primary = topology::writable_primary(local_status, &members);
-    let archive = primary.and_then(|facts| facts.report?.health.archive.as_ref());
+    let archive = primary.and_then(|facts| facts.report?.health.backups.archive.as_ref());
     let recoverable = archive.and_then(|archive| archive.recoverable_unix_ms);
     let verified = local_status.with_view(now, |view| reported(view, JobKind::Verification, ""));
     objectives::objectives(

@@ -19,7 +19,7 @@ pub(crate) fn endpoint(scrape: &mut Scrape, status: &LocalStatus) {
         &["address"],
         &Vec::from_iter(vips.map(|(kind, _)| (vec![kind.as_str()], health.holds(kind).into()))),
     );
-    let Some(pooler) = &health.endpoint else {
+    let Some(pooler) = &health.endpoint.pooler else {
         return;
     };
     scrape.flag(

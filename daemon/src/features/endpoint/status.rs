@@ -97,8 +97,18 @@ fn describe(state: &ClusterState, report: Option<&MemberReport>, has_failed: boo
     let Some(report) = report else {
         return "unreachable";
     };
-    let pooler = report.health.endpoint.as_ref().map(|it| &it.verified);
-    let addresses = report.health.addresses.as_ref().map(|it| &it.verified);
+    let pooler = report
+        .health
+        .endpoint
+        .pooler
+        .as_ref()
+        .map(|it| &it.verified);
+    let addresses = report
+        .health
+        .endpoint
+        .addresses
+        .as_ref()
+        .map(|it| &it.verified);
     let Some(endpoint) = &state.settings.endpoint else {
         return if pooler.or(addresses).is_some() {
             "stopping"
@@ -138,7 +148,7 @@ pub fn working_others(
         .filter(move |seen| seen.age <= timeout + status.times.renew);
     let others = recent
         .map(|seen| &*seen.report)
-        .filter(|it| it.member != status.me && !it.health.is_leaving);
+        .filter(|it| it.member != status.me && !it.health.membership.is_leaving);
     let is_in_touch =
         status.without_quorum() <= timeout && now.since(status.merged_at) <= status.times.lease;
     is_in_touch.then_some(others)
@@ -149,7 +159,7 @@ pub fn working_others(
 pub fn is_vip_vacant(status: &LocalStatus, now: BootTime) -> bool {
     working_others(status, now).is_some_and(|others| {
         !others
-            .flat_map(|it| &it.health.endpoint)
+            .flat_map(|it| &it.health.endpoint.pooler)
             .any(|it| it.holds_vip && it.is_ready)
     })
 }
@@ -158,7 +168,7 @@ pub fn is_vip_vacant(status: &LocalStatus, now: BootTime) -> bool {
 pub fn is_other_pooler_ready(status: &LocalStatus, now: BootTime) -> bool {
     working_others(status, now).is_some_and(|others| {
         others
-            .flat_map(|it| &it.health.endpoint)
+            .flat_map(|it| &it.health.endpoint.pooler)
             .any(|it| it.is_ready)
     })
 }

@@ -258,6 +258,7 @@ impl LocalControl for LocalOperations {
             it.own
                 .health
                 .endpoint
+                .pooler
                 .as_ref()
                 .is_none_or(|it| !it.is_started)
                 && !AddressKind::DIRECT

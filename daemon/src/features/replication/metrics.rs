@@ -100,24 +100,24 @@ pub(crate) fn durability(scrape: &mut Scrape, local_status: &LocalStatus, now: B
         number(local_status.state.live_quorums.len() as u64),
     );
     let health = &local_status.own.health;
-    if !health.cancelled_waits_unknown {
+    if !health.replication.cancelled_waits_unknown {
         scrape.counter(
             "clusterd_sync_cancelled_waits_total",
             "Commits on this member whose wait for synchronous replication was cancelled.",
-            number(health.cancelled_waits),
+            number(health.replication.cancelled_waits),
         );
     }
     scrape.counter(
         "clusterd_sync_strangers_ended_total",
         "Replication connections terminated because they acknowledged commits but did not \
          belong to a member.",
-        number(health.strangers_ended),
+        number(health.replication.strangers_ended),
     );
     scrape.gauge(
         "clusterd_sync_commit_overrides",
         "Files, roles, databases, functions and sessions on this member whose commit \
          settings weaken the durability mode.",
-        number(health.commit_overrides.len() as u64),
+        number(health.replication.commit_overrides.len() as u64),
     );
     scrape.counter(
         "clusterd_sync_rule_changes_total",

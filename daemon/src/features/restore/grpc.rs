@@ -81,7 +81,7 @@ fn stage(local_status: &LocalStatus, restore: &Restore) -> (&'static str, String
         return (stage, text.to_owned());
     };
     let progress = report.and_then(|report| match open.kind {
-        OperationKind::Restore(RestorePhase::Copying) => report.health.restoring.clone(),
+        OperationKind::Restore(RestorePhase::Copying) => report.health.restore.restoring.clone(),
         OperationKind::Restore(RestorePhase::Promoting) => {
             Some(format!("{member}: {}", report.verdict))
         }
@@ -106,7 +106,7 @@ fn message(local_status: &LocalStatus, restore: &Restore) -> v1::Restore {
         .map(|(name, seen)| (name, &*seen.report));
     let reports = reports.filter(|(name, _)| **name != local_status.me);
     let all = reports.chain([(&local_status.me, &local_status.own)]);
-    let keeping = all.filter(|(_, report)| report.health.keeps_previous_data.is_some());
+    let keeping = all.filter(|(_, report)| report.health.restore.keeps_previous_data.is_some());
     let mut keep_aside: Vec<String> = keeping.map(|(name, _)| name.to_string()).collect();
     keep_aside.sort();
     v1::Restore {

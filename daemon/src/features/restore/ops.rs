@@ -151,7 +151,7 @@ fn notes(local_status: &LocalStatus, bytes: u64) -> Vec<String> {
             .to_owned(),
     ];
     for (name, seen) in local_status.reports.iter() {
-        let free = seen.report.health.free_bytes;
+        let free = seen.report.health.failover.free_bytes;
         if let Some(free) = free.filter(|free| *free < bytes) {
             notes.push(format!(
                 "{name} has only {free} bytes of free disk space and cannot rejoin as a \

@@ -77,8 +77,12 @@ impl RestorePlanner {
             .iter()
             .filter(|(name, _)| **name != status.me)
         {
-            if let Some(CheckResult::Failed(problem)) =
-                seen.report.health.checks.get(Code::DataLayout.name())
+            if let Some(CheckResult::Failed(problem)) = seen
+                .report
+                .health
+                .status
+                .checks
+                .get(Code::DataLayout.name())
             {
                 return Err(RestoreError::Layout(name.clone(), problem.message.clone()));
             }

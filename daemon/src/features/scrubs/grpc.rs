@@ -59,7 +59,7 @@ fn member_scrub(view: &ClusterView, name: &MemberName, since: u64) -> v1::Member
         None => Some("the member is unreachable".to_owned()),
         Some(report) => scrubs::leader::scrub_obstacle(report),
     };
-    let damage = report.and_then(|report| report.health.integrity.as_ref()?.damage.as_ref());
+    let damage = report.and_then(|report| report.health.scrubs.integrity.as_ref()?.damage.as_ref());
     let (result, detail) = match (damage, last.map(|last| &last.error)) {
         (Some(damage), _) if damage.is_confirmed => ("corrupt", Some(damage.detail.clone())),
         (_, Some(Some(error))) => ("failed", Some(error.clone())),

@@ -255,7 +255,12 @@ impl BackgroundTasks {
             |sender: &Sender| sender.user == *role && !sender.application_name.starts_with('_');
         !primary.senders.iter().any(is_member)
             && followers.any(|seen| {
-                let check = seen.report.health.checks.get(Code::ReplicationLogin.name());
+                let check = seen
+                    .report
+                    .health
+                    .status
+                    .checks
+                    .get(Code::ReplicationLogin.name());
                 check.and_then(CheckResult::problem).is_some()
             })
     }

@@ -44,7 +44,7 @@ impl Backend {
             let is_supported = state.members.iter().all(|(name, member)| {
                 reports.get(name).is_some_and(|seen| {
                     seen.report.node == member.node
-                        && seen.report.health.feature_version >= Some(FEATURE_VERSION)
+                        && seen.report.health.membership.feature_version >= Some(FEATURE_VERSION)
                 })
             });
             let version = if is_supported {

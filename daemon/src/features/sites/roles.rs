@@ -310,7 +310,7 @@ pub(crate) fn diverged(view: &ClusterView) -> (Vec<KeptDirectory>, Vec<String>) 
             unreachable.push(name.to_string());
             continue;
         };
-        let copies = report.health.diverged_copies.iter();
+        let copies = report.health.sites.diverged_copies.iter();
         directories.extend(copies.map(|copy| KeptDirectory {
             member: name.to_string(),
             path: copy.path.clone(),

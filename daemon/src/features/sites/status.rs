@@ -109,7 +109,7 @@ fn own_lag(view: &ClusterView) -> v1::SiteLag {
 pub fn is_warm_leader(state: &ClusterState, report: &MemberReport) -> bool {
     let (Some(source), Some(probe), PostgresStatus::Standby(standby)) = (
         &state.settings.standby_cluster,
-        &report.health.remote,
+        &report.health.sites.remote,
         &report.postgres,
     ) else {
         return false;
@@ -207,7 +207,7 @@ fn diverged_copies(view: &ClusterView) -> Vec<v1::SiteDivergedCopy> {
     let mut all = Vec::new();
     for (name, _) in view.state.databases() {
         let seen = view.reports.get(name).into_iter();
-        let copies = seen.flat_map(|seen| &seen.report.health.diverged_copies);
+        let copies = seen.flat_map(|seen| &seen.report.health.sites.diverged_copies);
         all.extend(copies.map(|copy| v1::SiteDivergedCopy {
             member: name.to_string(),
             path: copy.path.clone(),

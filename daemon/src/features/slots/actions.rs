@@ -43,7 +43,7 @@ impl ActionExecutor {
         };
         let report = self.merged.borrow().get(&last.member).cloned();
         let report = report.as_ref().map(|seen| &*seen.report);
-        let report = report.filter(|it| it.health.slot_status.is_listed_in(last.epoch));
+        let report = report.filter(|it| it.health.slots.status.is_listed_in(last.epoch));
         let slots = self.postgres.slots();
         let found = slots.list().await?;
         if let Some(lost) = handover::end_of_lost_wal(&found, report, fork) {
@@ -57,8 +57,14 @@ impl ActionExecutor {
         };
         let known = self.known_slots(state);
         let is_followed = |slot: &ObservedSlot| slot.is_copy || known.contains_key(&slot.name);
-        let final_slots = health.slot_status.final_slots.as_deref();
-        let steps = handover::steps(&found, &health.slots, final_slots, is_followed, fork);
+        let final_slots = health.slots.status.final_slots.as_deref();
+        let steps = handover::steps(
+            &found,
+            &health.slots.observed,
+            final_slots,
+            is_followed,
+            fork,
+        );
         let applied = async {
             for step in &steps {
                 if let Err(error) = slots.apply_step_within(step, ADVANCE_LIMIT).await {

@@ -45,8 +45,8 @@ pub(super) fn listed_slots(
 ) -> Vec<String> {
     let others = reports.iter().filter(|(name, _)| *name != me);
     let health = others.map(|(_, seen)| &seen.report.health);
-    let of_primaries = health.filter(|health| health.slot_status.listing.is_some());
-    let slots = of_primaries.flat_map(|health| &health.slots);
+    let of_primaries = health.filter(|health| health.slots.status.listing.is_some());
+    let slots = of_primaries.flat_map(|health| &health.slots.observed);
     let logical = slots.filter(|slot| slot.is_logical());
     logical.map(|slot| slot.name.clone()).collect()
 }
@@ -91,11 +91,13 @@ impl BackgroundTasks {
             .map(|seen| &*seen.report);
         let report = report.filter(|report| matches!(report.postgres, PostgresStatus::Primary(_)));
         let listed = report.map(|report| &report.health).and_then(|health| {
-            let is_current = health.slot_status.is_listed_in(state.epoch());
+            let is_current = health.slots.status.is_listed_in(state.epoch());
             // Until its first check, a new primary still reports what it had as a standby.
-            (is_current || health.feature_version < Some(PLAIN_DEFAULTS)).then(|| PrimarySlots {
-                slots: health.slots.clone(),
-                is_current,
+            (is_current || health.membership.feature_version < Some(PLAIN_DEFAULTS)).then(|| {
+                PrimarySlots {
+                    slots: health.slots.observed.clone(),
+                    is_current,
+                }
             })
         });
         listed.unwrap_or_default()

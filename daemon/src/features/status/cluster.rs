@@ -427,14 +427,22 @@ fn member(
         pending_restart: !facts.pending().is_empty(),
         pending: facts.pending().iter().map(wire::pending).collect(),
         parameters_refused: report
-            .and_then(|report| report.health.refusal.as_ref())
+            .and_then(|report| report.health.settings.refusal.as_ref())
             .map(ToString::to_string)
             .unwrap_or_default(),
         probes: report
             .map(|report| wire::probes(&report.health))
             .unwrap_or_default(),
         slots: report
-            .map(|report| report.health.slots.iter().map(wire::slot).collect())
+            .map(|report| {
+                report
+                    .health
+                    .slots
+                    .observed
+                    .iter()
+                    .map(wire::slot)
+                    .collect()
+            })
             .unwrap_or_default(),
         busy: report
             .and_then(|report| report.busy.as_ref())
@@ -461,19 +469,19 @@ fn member(
             .map(|report| report.verdict.clone())
             .unwrap_or_default(),
         is_joining: facts.member.joining.is_some(),
-        free_bytes: report.and_then(|report| report.health.free_bytes),
+        free_bytes: report.and_then(|report| report.health.failover.free_bytes),
         confirms: confirmer.is_some_and(|entry| entry.acknowledges),
         why_not_confirming: confirmer
             .and_then(|entry| entry.why_not.clone())
             .unwrap_or_default(),
         receive_delay_ms: receive_delay(local_status, facts.name),
         commit_overrides: report
-            .map(|report| report.health.commit_overrides.clone())
+            .map(|report| report.health.replication.commit_overrides.clone())
             .unwrap_or_default(),
-        cancelled_waits: report.map_or(0, |report| report.health.cancelled_waits),
-        strangers_ended: report.map_or(0, |report| report.health.strangers_ended),
+        cancelled_waits: report.map_or(0, |report| report.health.replication.cancelled_waits),
+        strangers_ended: report.map_or(0, |report| report.health.replication.strangers_ended),
         archive: report
-            .and_then(|report| report.health.archive.as_ref())
+            .and_then(|report| report.health.backups.archive.as_ref())
             .map(backups::wire::archive),
     }
 }

@@ -91,11 +91,17 @@ impl Health {
                 && local_status.state.current_standby_leader() == Some(&local_status.me),
             is_running_replica: is_standby && is_responsive,
             is_running: is_responsive && topology::postgres_state(own) == "running",
-            serves_endpoint: own.health.endpoint.as_ref().is_some_and(|it| it.is_ready)
+            serves_endpoint: own
+                .health
+                .endpoint
+                .pooler
+                .as_ref()
+                .is_some_and(|it| it.is_ready)
                 && is_alive(local_status, now),
             do_all_logins_fail: own
                 .health
                 .endpoint
+                .pooler
                 .as_ref()
                 .is_some_and(|it| it.logins_fail)
                 && is_alive(local_status, now)

@@ -141,7 +141,7 @@ fn remote_flush(
     received: Option<Lsn>,
 ) -> Option<Lsn> {
     let source = state.settings.standby_cluster.as_ref()?;
-    let probe = report?.health.remote.as_ref()?;
+    let probe = report?.health.sites.remote.as_ref()?;
     let lag = probe.lag.filter(|_| probe.target == source.to_string())?;
     Some(Lsn(received?.0.saturating_add(lag.bytes)))
 }

@@ -42,7 +42,7 @@ fn member_status(status: &LocalStatus, upgrade: &Upgrade, name: &MemberName) -> 
             .and_then(|it| it.server_version)
             .map(|version| version / 10_000),
         keeps_old_data: report
-            .is_some_and(|it| it.health.keeps_previous_data.as_ref() == Some(&upgrade.id)),
+            .is_some_and(|it| it.health.restore.keeps_previous_data.as_ref() == Some(&upgrade.id)),
         problem: upgrade.declined.get(name).cloned(),
     }
 }

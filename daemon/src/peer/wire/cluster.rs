@@ -157,9 +157,9 @@ pub fn busy(busy: &LongOperation) -> v1::Busy {
 /// The available health probes, with their names.
 pub fn named_probes(health: &Health) -> Vec<(&'static str, Probe)> {
     [
-        ("data", health.data_volume),
-        ("wal", health.wal_volume),
-        ("commit", health.commit),
+        ("data", health.failover.data_volume),
+        ("wal", health.failover.wal_volume),
+        ("commit", health.failover.commit),
     ]
     .into_iter()
     .filter_map(|(name, probe)| probe.map(|probe| (name, probe)))

@@ -67,11 +67,11 @@ impl Reporter {
                 repeat_at = tokio::time::Instant::now() + self.limit;
                 continue;
             };
-            report.health.callers = self.backend.store.callers();
-            report.health.refused_by = self.backend.store.refused_by();
+            report.health.failover.callers = self.backend.store.callers();
+            report.health.failover.refused_by = self.backend.store.refused_by();
             let runs_primary = report.lease_left_ms.is_some() && !report.set_is_empty;
-            report.health.is_supervised = self.is_supervised && runs_primary;
-            report.health.is_restarting |= restarting.is_none() && runs_primary;
+            report.health.failover.is_supervised = self.is_supervised && runs_primary;
+            report.health.failover.is_restarting |= restarting.is_none() && runs_primary;
             let has_changed = sent.as_ref().is_none_or(|before| {
                 cluster_core::cluster::pacing::is_significant_change(before, &report)
             });
@@ -128,7 +128,7 @@ impl Reporter {
             && matches!(&seen.report.postgres, PostgresStatus::Primary(primary) if primary.is_open)
         {
             // A primary whose storage has failed still answers queries until it steps down.
-            let commit = seen.report.health.commit;
+            let commit = seen.report.health.failover.commit;
             let failing = commit.filter(|probe| probe.is_stuck || probe.has_failed);
             let failing_for =
                 Duration::from_millis(failing.map_or(0, |probe| probe.last_ok_age_ms));

@@ -13,6 +13,7 @@ use cluster_core::base::slot::SlotReport;
 use cluster_core::base::volumes::MissingVolume;
 use cluster_core::features::backups::state::archive_position::{ArchivePosition, DeliveredWal};
 use cluster_core::features::backups::state::archive_report::{ArchiveReport, RepositoryIdentity};
+use cluster_core::features::backups::state::health::BackupsHealth;
 use cluster_core::features::backups::state::job::ManualJob;
 use cluster_core::features::backups::state::repository::BackupSetupReport;
 use cluster_core::features::backups::state::run::FailedBackup;
@@ -31,7 +32,6 @@ use tokio::time::Instant;
 
 use super::evidence::Evidence;
 use super::probes::Probes;
-use crate::features::replication::commit_findings::CommitFindings;
 use crate::features::slots::primary_slots::PrimarySlots;
 use crate::features::status::job_store::JobStore;
 use crate::sys::carry_over;
@@ -43,9 +43,6 @@ pub struct Findings {
     pub(crate) archive: Option<watch::Receiver<Option<ArchiveReport>>>,
     pub(super) audit: Option<watch::Receiver<Option<ArchiveAudit>>>,
     pub(super) restoring: Option<watch::Receiver<Option<String>>>,
-    pub(super) reads_repository: bool,
-    pub(super) has_restore_command: bool,
-    pub(super) backs_up_primary_only: bool,
     pub(crate) written: Notify,
     pub(super) remote_changed: Notify,
     /// How many prepared statements have failed on this primary because their columns had changed.
@@ -56,39 +53,25 @@ pub struct Findings {
 
 #[derive(Default)]
 pub(crate) struct Inner {
+    /// The fields that are reported as the tasks set them.
+    pub(crate) health: Health,
     pub(super) jobs: Option<watch::Receiver<Vec<ManualJob>>>,
     pub(super) failed_backup: Option<watch::Receiver<Option<FailedBackup>>>,
     pub(crate) probes: Probes,
     pub(super) backup_progress: Option<watch::Receiver<Option<Progress>>>,
     pub(crate) checkpointed: Epoch,
-    pub(crate) archive_position: Option<ArchivePosition>,
-    pub(crate) delivered_wal: Option<DeliveredWal>,
-    pub(crate) wal_holders: Vec<cluster_core::MemberName>,
-    pub(super) free_bytes: Option<u64>,
-    pub(crate) commits: CommitFindings,
-    pub(super) strangers_ended: u64,
-    pub(crate) pending: Option<PendingRestartReport>,
-    pub(crate) refusal: Option<ParameterRefusal>,
     /// The settings revision that the server has loaded, and for which role.
     pub(crate) loaded_settings: Option<(u64, cluster_core::features::settings::role::Role)>,
     pub(crate) settings_effect: SettingsEffect,
-    pub(crate) slots: Vec<SlotReport>,
     slot_listing: Option<SlotListing>,
     own_slots: Option<Slots>,
     pub(crate) remote_slots: PrimarySlots,
-    pub(crate) collations: Option<Collations>,
-    pub(crate) host: Option<Box<HostFacts>>,
     pub(super) of_primary: Option<PrimaryCollations>,
     pub(crate) checks: Evidence,
-    pub(super) backup: Option<Box<BackupSetupReport>>,
-    pub(crate) repository: Option<RepositoryIdentity>,
-    pub(super) has_foreign_repository: bool,
-    pub(crate) integrity: Option<Box<IntegrityReport>>,
-    pub(crate) missing_volume: Option<Box<MissingVolume>>,
-    pub(crate) remote: Option<Box<RemoteProbe>>,
-    pub(crate) last_commit: Option<Box<SurvivingWal>>,
-    pub(crate) addresses: Option<Box<AddressesReport>>,
-    pub(super) endpoint: Option<Box<EndpointReport>>,
+}
+
+fn latest<T: Clone + Default>(receiver: &Option<watch::Receiver<T>>) -> T {
+    receiver.as_ref().map_or_default(|it| it.borrow().clone())
 }
 
 impl Findings {
@@ -100,15 +83,19 @@ impl Findings {
         (reads_repository, backs_up_primary_only): (bool, bool),
         has_restore_command: bool,
     ) -> Findings {
-        Findings {
+        let findings = Findings {
             archive,
             audit: Some(audit),
             restoring: Some(restoring),
+            ..Findings::default()
+        };
+        findings.lock().health.backups = BackupsHealth {
             reads_repository,
             has_restore_command,
             backs_up_primary_only,
-            ..Findings::default()
-        }
+            ..BackupsHealth::default()
+        };
+        findings
     }
 
     /// Takes over the passed checks of the previous process, and keeps them for the next.
@@ -123,75 +110,34 @@ impl Findings {
     /// The member's current health.
     pub fn health(&self) -> Health {
         let mut inner = self.lock();
-        let (checks, unknown_checks) = inner.checks.at(Instant::now());
-        Health {
-            data_volume: inner.probes.data.probe(),
-            wal_volume: inner.probes.wal().probe(),
-            commit: inner.probes.commit.probe(),
-            free_bytes: inner.free_bytes,
-            commits_watched: inner.commits.is_known,
-            commit_overrides: inner.commits.overrides.clone(),
-            cancelled_waits: inner.commits.cancelled,
-            cancelled_waits_unknown: inner.commits.is_count_unknown,
-            strangers_ended: inner.strangers_ended,
-            pending_restart: inner.pending.clone(),
-            refusal: inner.refusal.clone(),
-            settings_effect: Some(Box::new(inner.settings_effect.clone())),
-            slots: inner.slots.clone(),
-            slot_status: SlotStatus {
-                listing: inner.slot_listing,
-                ..inner
-                    .own_slots
-                    .as_ref()
-                    .map(Slots::status)
-                    .unwrap_or_default()
-            },
-            archive: self
-                .archive
+        let mut health = inner.health.clone();
+        (health.status.checks, health.status.unknown_checks) = inner.checks.at(Instant::now());
+        let failover = &mut health.failover;
+        failover.data_volume = inner.probes.data.probe();
+        failover.wal_volume = inner.probes.wal().probe();
+        failover.commit = inner.probes.commit.probe();
+        failover.reads_archive =
+            health.backups.reads_repository || health.backups.has_restore_command;
+        health.settings.effect = Some(Box::new(inner.settings_effect.clone()));
+        health.slots.status = SlotStatus {
+            listing: inner.slot_listing,
+            ..inner
+                .own_slots
                 .as_ref()
-                .and_then(|receiver| receiver.borrow().clone()),
-            audit: self
-                .audit
-                .as_ref()
-                .and_then(|receiver| receiver.borrow().clone()),
-            archive_position: inner.archive_position,
-            delivered_wal: inner.delivered_wal,
-            wal_holders: inner.wal_holders.clone(),
-            has_repository: self.archive.is_some(),
-            has_foreign_repository: inner.has_foreign_repository,
-            reads_repository: self.reads_repository,
-            backs_up_primary_only: self.backs_up_primary_only,
-            has_restore_command: self.has_restore_command,
-            reads_archive: self.reads_repository || self.has_restore_command,
-            knows_catalogue: true,
-            collations: inner.collations.clone(),
-            host: inner.host.clone(),
-            restoring: self
-                .restoring
-                .as_ref()
-                .and_then(|receiver| receiver.borrow().clone()),
-            repository: inner.repository.clone(),
-            backup: inner.backup.clone(),
-            integrity: inner.integrity.clone(),
-            job_records: self.job_store.report(),
-            missing_volume: inner.missing_volume.clone(),
-            remote: inner.remote.clone(),
-            last_commit: inner.last_commit.clone(),
-            endpoint: inner.endpoint.clone(),
-            addresses: inner.addresses.clone(),
-            backing_up: inner
-                .backup_progress
-                .as_ref()
-                .and_then(|it| it.borrow().as_ref().map(Progress::to_string)),
-            checks,
-            unknown_checks,
-            jobs: inner
-                .jobs
-                .as_ref()
-                .map_or_else(Vec::new, |jobs| jobs.borrow().clone()),
-            failed_backup: inner.failed_backup.as_ref().and_then(|it| *it.borrow()),
-            ..Health::default()
-        }
+                .map(Slots::status)
+                .unwrap_or_default()
+        };
+        health.restore.restoring = latest(&self.restoring);
+        let backups = &mut health.backups;
+        backups.archive = latest(&self.archive);
+        backups.audit = latest(&self.audit);
+        backups.has_repository = self.archive.is_some();
+        backups.knows_catalogue = true;
+        backups.job_records = self.job_store.report();
+        backups.backing_up = latest(&inner.backup_progress).map(|it| it.to_string());
+        backups.jobs = latest(&inner.jobs);
+        backups.failed_backup = latest(&inner.failed_backup);
+        health
     }
 
     /// Includes the progress of a running backup in this member's reports.
@@ -216,17 +162,17 @@ impl Findings {
 
     /// Records this member's backup configuration.
     pub fn set_backup(&self, report: Option<BackupSetupReport>) {
-        self.lock().backup = report.map(Box::new);
+        self.lock().health.backups.setup = report.map(Box::new);
     }
 
     /// Records which repository this member expects.
     pub fn set_repository(&self, repository: Option<RepositoryIdentity>) {
-        self.lock().repository = repository;
+        self.lock().health.backups.repository = repository;
     }
 
     /// Reports whether that repository belongs to another cluster.
     pub fn set_foreign_repository(&self, is_foreign: bool) {
-        self.lock().has_foreign_repository = is_foreign;
+        self.lock().health.backups.has_foreign_repository = is_foreign;
     }
 
     /// Declares that `set_check` is called for this check every `interval`. It is reported as unknown
@@ -242,12 +188,12 @@ impl Findings {
 
     /// Records the state of the virtual IP addresses on this host.
     pub fn set_addresses(&self, report: Option<AddressesReport>) {
-        self.lock().addresses = report.map(Box::new);
+        self.lock().health.endpoint.addresses = report.map(Box::new);
     }
 
     /// Records the state of the pooler on this host.
     pub fn set_endpoint(&self, report: Option<EndpointReport>) {
-        self.lock().endpoint = report.map(Box::new);
+        self.lock().health.endpoint.pooler = report.map(Box::new);
     }
 
     /// Makes a required check unknown, because it cannot run now.
@@ -273,11 +219,11 @@ impl Findings {
     }
 
     pub(crate) fn set_integrity(&self, report: IntegrityReport) {
-        self.lock().integrity = Some(Box::new(report));
+        self.lock().health.scrubs.integrity = Some(Box::new(report));
     }
 
     pub(crate) fn set_missing_volume(&self, missing: Option<MissingVolume>) {
-        self.lock().missing_volume = missing.map(Box::new);
+        self.lock().health.failover.missing_volume = missing.map(Box::new);
     }
 
     pub(crate) fn set_remote(&self, probe: Option<RemoteProbe>) {
@@ -290,10 +236,10 @@ impl Findings {
             ))
         };
         let mut inner = self.lock();
-        if awaited(inner.remote.as_deref()) != awaited(probe.as_ref()) {
+        if awaited(inner.health.sites.remote.as_deref()) != awaited(probe.as_ref()) {
             self.remote_changed.notify_one();
         }
-        inner.remote = probe.map(Box::new);
+        inner.health.sites.remote = probe.map(Box::new);
     }
 
     /// Resolves when the probe of another cluster has a result that should be reported at once.
@@ -302,20 +248,20 @@ impl Findings {
     }
 
     pub(crate) fn set_pending(&self, found: Option<PendingRestartReport>) {
-        self.lock().pending = found;
+        self.lock().health.settings.pending_restart = found;
     }
 
     pub(crate) fn set_refusal(&self, found: Option<ParameterRefusal>) {
-        self.lock().refusal = found;
+        self.lock().health.settings.refusal = found;
     }
 
     /// Changes the description of this host.
     pub fn edit_host(&self, edit: impl FnOnce(&mut HostFacts)) {
-        edit(self.lock().host.get_or_insert_default());
+        edit(self.lock().health.status.host.get_or_insert_default());
     }
 
     pub(crate) fn set_collations(&self, found: Option<Collations>) {
-        self.lock().collations = found;
+        self.lock().health.failover.collations = found;
     }
 
     pub(crate) fn set_collations_of_primary(&self, collations: Option<PrimaryCollations>) {
@@ -329,7 +275,7 @@ impl Findings {
 
     pub(crate) fn set_slots(&self, found: Vec<SlotReport>, listing: Option<SlotListing>) {
         let mut inner = self.lock();
-        (inner.slots, inner.slot_listing) = (found, listing);
+        (inner.health.slots.observed, inner.slot_listing) = (found, listing);
     }
 
     /// Includes the status of these slots in every report. A start changes it at once.
@@ -339,7 +285,7 @@ impl Findings {
 
     /// Discards the pending restarts after parameters were written, so that they are queried again.
     pub(crate) fn invalidate_pending(&self) {
-        self.lock().pending = None;
+        self.lock().health.settings.pending_restart = None;
         self.written.notify_one();
     }
 
@@ -348,17 +294,8 @@ impl Findings {
         self.written.notified()
     }
 
-    /// The commits known to bypass synchronous replication.
-    pub(crate) fn commits(&self) -> CommitFindings {
-        self.lock().commits.clone()
-    }
-
-    pub(crate) fn set_commits(&self, found: CommitFindings) {
-        self.lock().commits = found;
-    }
-
     pub(crate) fn count_foreign_walsenders(&self, count: usize) {
-        self.lock().strangers_ended += count as u64;
+        self.lock().health.replication.strangers_ended += count as u64;
     }
 
     /// The latest epoch in which this member completed a checkpoint.

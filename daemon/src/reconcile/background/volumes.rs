@@ -47,7 +47,7 @@ impl BackgroundTasks {
                     };
                     self.findings.set_check(Code::DataVolume, None);
                     let mut found = self.findings.lock();
-                    found.free_bytes = free;
+                    found.health.failover.free_bytes = free;
                     found.probes.data.record("data volume", outcome);
                 }
             }

@@ -25,9 +25,14 @@ const LOG_READ_INTERVAL: Duration = Duration::from_secs(2);
 /// A warm site keeps trying a source that it is not meant to reach. It is judged by the age of its last
 /// replayed commit instead. Sites that an upgrade separates report that as one problem.
 pub(super) fn omit_expected_failures(state: &ClusterState, report: &mut MemberReport) {
-    let source = report.health.remote.as_ref().and_then(|probe| probe.server);
+    let source = report
+        .health
+        .sites
+        .remote
+        .as_ref()
+        .and_then(|probe| probe.server);
     if source.is_some_and(|it| state.differs_by_upgrade(it.system_identifier)) {
-        report.health.checks.remove(Code::Streaming.name());
+        report.health.status.checks.remove(Code::Streaming.name());
     }
     if is_warm_leader(state, report) {
         for name in [
@@ -35,7 +40,7 @@ pub(super) fn omit_expected_failures(state: &ClusterState, report: &mut MemberRe
             Code::ReplicationLogin.name(),
             Code::LastAction.name(),
         ] {
-            report.health.checks.remove(name);
+            report.health.status.checks.remove(name);
         }
     }
 }

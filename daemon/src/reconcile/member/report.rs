@@ -82,36 +82,39 @@ impl MemberLoop {
         self.findings.set_check(Code::DaemonTasks, tasks::check());
         let mut health = self.findings.health();
         // A pooler that nothing drives may lead to a former primary.
-        if let Some(endpoint) = &mut health.endpoint {
+        if let Some(endpoint) = &mut health.endpoint.pooler {
             endpoint.is_ready &= !tasks::is_down(Code::Endpoint.name());
         }
-        health.feature_version = Some(FEATURE_VERSION);
-        health.raft_election_ms = Some(millis(self.store.timers().election()));
-        health.keeps_previous_data = durable.intact_previous_data().cloned();
-        health.poolers = self
+        health.membership.feature_version = Some(FEATURE_VERSION);
+        health.failover.raft_election_ms = Some(millis(self.store.timers().election()));
+        health.restore.keeps_previous_data = durable.intact_previous_data().cloned();
+        health.endpoint.poolers = self
             .executor
             .as_ref()
             .and_then(|it| it.coordinator.report());
-        health.is_leaving = *self.leaving.borrow();
-        health.diverged_copies = memory.diverged_copies.get();
+        health.membership.is_leaving = *self.leaving.borrow();
+        health.sites.diverged_copies = memory.diverged_copies.get();
         if let Some(standbys) = &memory.standbys {
-            health.standby_progress_ms = standbys.progress_ms(now());
+            health.replication.standby_progress_ms = standbys.progress_ms(now());
             if let PostgresStatus::Primary(primary) = &observation.postgres {
-                health.intact_links = intact_links(primary, standbys.stalling(now()));
+                health.replication.intact_links = intact_links(primary, standbys.stalling(now()));
             }
         }
         if let PostgresStatus::Primary(primary) = &observation.postgres
             && let Some(executor) = &self.executor
         {
             let standbys = applied.state.activated_quorum().into_iter();
-            health.intact_links.extend(memory.reconnections.waiting(
-                primary,
-                standbys.flat_map(|quorum| quorum.set.keys()),
-                executor.postgres.options().port,
-                times.lease,
-            ));
+            health
+                .replication
+                .intact_links
+                .extend(memory.reconnections.waiting(
+                    primary,
+                    standbys.flat_map(|quorum| quorum.set.keys()),
+                    executor.postgres.options().port,
+                    times.lease,
+                ));
         }
-        health.is_restarting =
+        health.failover.is_restarting =
             observation.set.armed.is_some() && self.lease.first_renewal().is_none();
         let mut report = MemberReport {
             member: self.identity.me.clone(),
@@ -145,7 +148,7 @@ impl MemberLoop {
             verdict: verdict.reason.to_string(),
         };
         omit_expected_failures(&applied.state, &mut report);
-        if let (None, Some(host)) = (&applied.state.site.pairing, &mut report.health.host) {
+        if let (None, Some(host)) = (&applied.state.site.pairing, &mut report.health.status.host) {
             host.file = None;
         }
         report.health.flush_marks = self.update_flush_marks(&report, applied);

@@ -26,7 +26,7 @@ impl ArchiveCoverage {
         let PostgresStatus::Primary(primary) = &report.postgres else {
             return None;
         };
-        let position = report.health.archive_position;
+        let position = report.health.backups.archive_position;
         let (position, oldest_wal) = (
             position.filter(|it| it.epoch == epoch.epoch),
             primary.oldest_wal?,

@@ -23,7 +23,7 @@ pub fn missing_schedules(view: &ClusterView, now: u64) -> Vec<Finding> {
     let can_read = view
         .reports
         .values()
-        .any(|seen| seen.report.health.reads_repository);
+        .any(|seen| seen.report.health.backups.reads_repository);
     let warning = |kind: RunKind| {
         let (code, key, time) = match kind {
             RunKind::Backup => (Code::BackupUnscheduled, "backup_schedule", "daily 02:00"),

@@ -140,7 +140,7 @@ pub fn archive_checker(view: &ClusterView) -> Option<MemberName> {
 /// Objects are copied as they are stored, so it needs no private key.
 pub fn copier(view: &ClusterView, copy: &JobId) -> Option<MemberName> {
     let able = view.state.databases().filter_map(|(name, _)| {
-        view.fresh(name)?.health.job_records.get(copy)?;
+        view.fresh(name)?.health.backups.job_records.get(copy)?;
         Some((copy_cost(view, name)?, name))
     });
     able.min().map(|(_, name)| name.clone())

@@ -8,7 +8,7 @@ use crate::cluster::view::ClusterView;
 impl MemberReport {
     /// What the member knows about a job, including its own manual runs.
     pub fn job_record(&self, id: &JobId) -> JobRecord {
-        let manual = self.health.jobs.iter().filter_map(|job| {
+        let manual = self.health.backups.jobs.iter().filter_map(|job| {
             id.target(JobKind::from(job.what))?;
             let failure = job
                 .failure
@@ -17,7 +17,7 @@ impl MemberReport {
             Some(JobRecord::of(job.ended_unix_ms?, failure))
         });
         manual
-            .chain(self.health.job_records.get(id).cloned())
+            .chain(self.health.backups.job_records.get(id).cloned())
             .collect()
     }
 }
@@ -34,10 +34,15 @@ impl ClusterView<'_> {
                 Operation::new(kind, id, text, "running", "wait for it to end").on([name])
             };
             let health = &seen.report.health;
-            for job in health.jobs.iter().filter(|job| job.ended_unix_ms.is_none()) {
+            for job in health
+                .backups
+                .jobs
+                .iter()
+                .filter(|job| job.ended_unix_ms.is_none())
+            {
                 open.push(running(job.what.into()).started(&job.by, job.began_unix_ms));
             }
-            if let Some(progress) = &health.backing_up {
+            if let Some(progress) = &health.backups.backing_up {
                 let is_own =
                     |it: &&mut Operation| it.kind == Kind::Backup && it.members.contains(name);
                 for backup in open.iter_mut().filter(is_own) {
@@ -45,7 +50,12 @@ impl ClusterView<'_> {
                     backup.can_cancel = true;
                 }
             }
-            if health.integrity.as_ref().is_some_and(|it| it.is_scrubbing) {
+            if health
+                .scrubs
+                .integrity
+                .as_ref()
+                .is_some_and(|it| it.is_scrubbing)
+            {
                 open.push(running(Kind::Scrub));
             }
         }

@@ -85,10 +85,11 @@ pub(crate) fn able<'a>(
             CopyJob::Snapshot => true,
             CopyJob::Run(RunKind::Backup) => {
                 let is_primary = view.state.granted()?.holder == *name;
-                health.has_repository && (is_primary || !health.backs_up_primary_only)
+                health.backups.has_repository
+                    && (is_primary || !health.backups.backs_up_primary_only)
             }
             CopyJob::Run(RunKind::Verify | RunKind::Prune) => {
-                health.has_repository && health.reads_repository
+                health.backups.has_repository && health.backups.reads_repository
             }
         };
         is_able.then_some(report)
@@ -139,7 +140,11 @@ fn last_failure(state: &ClusterState, job: CopyJob, report: &MemberReport) -> Op
     let scheduled = last
         .filter(|run| run.epoch == state.epoch())
         .and_then(|run| run.failed_at());
-    let reported = report.health.failed_backup.filter(|_| kind.is_backup());
+    let reported = report
+        .health
+        .backups
+        .failed_backup
+        .filter(|_| kind.is_backup());
     scheduled.max(reported.map(|failure| failure.at_unix_ms))
 }
 
@@ -153,7 +158,7 @@ fn can_resume(state: &ClusterState, job: CopyJob, report: &MemberReport) -> bool
     let has_restarted = own
         .next()
         .is_some_and(|run| run.daemon_start != report.daemon_start);
-    let reported = report.health.failed_backup;
+    let reported = report.health.backups.failed_backup;
     own.next().is_none() && reported.map_or(has_restarted, |failure| failure.is_resumable)
 }
 

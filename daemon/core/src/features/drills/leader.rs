@@ -60,7 +60,8 @@ pub fn plan(view: &ClusterView, request: &DrillRequest) -> Result<DrillCommand, 
             let report = primary.and_then(|epoch_state| view.fresh(&epoch_state.holder));
             report.ok_or("the primary has not reported recently")?
         }
-        DrillKind::Restore => least_loaded(view, |report| report.health.reads_repository).ok_or(
+        DrillKind::Restore => least_loaded(view, |report| report.health.backups.reads_repository)
+            .ok_or(
             "no reachable member has a [backup] repository that it can read ([backup] identity)",
         )?,
         DrillKind::Site => least_loaded(view, |report| {

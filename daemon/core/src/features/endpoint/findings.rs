@@ -25,7 +25,13 @@ pub(crate) fn unconfirmed(view: &ClusterView) -> Option<Problem> {
         ));
     }
     let primary = view.state.granted();
-    let poolers = primary.and_then(|it| reachable(view, &it.holder)?.health.poolers.as_ref());
+    let poolers = primary.and_then(|it| {
+        reachable(view, &it.holder)?
+            .health
+            .endpoint
+            .poolers
+            .as_ref()
+    });
     if let Some(poolers) = poolers.filter(|it| !it.unconfirmed.is_empty()) {
         places.extend(poolers.unconfirmed.iter().cloned());
         remedies.push(format!(

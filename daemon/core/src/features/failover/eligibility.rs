@@ -29,7 +29,7 @@ pub fn promotion_blockers(
     let was_refused = refused_at.is_some_and(|at| view.now.since(at) < PRE_PROMOTE_RETRY_DELAY);
     let is_paused =
         matches!(view.postgres, PostgresStatus::Standby(standby) if standby.has_low_parameter);
-    let missing = health.missing_volume.iter();
+    let missing = health.failover.missing_volume.iter();
     let storage = promotion_obstacle(view).map(|cause| format!("has a storage problem: {cause}"));
     let conditions = [
         retries.not_promotable(view.now),
@@ -41,11 +41,13 @@ pub fn promotion_blockers(
         health
             .fails(Code::InboundCalls)
             .then_some("accepts no connections from the Raft leader"),
-        health.is_leaving.then_some("is shutting down"),
+        health.membership.is_leaving.then_some("is shutting down"),
     ];
     let mismatch = collations
         .filter(|_| !view.state.settings.accept_other_collations)
-        .and_then(|primary| primary.promotion_blocker(view.me, health.collations.as_ref()));
+        .and_then(|primary| {
+            primary.promotion_blocker(view.me, health.failover.collations.as_ref())
+        });
     missing
         .map(|missing| format!("has incomplete data: {}", missing.message))
         .chain(conditions.into_iter().flatten().map(str::to_owned))
@@ -66,7 +68,7 @@ pub fn updated_collations(
     let member = &state.granted().filter(|it| it.is_activated)?.holder;
     let seen = reports.get(member);
     let seen = seen.filter(|seen| seen.age <= state.settings.times().lease)?;
-    let reported = seen.report.health.collations.as_ref()?;
+    let reported = seen.report.health.failover.collations.as_ref()?;
     let earlier = known.filter(|known| known.member == *member);
     let mut collations = earlier.map(|it| it.collations.clone()).unwrap_or_default();
     collations.0.extend(reported.0.clone());

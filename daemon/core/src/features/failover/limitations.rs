@@ -30,7 +30,17 @@ impl Limitations {
         let Some(own) = view.reports.get(member).map(|seen| &*seen.report) else {
             return Limitations::default();
         };
-        let failure = |check: &str| Some(own.health.checks.get(check)?.problem()?.message.clone());
+        let failure = |check: &str| {
+            Some(
+                own.health
+                    .status
+                    .checks
+                    .get(check)?
+                    .problem()?
+                    .message
+                    .clone(),
+            )
+        };
         let mut found = Limitations::differences(view, own);
         found
             .databases
@@ -65,7 +75,8 @@ impl Limitations {
         }
         let mut listed = Vec::new();
         for other in others {
-            let (Some(ours), Some(theirs)) = (&own.health.host, &other.health.host) else {
+            let (Some(ours), Some(theirs)) = (&own.health.status.host, &other.health.status.host)
+            else {
                 continue;
             };
             // Any member may deliver the webhooks as the Raft leader, or answer an administrator.
@@ -149,10 +160,11 @@ fn other_collation(own: &MemberReport, primary: &MemberReport) -> Option<String>
     let [ours, theirs] = [own, primary].map(|report| {
         let of_objects = report
             .health
+            .status
             .host
             .as_ref()
             .and_then(|host| host.collations.as_ref());
-        [report.health.collations.as_ref(), of_objects]
+        [report.health.failover.collations.as_ref(), of_objects]
     });
     let mut pairs = ours.into_iter().zip(theirs);
     let (name, ours, theirs) = pairs.find_map(|(ours, theirs)| ours?.difference(theirs?))?;
@@ -168,14 +180,22 @@ fn is_only_on_standby_leader(view: &ClusterView, member: &MemberName, name: &str
     let leader = view.state.standby_leader.as_ref();
     let leader = leader.filter(|leader| *leader != member && view.state.site.pairing.is_none());
     let report = leader.and_then(|leader| view.fresh(leader));
-    let mut slots = report.into_iter().flat_map(|report| &report.health.slots);
+    let mut slots = report
+        .into_iter()
+        .flat_map(|report| &report.health.slots.observed);
     slots.any(|slot| slot.name == name && slot.has_failover && slot.confirmed.is_some())
 }
 
 /// The slots whose consumers could not resume on this member.
 fn lost_slots(view: &ClusterView, own: &MemberReport) -> Vec<String> {
     let declared = &view.state.settings.slots;
-    let copy = |name: &str| own.health.slots.iter().find(|slot| slot.name == name);
+    let copy = |name: &str| {
+        own.health
+            .slots
+            .observed
+            .iter()
+            .find(|slot| slot.name == name)
+    };
     let mut lost = Vec::new();
     for (name, kind) in declared {
         let trouble = match copy(name) {
@@ -189,7 +209,7 @@ fn lost_slots(view: &ClusterView, own: &MemberReport) -> Vec<String> {
         lost.extend(trouble.map(|trouble| format!("slot {name}: {trouble}")));
     }
     if let Some(primary) = last_primary(view).filter(|primary| primary.member != own.member) {
-        let undeclared = primary.health.slots.iter().filter(|slot| {
+        let undeclared = primary.health.slots.observed.iter().filter(|slot| {
             slot.is_logical() && !slot.is_lost && !declared.contains_key(&slot.name)
         });
         lost.extend(undeclared.filter_map(|slot| {

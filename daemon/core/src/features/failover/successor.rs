@@ -41,7 +41,7 @@ pub(crate) fn is_better_off<'a>(
                     }
                     _ => 0,
                 };
-                let free = report.health.free_bytes;
+                let free = report.health.failover.free_bytes;
                 impairment(&report.health).is_none()
                     && free.is_none_or(|free| free.saturating_sub(backlog) >= MIN_FREE_BYTES)
             }
@@ -71,8 +71,11 @@ fn was_already_missing(state: &ClusterState, report: &MemberReport) -> bool {
 /// Which of a member's volumes does not accept writes, if any.
 pub(super) fn unwritable_volume(health: &Health) -> Option<&'static str> {
     let volumes = [
-        (health.data_volume, "its data volume is not writable"),
-        (health.wal_volume, "its WAL volume is not writable"),
+        (
+            health.failover.data_volume,
+            "its data volume is not writable",
+        ),
+        (health.failover.wal_volume, "its WAL volume is not writable"),
     ];
     volumes.into_iter().find_map(|(probe, text)| {
         probe
@@ -83,6 +86,9 @@ pub(super) fn unwritable_volume(health: &Health) -> Option<&'static str> {
 
 /// Why a member's storage is unfit for a primary, if it is.
 pub(super) fn impairment(health: &Health) -> Option<&'static str> {
-    let is_full = health.free_bytes.is_some_and(|free| free < MIN_FREE_BYTES);
+    let is_full = health
+        .failover
+        .free_bytes
+        .is_some_and(|free| free < MIN_FREE_BYTES);
     unwritable_volume(health).or(is_full.then_some("its data volume is full"))
 }

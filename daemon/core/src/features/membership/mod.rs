@@ -2,6 +2,7 @@
 
 pub mod absent;
 pub mod apply;
+pub mod health;
 pub mod leader;
 pub mod operations;
 pub mod reachability;

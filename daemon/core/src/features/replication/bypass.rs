@@ -15,9 +15,9 @@ impl SyncBypass {
         SyncBypass {
             member: member.clone(),
             daemon_start: daemon_start.to_owned(),
-            overrides: health.commit_overrides.clone(),
-            cancelled_waits: health.cancelled_waits,
-            strangers_ended: health.strangers_ended,
+            overrides: health.replication.commit_overrides.clone(),
+            cancelled_waits: health.replication.cancelled_waits,
+            strangers_ended: health.replication.strangers_ended,
             at_unix_ms,
         }
     }

@@ -85,7 +85,9 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
     }
     let has_previous_data = |name: &&MemberName| {
         let report = view.fresh(name);
-        report.is_some_and(|report| report.health.keeps_previous_data.as_ref() == Some(&restore.id))
+        report.is_some_and(|report| {
+            report.health.restore.keeps_previous_data.as_ref() == Some(&restore.id)
+        })
     };
     let all = view.state.databases().map(|(name, _)| name);
     let members: Vec<MemberName> = all.filter(has_previous_data).cloned().collect();
@@ -123,8 +125,8 @@ pub fn cannot_undo(view: &ClusterView) -> Option<String> {
 /// Whether the member has pre-restore data, either moved aside or still in place because it has not
 /// joined the restored cluster yet.
 fn has_pre_restore_data(state: &ClusterState, restore: &Restore, report: &MemberReport) -> bool {
-    if report.health.keeps_previous_data.is_some() {
-        return report.health.keeps_previous_data.as_ref() == Some(&restore.id);
+    if report.health.restore.keeps_previous_data.is_some() {
+        return report.health.restore.keeps_previous_data.as_ref() == Some(&restore.id);
     }
     let end_of_wal = match &report.postgres {
         PostgresStatus::Standby(standby) => (standby.timeline, standby.end_of_wal()),

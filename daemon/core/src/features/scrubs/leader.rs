@@ -75,7 +75,7 @@ pub fn remedy(view: &ClusterView, name: &MemberName) -> String {
 
 /// Why a member cannot start a scrub now.
 pub fn scrub_obstacle(report: &MemberReport) -> Option<String> {
-    if report.health.integrity.is_none() {
+    if report.health.scrubs.integrity.is_none() {
         Some("this clusterd version does not support scrubbing".to_owned())
     } else if schedules::started(&report.postgres).is_none() {
         Some(format!(
@@ -201,7 +201,7 @@ fn clone_error(view: &ClusterView, request: &Request, member: &MemberName) -> Op
         .get(&request.id)
         .filter(|age| **age > STEP_LIMIT)?;
     let report = view.fresh(member).filter(|report| report.busy.is_none())?;
-    let problem = |check| report.health.checks.get(check)?.problem();
+    let problem = |check| report.health.status.checks.get(check)?.problem();
     let problem = problem(Code::Rejoin.name()).or_else(|| problem(Code::LastAction.name()))?;
     Some(problem.message.clone())
 }
@@ -284,7 +284,12 @@ fn reinit(
         .coverage
         .bytes
         .saturating_sub(scrub.coverage.tablespace_bytes);
-    if report.health.free_bytes.is_some_and(|free| free < needed) {
+    if report
+        .health
+        .failover
+        .free_bytes
+        .is_some_and(|free| free < needed)
+    {
         return Err(format!(
             "a second copy needs {needed} bytes of free disk space"
         ));

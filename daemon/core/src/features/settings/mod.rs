@@ -7,6 +7,7 @@ pub mod descriptor;
 mod diff;
 pub mod effect;
 pub mod hba_rule;
+pub mod health;
 pub mod key;
 pub mod libraries;
 pub mod literal;

@@ -130,7 +130,7 @@ pub fn check(view: &MemberView) -> Option<CheckResult> {
 
 /// Whether a member reports that it has no space for its copy, which a discard would waive.
 pub fn lacks_space(health: &Health) -> bool {
-    let result = health.checks.get(Code::Rejoin.name());
+    let result = health.status.checks.get(Code::Rejoin.name());
     let problem = result.and_then(CheckResult::problem);
     problem.is_some_and(|problem| problem.remedy.ends_with(DISCARD))
 }
@@ -171,7 +171,7 @@ fn needs_copy(view: &MemberView, divergence: &Divergence) -> bool {
     let others = view.reports.keys().filter(|name| *name != view.me);
     let is_copied_elsewhere = others
         .filter_map(|name| view.recent(name))
-        .flat_map(|report| &report.health.diverged_copies)
+        .flat_map(|report| &report.health.sites.diverged_copies)
         .any(|copy| copy.end.is_some_and(|end| end.includes(divergence.end)));
     (is_leader(view) || was_primary || !is_copied_elsewhere)
         && !is_waived

@@ -160,7 +160,9 @@ fn slot_warning(view: &ClusterView) -> Option<String> {
     let declared = state.settings.slots.iter();
     let declared = declared.filter(|(_, slot)| **slot != PermanentSlot::Physical);
     let primary = state.granted().and_then(|epoch| view.fresh(&epoch.holder));
-    let found = primary.into_iter().flat_map(|report| &report.health.slots);
+    let found = primary
+        .into_iter()
+        .flat_map(|report| &report.health.slots.observed);
     let found = found.filter(|slot| slot.confirmed.is_some());
     let names: BTreeSet<&str> = declared
         .map(|(name, _)| name.as_str())

@@ -68,7 +68,10 @@ impl SiteSettings {
         let mut members = preferred.into_iter().chain(state.members.keys());
         let (host, file, effect) = members.find_map(|name: &MemberName| {
             let health = &view.reports.get(name)?.report.health;
-            let (host, effect) = (health.host.as_ref()?, health.settings_effect.as_ref()?);
+            let (host, effect) = (
+                health.status.host.as_ref()?,
+                health.settings.effect.as_ref()?,
+            );
             effect.revision?;
             Some((host, host.file.as_ref()?, effect))
         })?;

@@ -102,12 +102,12 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
     }
     let seen = view.reports.get(leader);
     let report = &seen.filter(|seen| seen.age <= view.times.lease)?.report;
-    let has_copy = !report.health.diverged_copies.is_empty();
+    let has_copy = !report.health.sites.diverged_copies.is_empty();
     let busy = report.busy.as_ref();
     match &report.postgres {
         // After a change of role, the others have diverged too and wait for this member.
         _ if busy.is_some_and(|busy| has_copy || busy.with == "rewind") => None,
-        _ if report.health.missing_volume.is_some() => Some("lacks a volume".to_owned()),
+        _ if report.health.failover.missing_volume.is_some() => Some("lacks a volume".to_owned()),
         PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
             Some("has no usable data directory".to_owned())
         }

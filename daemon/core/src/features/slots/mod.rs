@@ -1,5 +1,6 @@
 //! Replication slots, and their copies that follow the primary.
 
+pub mod health;
 pub mod member;
 pub mod state;
 pub(crate) mod switchover;

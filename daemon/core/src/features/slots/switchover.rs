@@ -15,13 +15,13 @@ const LISTING_LIMIT: Duration = Duration::from_secs(3);
 /// The primary's report, if it may have logical slots.
 pub(crate) fn logical_primary<'a>(view: &'a ClusterView) -> Option<&'a MemberReport> {
     let report = view.fresh(&view.state.granted()?.holder)?;
-    let listing = report.health.slot_status.listing?;
+    let listing = report.health.slots.status.listing?;
     listing.has_logical_wal.then_some(report)
 }
 
 /// Whether the primary's list of slots may lack one that was created just before the request.
 pub(crate) fn awaits_listing(view: &ClusterView, request: &Request) -> bool {
-    let listing = logical_primary(view).and_then(|it| it.health.slot_status.listing);
+    let listing = logical_primary(view).and_then(|it| it.health.slots.status.listing);
     listing.is_some_and(|listing| listing.after_index < request.index)
         && view.request_ages.get(&request.id) < Some(&LISTING_LIMIT)
 }
@@ -29,22 +29,30 @@ pub(crate) fn awaits_listing(view: &ClusterView, request: &Request) -> bool {
 /// What `to` must still do before the primary is drained. Its restart must not add to the outage.
 pub(crate) fn unprepared(view: &ClusterView, to: &MemberName) -> Option<String> {
     let (primary, target) = (logical_primary(view)?, view.fresh(to)?);
-    missing(&primary.health.slots, &target.health.slots).or_else(|| {
-        let restarts = target.health.slot_status.has_staged && are_usable(&target.health.slots);
+    missing(
+        &primary.health.slots.observed,
+        &target.health.slots.observed,
+    )
+    .or_else(|| {
+        let restarts =
+            target.health.slots.status.has_staged && are_usable(&target.health.slots.observed);
         restarts.then(|| "has not restarted to load its copies of the logical slots".to_owned())
     })
 }
 
 /// Why a slot of the drained primary would be lost. It has then been created during the drain.
 pub(crate) fn lost(view: &ClusterView, to: &MemberName) -> Option<String> {
-    let status = &logical_primary(view)?.health.slot_status;
-    missing(status.final_slots.as_ref()?, &view.fresh(to)?.health.slots)
+    let status = &logical_primary(view)?.health.slots.status;
+    missing(
+        status.final_slots.as_ref()?,
+        &view.fresh(to)?.health.slots.observed,
+    )
 }
 
 /// Why a slot would be lost if the paired site took over now.
 pub(crate) fn lost_at_other_site(view: &ClusterView) -> Option<String> {
     let copies = view.site.other()?.slot_copies.as_ref()?;
-    missing(&logical_primary(view)?.health.slots, copies)
+    missing(&logical_primary(view)?.health.slots.observed, copies)
 }
 
 fn missing(originals: &[SlotReport], copies: &[SlotReport]) -> Option<String> {

@@ -24,19 +24,20 @@ pub(crate) fn degraded(view: &ClusterView) -> Option<Reason> {
 fn problem(view: &ClusterView, kind: MemberKind, report: &MemberReport) -> Option<String> {
     let health = &report.health;
     let mut checks = health
+        .status
         .checks
         .iter()
         .filter(|(name, _)| !Code::of(name).is_advisory());
     if let Some((name, _)) = checks.find(|(_, result)| result.problem().is_some()) {
         return Some(format!("check {name} failed"));
     }
-    let mut volumes = [health.data_volume, health.wal_volume]
+    let mut volumes = [health.failover.data_volume, health.failover.wal_volume]
         .into_iter()
         .flatten();
     if volumes.any(|probe| probe.has_failed || probe.is_stuck) {
         return Some("a volume is not writable".to_owned());
     }
-    let archive = health.archive.as_ref();
+    let archive = health.backups.archive.as_ref();
     if archive.is_some_and(|archive| archive.failure.is_some()) {
         return Some("WAL archiving is failing".to_owned());
     }

@@ -124,14 +124,16 @@ pub fn reported(view: &ClusterView, kind: JobKind, target: &str) -> JobRecord {
 }
 
 pub(crate) fn has_repository(view: &ClusterView) -> bool {
-    reports(view).any(|report| report.health.has_repository)
+    reports(view).any(|report| report.health.backups.has_repository)
 }
 
 fn archive(view: &ClusterView, primary: Option<&MemberReport>) -> Option<Job> {
     let mut record = reported(view, JobKind::Archive, "");
     if let Some(MemberReport { member, health, .. }) = primary {
-        let why = match &health.archive {
-            _ if !health.has_repository => Some("the primary has no backup repository".to_owned()),
+        let why = match &health.backups.archive {
+            _ if !health.backups.has_repository => {
+                Some("the primary has no backup repository".to_owned())
+            }
             Some(archive) => {
                 let why = archive.failure.as_ref().map(|failure| &failure.why);
                 let why = why.or(archive.stream_failure.as_ref());
@@ -153,21 +155,27 @@ fn archive(view: &ClusterView, primary: Option<&MemberReport>) -> Option<Job> {
 
 /// The jobs of this kind in any member's configuration. `runner` must have all of them.
 fn declared(view: &ClusterView, kind: JobKind, runner: Option<&MemberReport>) -> Vec<Job> {
-    let ids = reports(view).flat_map(|report| report.health.job_records.keys());
+    let ids = reports(view).flat_map(|report| report.health.backups.job_records.keys());
     let targets: BTreeSet<&str> = ids.filter_map(|id| id.target(kind)).collect();
     let job = |target| {
         let (id, mut record) = (kind.id(target), reported(view, kind, target));
         // Members report the addition or removal of a setting at different times.
-        let mut hosts = reports(view).filter_map(|report| report.health.host.as_ref());
+        let mut hosts = reports(view).filter_map(|report| report.health.status.host.as_ref());
         let is_in_file = kind != JobKind::Webhook
             || hosts.any(|host| host.items.contains_key(&format!("webhooks.{target}")));
         let lacking = runner
             .filter(|_| is_in_file)
-            .filter(|report| !report.health.job_records.contains_key(&id));
+            .filter(|report| !report.health.backups.job_records.contains_key(&id));
         let why = "this member must run it, but its configuration lacks it";
         let lacking = lacking.map(|report| JobFailure::on(&report.member, why));
         let obstacle = reports(view).find_map(|report| {
-            let why = report.health.job_records.get(&id)?.obstacle.as_ref()?;
+            let why = report
+                .health
+                .backups
+                .job_records
+                .get(&id)?
+                .obstacle
+                .as_ref()?;
             Some(JobFailure::on(&report.member, why))
         });
         record.failure = lacking.or(obstacle).or(record.failure);
@@ -282,7 +290,8 @@ fn missing_runner(view: &ClusterView, kind: RunKind) -> Option<&'static str> {
     if !has_repository(view) {
         return Some("no member has a backup repository");
     }
-    let can_run = kind.is_backup() || reports(view).any(|report| report.health.reads_repository);
+    let can_run =
+        kind.is_backup() || reports(view).any(|report| report.health.backups.reads_repository);
     (!can_run).then_some("no member has the repository's private key ([backup] identity)")
 }
 

@@ -5,3 +5,4 @@ pub mod findings;
 pub(crate) mod health;
 pub mod host;
 pub mod jobs;
+pub mod report;

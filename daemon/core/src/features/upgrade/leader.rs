@@ -343,7 +343,7 @@ pub fn cannot_redo(view: &ClusterView) -> Option<String> {
     let kept = Some(upgrade.undo_id());
     reports
         .iter()
-        .all(|it| it.health.keeps_previous_data != kept)
+        .all(|it| it.health.restore.keeps_previous_data != kept)
         .then(|| {
             "no reachable member that may be promoted has the data of the new version".to_owned()
         })
@@ -354,7 +354,7 @@ fn has_old_data(view: &ClusterView, upgrade: &Upgrade, member: &MemberName) -> b
     let report = view.fresh(member).zip(upgrade.holders.get(member));
     report.is_some_and(|(report, incarnation)| {
         report.incarnation == Some(*incarnation)
-            || report.health.keeps_previous_data.as_ref() == Some(&upgrade.id)
+            || report.health.restore.keeps_previous_data.as_ref() == Some(&upgrade.id)
     })
 }
 
@@ -394,7 +394,7 @@ fn returning_members(view: &ClusterView, upgrade: &Upgrade) -> Vec<MemberName> {
         .filter_map(|(name, _)| view.fresh(name));
     let returning = reports.filter(|it| {
         let is_in_place = it.system_identifier == view.state.system_identifier;
-        it.health.keeps_previous_data == Some(upgrade.undo_id())
+        it.health.restore.keeps_previous_data == Some(upgrade.undo_id())
             || it.busy.is_some()
             || is_in_place && it.seal.is_none()
     });

@@ -24,7 +24,7 @@ fn of(member: &str, pairs: &[(&str, &str)]) -> PrimaryCollations {
 /// The cluster after its primary `a` has reported these versions.
 fn reporting(pairs: &[(&str, &str)]) -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.report("a").health.collations = Some(versions(pairs));
+    fixture.report("a").health.failover.collations = Some(versions(pairs));
     fixture
 }
 

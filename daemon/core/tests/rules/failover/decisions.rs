@@ -356,7 +356,7 @@ fn standbys_that_changed_address_cause_no_failover() {
     use cluster_core::base::finding::Code;
     let mut fixture = Fixture::new();
     for standby in ["b", "c"] {
-        let checks = &mut fixture.report(standby).health.checks;
+        let checks = &mut fixture.report(standby).health.status.checks;
         checks.insert(
             Code::AddressChanged.name().to_owned(),
             CheckResult::failed("moved", "wait"),
@@ -403,18 +403,18 @@ fn a_stalled_disk_of_the_last_standby_is_not_the_primarys_fault() {
     };
     let mut fixture = Fixture::new();
     fixture.late("b", 9000).silent("b").late("c", 1400);
-    fixture.report("c").health.wal_volume = Some(probe(1500));
+    fixture.report("c").health.failover.wal_volume = Some(probe(1500));
     fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
     // The disk works, so one of the two has a network fault. The primary's report alone does not
     // remove the last standby.
-    fixture.report("c").health.wal_volume = Some(probe(1050));
+    fixture.report("c").health.failover.wal_volume = Some(probe(1050));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     fixture.late("c", 1600);
-    fixture.report("c").health.wal_volume = Some(probe(1200));
+    fixture.report("c").health.failover.wal_volume = Some(probe(1200));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     // A slow probe is irrelevant while the standby keeps up.
     fixture.standby_mut("c").late_for_ms = None;
-    fixture.report("c").health.wal_volume = Some(probe(2000));
+    fixture.report("c").health.failover.wal_volume = Some(probe(2000));
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
 }
 

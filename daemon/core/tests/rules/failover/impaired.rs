@@ -20,12 +20,14 @@ fn standbys_that_work_off_a_backlog_cause_no_failover() {
     fixture
         .report("a")
         .health
+        .replication
         .standby_progress_ms
         .insert(name("c"), 300);
     assert!(fixture.passes(), "{:?}", fixture.verdict());
     fixture
         .report("a")
         .health
+        .replication
         .standby_progress_ms
         .insert(name("c"), 2000);
     assert_eq!(fixture.verdict().1, "replication-lost");
@@ -34,7 +36,12 @@ fn standbys_that_work_off_a_backlog_cause_no_failover() {
 #[test]
 fn stall_on_an_intact_connection_causes_a_failover_only_if_it_is_a_hang() {
     let mut fixture = Fixture::new();
-    fixture.report("a").health.intact_links.insert(name("c"));
+    fixture
+        .report("a")
+        .health
+        .replication
+        .intact_links
+        .insert(name("c"));
     fixture.late("b", 9000).late("c", 9000);
     assert!(fixture.passes(), "{:?}", fixture.verdict());
     fixture.late("b", 12_000).late("c", 12_000);
@@ -45,7 +52,7 @@ fn stall_on_an_intact_connection_causes_a_failover_only_if_it_is_a_hang() {
 fn standbys_with_full_data_volumes_block_writes_only_once_they_are_late() {
     let mut fixture = Fixture::new();
     for member in ["b", "c"] {
-        fixture.report(member).health.data_volume = Some(Probe {
+        fixture.report(member).health.failover.data_volume = Some(Probe {
             last_ok_age_ms: 9000,
             took_ms: 1,
             is_stuck: false,
@@ -60,10 +67,8 @@ fn standbys_with_full_data_volumes_block_writes_only_once_they_are_late() {
 
 #[test]
 fn full_member_is_promoted_only_as_a_last_resort() {
-    let full = Health {
-        free_bytes: Some(1 << 20),
-        ..Health::default()
-    };
+    let mut full = Health::default();
+    full.failover.free_bytes = Some(1 << 20);
     let is_excluded = |fixture: &Fixture| {
         with_view(
             &fixture.state,
@@ -81,7 +86,7 @@ fn full_member_is_promoted_only_as_a_last_resort() {
     assert!(is_excluded(&fixture), "it is no switchover target");
     revoke(&mut fixture.state);
     assert!(!is_excluded(&fixture));
-    fixture.report("c").health.free_bytes = Some(1 << 30);
+    fixture.report("c").health.failover.free_bytes = Some(1 << 30);
     assert!(is_excluded(&fixture), "c is better off");
 }
 
@@ -160,10 +165,8 @@ fn leader_that_a_majority_cannot_call_does_not_revoke() {
 fn leaving_member_starts_no_clone() {
     let (state, reports) = (without_b(), Fixture::new().reports);
     for is_leaving in [true, false] {
-        let health = Health {
-            is_leaving,
-            ..Health::default()
-        };
+        let mut health = Health::default();
+        health.membership.is_leaving = is_leaving;
         let verdict = with_view(
             &state,
             &PostgresStatus::Empty,

@@ -48,6 +48,7 @@ fn leader_does_not_report_healthy_while_a_member_is_failing() {
             fixture
                 .report("a")
                 .health
+                .status
                 .checks
                 .insert("any".to_owned(), failed);
         },
@@ -98,7 +99,7 @@ fn a_new_feature_needs_every_member() {
                 .to_string()
                 .contains(&format!("clusterd on {member}"))
         );
-        fixture.report(member).health.feature_version = Some(FEATURE_VERSION);
+        fixture.report(member).health.membership.feature_version = Some(FEATURE_VERSION);
     }
     assert_eq!(check(&fixture, FEATURE_VERSION), Ok(()));
     fixture.reports.remove(&name("c"));
@@ -212,7 +213,7 @@ fn advisory_check_is_a_warning_that_leaves_the_cluster_healthy() {
     use cluster_core::features::status::checks::{Outcome, checks};
 
     let mut fixture = Fixture::new();
-    let reported = &mut fixture.report("a").health.checks;
+    let reported = &mut fixture.report("a").health.status.checks;
     reported.insert("hba-order".to_owned(), CheckResult::failed("a", "b"));
     assert_eq!(summary(&fixture), "all-well");
     let all = fixture.with_view(&[], checks);

@@ -137,8 +137,13 @@ fn repeated_failovers_make_leader_wait_out_the_full_lease() {
 fn crashed_daemon_gets_two_leases_only_while_its_host_and_server_run() {
     let ask = |leases: u32, change: fn(&mut Fixture)| {
         let mut fixture = Fixture::new();
-        fixture.report("a").health.is_supervised = true;
-        fixture.report("b").health.refused_by.insert(name("a"));
+        fixture.report("a").health.failover.is_supervised = true;
+        fixture
+            .report("b")
+            .health
+            .failover
+            .refused_by
+            .insert(name("a"));
         follow(&mut fixture, "a");
         change(&mut fixture);
         fixture.silent("a");
@@ -156,8 +161,8 @@ fn crashed_daemon_gets_two_leases_only_while_its_host_and_server_run() {
     assert_eq!(ask(1, |_| ()), "awaiting-primary");
     assert_eq!(ask(2, |_| ()), "primary-silent");
     let not_awaited: [fn(&mut Fixture); 4] = [
-        |it| it.report("a").health.is_supervised = false,
-        |it| it.report("b").health.refused_by.clear(),
+        |it| it.report("a").health.failover.is_supervised = false,
+        |it| it.report("b").health.failover.refused_by.clear(),
         |it| follow(it, "c"),
         |it| {
             if let PostgresStatus::Standby(standby) = &mut it.report("b").postgres {

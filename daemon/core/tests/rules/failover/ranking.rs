@@ -16,22 +16,32 @@ use crate::cluster::{must_apply, name, revoke};
 use crate::failover::chosen;
 
 fn fail(fixture: &mut Fixture, member: &str, check: &str) {
-    let checks = &mut fixture.report(member).health.checks;
+    let checks = &mut fixture.report(member).health.status.checks;
     checks.insert(check.to_owned(), CheckResult::failed(check, ""));
 }
 
 fn configure(fixture: &mut Fixture, member: &str, item: &str, fingerprints: &[u16]) {
-    let host = fixture.report(member).health.host.get_or_insert_default();
+    let host = fixture
+        .report(member)
+        .health
+        .status
+        .host
+        .get_or_insert_default();
     host.items
         .insert(item.to_owned(), fingerprints.iter().copied().collect());
 }
 
 fn add_slot(fixture: &mut Fixture, member: &str) {
-    fixture.report(member).health.slots.push(SlotReport {
-        name: "cdc".to_owned(),
-        confirmed: Some(Lsn(150)),
-        ..SlotReport::default()
-    });
+    fixture
+        .report(member)
+        .health
+        .slots
+        .observed
+        .push(SlotReport {
+            name: "cdc".to_owned(),
+            confirmed: Some(Lsn(150)),
+            ..SlotReport::default()
+        });
 }
 
 fn lose_primary(fixture: &mut Fixture, b: u64, c: u64) {
@@ -51,7 +61,12 @@ fn switchover_forecast_and_failover_avoid_the_same_member() {
     let limit_b: [fn(&mut Fixture); 8] = [
         |fixture| {
             for (member, rules) in [("a", [1, 2]), ("b", [1, 3]), ("c", [1, 2])] {
-                let host = fixture.report(member).health.host.get_or_insert_default();
+                let host = fixture
+                    .report(member)
+                    .health
+                    .status
+                    .host
+                    .get_or_insert_default();
                 host.imported_rules = Some(rules.into());
             }
         },

@@ -40,10 +40,9 @@ fn held(of_unix_ms: u64, is_held: bool) -> Health {
         what,
         ..PendingRestartReport::default()
     };
-    Health {
-        pending_restart: Some(pending),
-        ..Health::default()
-    }
+    let mut health = Health::default();
+    health.settings.pending_restart = Some(pending);
+    health
 }
 
 /// Returns the primary of epoch 1 with a restart requested and a lower value than WAL has recorded.
@@ -220,7 +219,7 @@ fn leaving_primary_finishes_its_shutdown() {
     member.state = serving();
     let action = member.acts(&PostgresStatus::Stopping);
     std::assert_matches!(action, Action::Fence { .. });
-    member.health.is_leaving = true;
+    member.health.membership.is_leaving = true;
     assert_eq!(member.acts(&PostgresStatus::Stopping), Action::Idle);
 }
 
@@ -323,7 +322,7 @@ fn after_stop(why: Cause, version: u32) -> Fixture {
         let seal = seal_at(&fixture.state, member, 300);
         let report = fixture.report(member);
         (report.seal, report.postgres) = (Some(seal), sealed(300));
-        report.health.feature_version = Some(version);
+        report.health.membership.feature_version = Some(version);
     }
     fixture.report("a").postgres = PostgresStatus::Stopped(stopped());
     fixture

@@ -53,7 +53,7 @@ fn set_pending(fixture: &mut Fixture, member: &str, names: &[&str]) {
         is_held: false,
     });
     let changes = changes.collect();
-    fixture.report(member).health.pending_restart = Some(PendingRestartReport {
+    fixture.report(member).health.settings.pending_restart = Some(PendingRestartReport {
         of_unix_ms,
         what: changes,
         ..PendingRestartReport::default()
@@ -168,7 +168,8 @@ fn waits_for_a_member_whose_report_predates_the_settings() {
         fixture
             .report("c")
             .health
-            .settings_effect
+            .settings
+            .effect
             .get_or_insert_default()
             .revision = Some(revision);
         let verdict = fixture.with_view(&[], restart_pending);
@@ -181,7 +182,7 @@ fn waits_for_a_member_that_last_checked_before_the_request() {
     let mut fixture = waiting();
     let requested = fixture.state.requests[&roll()].index;
     for (index, waits) in [(requested - 1, true), (requested, false)] {
-        let pending = &mut fixture.report("c").health.pending_restart;
+        let pending = &mut fixture.report("c").health.settings.pending_restart;
         pending.as_mut().expect("pending restart").after_index = Some(index);
         let delay = fixture.with_view(&[], rolling_restart::delay);
         assert_eq!(delay.is_some(), waits, "{delay:?}");
@@ -192,14 +193,14 @@ fn waits_for_a_member_that_last_checked_before_the_request() {
 fn waits_for_all_reports_and_another_synchronous_standby() {
     let mut fixture = waiting();
     // The new postmaster has not reported its pending changes yet.
-    fixture.report("c").health.pending_restart = None;
+    fixture.report("c").health.settings.pending_restart = None;
     assert!(fixture.passes());
     set_pending(&mut fixture, "c", &[]);
     fixture.silent("c");
     assert!(fixture.passes(), "c is unreachable");
     let delay = |fixture: &Fixture| fixture.with_view(&[], rolling_restart::delay);
     fixture = waiting();
-    fixture.report("c").health.pending_restart = None;
+    fixture.report("c").health.settings.pending_restart = None;
     let awaited = "c has not reported its pending restart status yet";
     assert_eq!(delay(&fixture).as_deref(), Some(awaited));
     assert_eq!(delay(&waiting()), None);
@@ -360,7 +361,7 @@ fn a_failed_start_does_not_change_the_settings() {
         },
     );
     assert!(fixture.passes());
-    fixture.report("b").health.refusal = Some(ParameterRefusal {
+    fixture.report("b").health.settings.refusal = Some(ParameterRefusal {
         parameters: vec![RefusedParameter {
             name: "shared_buffers".to_owned(),
             wanted: Some("1PB".to_owned()),
@@ -374,7 +375,7 @@ fn a_failed_start_does_not_change_the_settings() {
 /// Gives the member a pending lower value. While `is_held`, a restart alone does not apply it.
 fn lowers(fixture: &mut Fixture, member: &str, is_held: bool) {
     set_pending(fixture, member, &["max_connections"]);
-    let pending = &mut fixture.report(member).health.pending_restart;
+    let pending = &mut fixture.report(member).health.settings.pending_restart;
     let changes = pending.as_mut().expect("pending restart");
     (changes.what[0].from, changes.what[0].to) = ("100".to_owned(), "50".to_owned());
     changes.what[0].is_held = is_held;
@@ -383,7 +384,7 @@ fn lowers(fixture: &mut Fixture, member: &str, is_held: bool) {
 /// Marks the lower value as recorded by the primary.
 fn recorded(fixture: &mut Fixture) {
     set_pending(fixture, "a", &[]);
-    let pending = &mut fixture.report("a").health.pending_restart;
+    let pending = &mut fixture.report("a").health.settings.pending_restart;
     let has = ("max_connections".to_owned(), 50);
     pending
         .as_mut()
@@ -447,7 +448,7 @@ fn raised_parameters_reach_standbys_before_primary_lowers_others() {
     set_pending(&mut fixture, "c", &[]);
     for member in ["a", "b"] {
         lowers(&mut fixture, member, true);
-        let pending = &mut fixture.report(member).health.pending_restart;
+        let pending = &mut fixture.report(member).health.settings.pending_restart;
         let raised = PendingRestart {
             name: "max_worker_processes".to_owned(),
             from: "8".to_owned(),
@@ -472,7 +473,7 @@ fn standby_value_below_primary_does_not_block_rolling_restart() {
     recorded(&mut fixture);
     set_pending(&mut fixture, "c", &[]);
     lowers(&mut fixture, "b", true);
-    let pending = &mut fixture.report("b").health.pending_restart;
+    let pending = &mut fixture.report("b").health.settings.pending_restart;
     pending.as_mut().expect("pending restart").what[0].to = "40".to_owned();
     let outcome = success("no member has a pending restart");
     let end = Command::End {

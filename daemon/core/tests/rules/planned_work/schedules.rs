@@ -202,7 +202,7 @@ fn scheduled_restart_respects_its_conditions() {
     };
     let mut good = with_schedule(restart("a", all.clone()));
     good.report("a").server_version = Some(150_021);
-    good.report("a").health.pending_restart = Some(PendingRestartReport {
+    good.report("a").health.settings.pending_restart = Some(PendingRestartReport {
         of_unix_ms: STARTED,
         what: vec![PendingRestart {
             name: "shared_buffers".to_owned(),
@@ -256,7 +256,7 @@ fn restart_version_condition_uses_running_server() {
     let report = upgraded.report("a");
     // The packages are already upgraded, and the daemon was restarted with them.
     report.server_version = Some(150_022);
-    report.health.pending_restart = Some(PendingRestartReport {
+    report.health.settings.pending_restart = Some(PendingRestartReport {
         of_unix_ms: STARTED,
         what: vec![PendingRestart {
             name: SERVER_VERSION.to_owned(),

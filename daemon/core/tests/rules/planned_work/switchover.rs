@@ -93,8 +93,8 @@ fn add_logical_slot(fixture: &mut Fixture) -> SlotReport {
         ..SlotReport::default()
     };
     let health = &mut fixture.report("a").health;
-    health.slots.push(slot.clone());
-    health.slot_status.listing = Some(SlotListing {
+    health.slots.observed.push(slot.clone());
+    health.slots.status.listing = Some(SlotListing {
         epoch: Epoch(1),
         after_index: u64::MAX,
         has_logical_wal: true,
@@ -119,10 +119,10 @@ fn the_drain_waits_until_the_target_has_loaded_every_logical_slot() {
     ));
     must_apply(&mut fixture.state, *command);
     assert_eq!(after(&fixture, 60_000), Verdict::Pass);
-    fixture.report("c").health.slots.push(slot);
-    fixture.report("c").health.slot_status.has_staged = true;
+    fixture.report("c").health.slots.observed.push(slot);
+    fixture.report("c").health.slots.status.has_staged = true;
     assert_eq!(after(&fixture, 60_000), Verdict::Pass);
-    fixture.report("c").health.slot_status.has_staged = false;
+    fixture.report("c").health.slots.status.has_staged = false;
     assert!(
         matches!(after(&fixture, 60_000), Verdict::Propose(command, _)
         if matches!(*command, Command::Step { step: Step::Drain { .. }, .. }))
@@ -133,7 +133,7 @@ fn the_drain_waits_until_the_target_has_loaded_every_logical_slot() {
 fn a_slot_that_was_created_during_the_drain_ends_the_switchover() {
     let mut fixture = draining();
     let slot = add_logical_slot(&mut fixture);
-    fixture.report("a").health.slot_status.final_slots = Some(vec![slot]);
+    fixture.report("a").health.slots.status.final_slots = Some(vec![slot]);
     fixture.report("a").drained = Some((id(), Lsn(200)));
     let why = fails_with(after(&fixture, 60_000));
     assert!(why.contains("would lose logical slot cdc"), "{why}");
@@ -318,7 +318,12 @@ fn the_wait_for_pooled_transactions_does_not_count_against_the_drain() {
         })
     };
     assert!(fails_with(verdict(&fixture, 60)).contains("did not drain"));
-    let poolers = fixture.report("a").health.poolers.get_or_insert_default();
+    let poolers = fixture
+        .report("a")
+        .health
+        .endpoint
+        .poolers
+        .get_or_insert_default();
     poolers.waited_ms = 40_000;
     assert_eq!(verdict(&fixture, 60), Verdict::Pass);
     assert!(fails_with(verdict(&fixture, 71)).contains("did not drain"));

@@ -24,7 +24,7 @@ struct BypassFixture {
 impl BypassFixture {
     fn new() -> BypassFixture {
         let mut fixture = Fixture::new();
-        fixture.report("a").health.commits_watched = true;
+        fixture.report("a").health.replication.commits_watched = true;
         let (now, index) = (NOW, 100);
         BypassFixture {
             fixture,
@@ -85,13 +85,13 @@ impl BypassFixture {
 fn commit_override_and_its_end_are_reported() {
     let mut cluster = BypassFixture::new();
     assert_eq!(cluster.decide(), Verdict::Pass, "nothing to record");
-    cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
+    cluster.health().replication.commit_overrides = vec![OVERRIDE.to_owned()];
     let entries = cluster.record();
     assert_eq!(entries.len(), 1, "{entries:?}");
     assert_eq!(entries[0].0, "commits-overridden");
     assert!(entries[0].1.contains(OVERRIDE), "{entries:?}");
 
-    cluster.health().commit_overrides.clear();
+    cluster.health().replication.commit_overrides.clear();
     assert_eq!(
         cluster.decide(),
         Verdict::Pass,
@@ -107,22 +107,22 @@ fn commit_override_and_its_end_are_reported() {
 #[test]
 fn counters_are_reported_as_deltas_and_reset_with_daemon() {
     let mut cluster = BypassFixture::new();
-    cluster.health().cancelled_waits = 3;
-    cluster.health().strangers_ended = 1;
+    cluster.health().replication.cancelled_waits = 3;
+    cluster.health().replication.strangers_ended = 1;
     let entries = cluster.record();
     assert!(entries[0].1.starts_with("3 commits"), "{entries:?}");
     assert!(entries[1].1.starts_with("1 connections"), "{entries:?}");
 
     cluster.skip_interval();
-    cluster.health().cancelled_waits = 5;
+    cluster.health().replication.cancelled_waits = 5;
     let entries = cluster.record();
     assert_eq!(entries.len(), 1, "{entries:?}");
     assert!(entries[0].1.starts_with("2 commits"), "{entries:?}");
 
     cluster.skip_interval();
     cluster.fixture.report("a").daemon_start = "second start".to_owned();
-    cluster.health().cancelled_waits = 1;
-    cluster.health().strangers_ended = 0;
+    cluster.health().replication.cancelled_waits = 1;
+    cluster.health().replication.strangers_ended = 0;
     let entries = cluster.record();
     assert!(entries[0].1.starts_with("1 commits"), "{entries:?}");
 }
@@ -130,20 +130,20 @@ fn counters_are_reported_as_deltas_and_reset_with_daemon() {
 #[test]
 fn unchecked_overrides_are_not_reported_as_ended() {
     let mut cluster = BypassFixture::new();
-    cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
+    cluster.health().replication.commit_overrides = vec![OVERRIDE.to_owned()];
     cluster.record();
     cluster.skip_interval();
     // A daemon that has just started has not checked for overrides yet.
     cluster.fixture.report("a").daemon_start = "second start".to_owned();
-    cluster.health().commit_overrides.clear();
-    cluster.health().commits_watched = false;
+    cluster.health().replication.commit_overrides.clear();
+    cluster.health().replication.commits_watched = false;
     assert_eq!(cluster.decide(), Verdict::Pass);
 }
 
 #[test]
 fn bypass_report_for_non_primary_is_rejected() {
     let mut cluster = BypassFixture::new();
-    cluster.health().cancelled_waits = 1;
+    cluster.health().replication.cancelled_waits = 1;
     let Verdict::Propose(command, _) = cluster.decide() else {
         panic!("expected a proposal");
     };

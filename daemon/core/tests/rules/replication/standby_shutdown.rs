@@ -73,18 +73,18 @@ fn async_or_irreplaceable_standby_restarts_without_waiting() {
 #[test]
 fn departing_standby_leaves_sync_quorum_and_is_not_readded() {
     let mut fixture = Fixture::new();
-    fixture.report("b").health.is_leaving = true;
+    fixture.report("b").health.membership.is_leaving = true;
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     fixture.state.live_quorums = vec![rule(1, 1, 1, &["c"])];
     assert!(fixture.passes(), "the sync quorum is complete");
-    fixture.report("b").health.is_leaving = false;
+    fixture.report("b").health.membership.is_leaving = false;
     assert!(!fixture.passes(), "b should rejoin the sync quorum");
 }
 
 #[test]
 fn only_synchronous_standby_stays_in_sync_quorum() {
     let mut fixture = Fixture::new();
-    fixture.report("b").health.is_leaving = true;
+    fixture.report("b").health.membership.is_leaving = true;
     fixture.late("c", 1200);
     let (verdict, _) = fixture.verdict();
     let text = format!("{verdict:?}");

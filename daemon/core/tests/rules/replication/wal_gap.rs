@@ -53,6 +53,12 @@ fn is_cloned(verdict: &MemberVerdict) -> bool {
     matches!(verdict.action, Action::Clone { .. })
 }
 
+fn reading_the_repository() -> Health {
+    let mut health = Health::default();
+    health.backups.reads_repository = true;
+    health
+}
+
 #[test]
 fn wal_gap_is_fixed_by_reclone_and_reported() {
     let verdict = decide(&without_b(), Some(160), |_| ());
@@ -106,13 +112,7 @@ fn asks_archive(verdict: &MemberVerdict) -> Option<bool> {
 
 #[test]
 fn reclones_only_after_archive_is_exhausted() {
-    let (with_archive, state) = (
-        Health {
-            reads_repository: true,
-            ..Health::default()
-        },
-        without_b(),
-    );
+    let (with_archive, state) = (reading_the_repository(), without_b());
     let ask = |silent_for: Option<u64>| {
         let change = |status: &mut Standby| status.archive_silent_for_ms = silent_for;
         decide_with_health(&with_archive, &state, Some(160), change)
@@ -151,10 +151,7 @@ fn archive_is_not_used_once_standby_streams() {
 
 #[test]
 fn archive_only_standby_is_never_recloned_for_wal_gap() {
-    let with_archive = Health {
-        reads_repository: true,
-        ..Health::default()
-    };
+    let with_archive = reading_the_repository();
     let mut tagged = without_b();
     let own = tagged.settings.members.entry(name("b")).or_default();
     own.tags.insert("nostream".to_owned(), "true".to_owned());

@@ -288,12 +288,13 @@ fn a_switchover_waits_until_every_candidate_of_the_other_site_has_the_logical_sl
     for (on_c, may_stop) in [(None, false), (Some(&unusable), false), (Some(&slot), true)] {
         let mut passive = site_continuity::passive(Mode::Sync);
         for (member, copy) in [("a", Some(&slot)), ("b", Some(&slot)), ("c", on_c)] {
-            passive.fixture.report(member).health.slots = copy.into_iter().cloned().collect();
+            passive.fixture.report(member).health.slots.observed =
+                copy.into_iter().cloned().collect();
         }
         let mut site = Site::unpaired(serving()).paired();
         let health = &mut site.fixture.report("a").health;
-        health.slots = vec![slot.clone()];
-        health.slot_status.listing = Some(SlotListing {
+        health.slots.observed = vec![slot.clone()];
+        health.slots.status.listing = Some(SlotListing {
             epoch: Epoch(1),
             after_index: 0,
             has_logical_wal: true,
@@ -527,7 +528,7 @@ fn a_handoff_restarts_if_the_confirmed_state_cannot_be_verified() {
 
 /// Sets what the primary's member finds at the target of an unpaired demotion.
 fn probe(site: &mut Site, is_primary: bool, is_in_history: bool, end: WalEnd) {
-    site.fixture.report("a").health.remote = Some(Box::new(RemoteProbe {
+    site.fixture.report("a").health.sites.remote = Some(Box::new(RemoteProbe {
         target: remote().to_string(),
         server: Some(RemoteServer {
             system_identifier: 1,

@@ -60,7 +60,7 @@ fn a_site_that_could_not_commit_is_refused_before_the_stop_and_at_the_offer() {
         ("0 of 1 required", |site| lose(site, &["b", "c"])),
         ("1 of 2 required", |site| {
             site.state().settings.k_min = 2;
-            site.fixture.report("c").health.wal_volume = Some(Probe {
+            site.fixture.report("c").health.failover.wal_volume = Some(Probe {
                 has_failed: true,
                 ..Probe::default()
             });
@@ -123,7 +123,7 @@ fn a_passive_site_reports_why_it_does_not_replicate() {
         }),
         ("no running standby leader", |site| lose(site, &["a"])),
         ("wrong password", |site| {
-            let checks = &mut site.fixture.report("a").health.checks;
+            let checks = &mut site.fixture.report("a").health.status.checks;
             let failure = CheckResult::failed("wrong password", "");
             checks.insert(Code::ReplicationLogin.name().to_owned(), failure);
         }),
@@ -152,7 +152,10 @@ fn configured(mut site: Site, number: u8, assignments: &[&str]) -> Site {
     let mut parameters = std::collections::BTreeMap::new();
     let report = site.fixture.reports.get_mut(&name("a")).expect("a member");
     let (health, state) = (&mut report.report_mut().health, &mut site.fixture.state);
-    let (host, settings) = (health.host.get_or_insert_default(), &mut state.settings);
+    let (host, settings) = (
+        health.status.host.get_or_insert_default(),
+        &mut state.settings,
+    );
     for assignment in assignments {
         let (key, value) = assignment.split_once('=').expect("an assignment");
         let (value, (prefix, name)) = (value.to_owned(), key.split_once('.').unwrap_or((key, "")));
@@ -179,7 +182,7 @@ fn configured(mut site: Site, number: u8, assignments: &[&str]) -> Site {
         }
     }
     host.file = Some(FileSettings::new(&hba, &parameters, ["repl", "rew"]));
-    health.settings_effect.get_or_insert_default().revision = Some(0);
+    health.settings.effect.get_or_insert_default().revision = Some(0);
     let member = state.members.get_mut(&name("a")).expect("a member");
     member.addresses.postgres = format!("10.{number}.0.1:5432");
     site.fixture.report("a").addresses.postgres = format!("10.{number}.0.1:5432");

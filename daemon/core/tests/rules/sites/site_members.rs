@@ -409,7 +409,7 @@ fn other_members_wait_for_the_standby_leader_and_copy_what_it_has_not_kept() {
                 ..END
             }),
         };
-        leader.health.diverged_copies.extend(copied.map(copy));
+        leader.health.sites.diverged_copies.extend(copied.map(copy));
         let seen = ReceivedReport::new(leader, Duration::ZERO);
         member.reports.insert(name("b"), seen);
         assert_eq!(member.acts(&detached()), first, "{me}, {copied:?}");

@@ -90,7 +90,7 @@ fn omitting_the_source_promotes_only_if_it_answers_as_a_standby() {
         error: Some("connection refused".to_owned()),
         ..RemoteProbe::default()
     };
-    report_of_a(&mut fixture).health.remote = Some(Box::new(probe.clone()));
+    report_of_a(&mut fixture).health.sites.remote = Some(Box::new(probe.clone()));
     check(&fixture, Source::Unknown);
 
     let mut server = RemoteServer {
@@ -100,7 +100,7 @@ fn omitting_the_source_promotes_only_if_it_answers_as_a_standby() {
         is_in_history: true,
     };
     (probe.server, probe.error) = (Some(server), None);
-    report_of_a(&mut fixture).health.remote = Some(Box::new(probe.clone()));
+    report_of_a(&mut fixture).health.sites.remote = Some(Box::new(probe.clone()));
     check(&fixture, Source::NoPrimary);
 
     if let PostgresStatus::Standby(own) = &mut report_of_a(&mut fixture).postgres {
@@ -111,7 +111,7 @@ fn omitting_the_source_promotes_only_if_it_answers_as_a_standby() {
 
     server.is_primary = true;
     probe.server = Some(server);
-    report_of_a(&mut fixture).health.remote = Some(Box::new(probe));
+    report_of_a(&mut fixture).health.sites.remote = Some(Box::new(probe));
     check(&fixture, Source::Primary);
 }
 

@@ -34,7 +34,7 @@ fn upgraded(site: &mut Site, is_unconfirmed: bool) -> SiteDatabase {
 }
 
 fn set_binaries(site: &mut Site, member: &str, result: CheckResult) {
-    let checks = &mut site.fixture.report(member).health.checks;
+    let checks = &mut site.fixture.report(member).health.status.checks;
     checks.insert(Code::UpgradeBinaries.name().to_owned(), result);
 }
 
@@ -81,7 +81,7 @@ fn the_last_contact_before_an_upgrade_does_not_measure_the_loss() {
         panic!("not a standby");
     };
     let last_end = Some(end(own.timeline.0, own.replayed.0));
-    site.fixture.report("a").health.remote = Some(Box::new(RemoteProbe {
+    site.fixture.report("a").health.sites.remote = Some(Box::new(RemoteProbe {
         target: remote().to_string(),
         last_contact_unix_ms: Some(1),
         last_end,

@@ -17,7 +17,7 @@ fn set_wal(fixture: &mut Fixture, member: &str, (replayed, received): (u64, u64)
     // A rollback follows the last commit.
     standby.replayed_at_unix_ms = Some(time + 500);
     let (timeline, lsn) = (standby.timeline, standby.replayed);
-    fixture.report(member).health.last_commit = Some(Box::new(SurvivingWal {
+    fixture.report(member).health.sites.last_commit = Some(Box::new(SurvivingWal {
         end: WalEnd { timeline, lsn },
         last_commit_unix_ms: Some(time),
     }));
@@ -59,9 +59,9 @@ fn only_the_replayed_wal_of_chosen_members_and_the_archive_is_promised() {
 fn a_commit_beyond_the_replayed_wal_does_not_date_it() {
     let mut fixture = Fixture::new();
     set_wal(&mut fixture, "b", (300, 300), 3000);
-    let later = fixture.report("b").health.last_commit.clone();
+    let later = fixture.report("b").health.sites.last_commit.clone();
     set_wal(&mut fixture, "b", (200, 300), 2000);
-    fixture.report("b").health.last_commit = later;
+    fixture.report("b").health.sites.last_commit = later;
     let found = survive(&fixture, &["b"], None).expect("a usable member");
     assert_eq!(found.confirmation.last_commit_unix_ms, None);
 }

@@ -44,7 +44,13 @@ impl Source {
 
     pub fn require_best(&self) -> Result<(), Status> {
         // A member that only backs up as the primary explains that itself.
-        let is_free = !self.cluster.local_status().own.health.backs_up_primary_only;
+        let is_free = !self
+            .cluster
+            .local_status()
+            .own
+            .health
+            .backups
+            .backs_up_primary_only;
         self.better_member()
             .filter(|_| is_free)
             .map_or(Ok(()), |name| {
@@ -63,7 +69,7 @@ impl Source {
                 if is_corrupt {
                     health.is_corrupt()
                 } else {
-                    health.failed_backup.is_some()
+                    health.backups.failed_backup.is_some()
                 }
             });
             let _ = tokio::time::timeout(REPORT_LIMIT, reported).await;

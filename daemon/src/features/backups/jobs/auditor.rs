@@ -109,7 +109,7 @@ impl Auditor {
             }
             // The check `repository` reports an error, and put-only credentials always cause one.
             let changed = |is_due| Box::pin(self.changed_backups(&status, database, is_due));
-            if key.is_err() || !status.own.health.reads_repository {
+            if key.is_err() || !status.own.health.backups.reads_repository {
                 let is_due = surveyed.elapsed() >= interval;
                 if is_due {
                     surveyed = Instant::now();

@@ -23,8 +23,8 @@ pub(crate) async fn save_changes(verifier: Arc<RepositoryVerifier>) {
             .granted()
             .filter(|it| it.holder == status.me && it.is_activated)?;
         // A state that is still being replayed has outdated settings.
-        let is_current =
-            status.applied_index >= status.leader_index? && status.own.health.backup.is_some();
+        let is_current = status.applied_index >= status.leader_index?
+            && status.own.health.backups.setup.is_some();
         // The repository may have been emptied before the latest backup.
         let backup = state.catalogue.last().map(|it| it.ended_unix_ms);
         is_current.then(|| (own.epoch, state.settings_revision(), backup))
@@ -75,7 +75,7 @@ async fn save(verifier: &RepositoryVerifier, status: &LocalStatus) -> Result<(),
 /// Secrets in the config file stay on this host.
 fn describe(status: &LocalStatus, options: &PostgresOptions) -> SavedConfiguration {
     let (state, mut settings) = (&status.state, status.state.settings.clone());
-    if let Some(running) = &status.own.health.backup {
+    if let Some(running) = &status.own.health.backups.setup {
         settings
             .recovery
             .set_backup_setup(settings.recovery.backup_setup().or(&running.setup));

@@ -94,7 +94,7 @@ impl MirrorTask {
         let mut status = self.status.clone();
         let _ = timeout(
             STARTUP_GRACE,
-            status.wait_for(|it| it.own.health.repository.is_some()),
+            status.wait_for(|it| it.own.health.backups.repository.is_some()),
         )
         .await;
         let is_metered = pace::is_metered(&self.cli.repository) || pace::is_metered(&to.repository);
@@ -114,7 +114,7 @@ impl MirrorTask {
                 .and_then(|name| WalName::parse(name).ok());
             let newest = newest.filter(|name| name.is_segment());
             // Partial segments are found only by a comparison.
-            let running = status.own.health.backup.as_ref();
+            let running = status.own.health.backups.setup.as_ref();
             let is_streaming = running.is_none_or(|it| it.setup.stream_interval_ms > 0);
             let may_skip = is_metered && !is_streaming && !is_suspect(&status, job, to);
             let known = baseline
@@ -245,7 +245,7 @@ impl MirrorTask {
 fn is_suspect(status: &LocalStatus, job: &JobRecorder, to: &MirrorTarget) -> bool {
     let (own, id) = (job.record(), JobKind::Copy.id(&to.repository));
     let reports = status.reports.values();
-    let mut records = reports.filter_map(|seen| seen.report.health.job_records.get(&id));
+    let mut records = reports.filter_map(|seen| seen.report.health.backups.job_records.get(&id));
     own.failure.is_some() || own.obstacle.is_some() || records.any(|it| it.obstacle.is_some())
 }
 

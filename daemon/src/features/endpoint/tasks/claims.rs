@@ -157,7 +157,7 @@ impl Claims {
             None => holds && (serves_reads || is_primary),
             Some(others) => {
                 let others = others.filter_map(|it| {
-                    let is_fit = it.health.addresses.as_ref()?.serves_reads;
+                    let is_fit = it.health.endpoint.addresses.as_ref()?.serves_reads;
                     is_fit.then(|| (Rank::of(it.health.holds(AddressKind::Read)), &it.member))
                 });
                 let other = others.min();

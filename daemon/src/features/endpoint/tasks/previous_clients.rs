@@ -58,7 +58,7 @@ impl PreviousClients {
         own: &[ClientPorts],
     ) -> Vec<Request> {
         for (name, seen) in status.reports.iter() {
-            if let Some(report) = &seen.report.health.addresses {
+            if let Some(report) = &seen.report.health.endpoint.addresses {
                 self.reported.insert(name.clone(), report.clients.clone());
             }
         }

@@ -102,7 +102,7 @@ impl ActionExecutor {
         let reports = Arc::clone(&self.merged.borrow());
         let archived = reports
             .values()
-            .filter_map(|seen| seen.report.health.archive_position);
+            .filter_map(|seen| seen.report.health.backups.archive_position);
         let archived = archived.max();
         match self
             .postgres

@@ -41,7 +41,7 @@ impl BackgroundTasks {
                     Ok(found) => self.findings.set_collations(Some(found)),
                     Err(error) => {
                         tracing::debug!(%error, "could not query the collation versions");
-                        if self.findings.lock().collations.is_none() {
+                        if self.findings.lock().health.failover.collations.is_none() {
                             delay = RETRY_DELAY;
                         }
                     }

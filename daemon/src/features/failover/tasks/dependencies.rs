@@ -134,7 +134,13 @@ impl BackgroundTasks {
         let primary = holder.or(state.current_standby_leader())?;
         let merged = self.merged.borrow();
         let seen = merged.get(primary).filter(|_| *primary != self.me)?;
-        seen.report.health.host.as_ref()?.dependencies.clone()
+        seen.report
+            .health
+            .status
+            .host
+            .as_ref()?
+            .dependencies
+            .clone()
     }
 }
 

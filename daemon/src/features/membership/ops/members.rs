@@ -69,7 +69,7 @@ pub(crate) async fn remove(
     let local_status = &*cluster.local_status();
     let all = topology::members(local_status, now);
     let mut reports = all.iter().filter_map(|facts| facts.report);
-    if !force && reports.any(|it| it.health.wal_holders.contains(&member)) {
+    if !force && reports.any(|it| it.health.backups.wal_holders.contains(&member)) {
         return Err(OpError::Refused(format!(
             "{member} may have the last copy of unarchived WAL; repair archiving and let it \
              archive that first, or accept a gap in the archive with --force"

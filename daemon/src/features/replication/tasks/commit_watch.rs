@@ -14,7 +14,6 @@ use cluster_postgres::CommitOverrides;
 use cluster_postgres::logging::LogMonitor;
 use tokio::sync::watch;
 
-use crate::features::replication::commit_findings::CommitFindings;
 use crate::fencing::host_clock::now;
 use crate::reconcile::background::BackgroundTasks;
 use crate::sys::tasks;
@@ -44,36 +43,34 @@ impl BackgroundTasks {
             tick.tick().await;
             if !matches!(*self.postgres_status.borrow(), PostgresStatus::Primary(_)) {
                 recent = RecentSessions::default();
-                self.findings.set_commits(CommitFindings {
-                    is_known: false,
-                    overrides: Vec::new(),
-                    ..self.findings.commits()
-                });
+                let reported = &mut self.findings.lock().health.replication;
+                reported.commits_watched = false;
+                reported.commit_overrides.clear();
                 continue;
             }
-            let mut found = self.findings.commits();
             let count = *counted.borrow();
-            found.cancelled = count.unwrap_or(found.cancelled);
             let is_readable = self.postgres.sessions().warnings_are_readable().await;
-            found.is_count_unknown = count.is_none() || !is_readable.unwrap_or(false);
-            match self.commit_overrides().await {
-                Ok(found_now) => {
-                    let overrides = recent.merge(found_now, now());
-                    if overrides != found.overrides && !overrides.is_empty() {
+            let overrides = self.commit_overrides().await;
+            let reported = &mut self.findings.lock().health.replication;
+            reported.cancelled_waits = count.unwrap_or(reported.cancelled_waits);
+            reported.cancelled_waits_unknown = count.is_none() || !is_readable.unwrap_or(false);
+            match overrides {
+                Ok(found) => {
+                    let overrides = recent.merge(found, now());
+                    if overrides != reported.commit_overrides && !overrides.is_empty() {
                         tracing::warn!(
                             overrides = overrides.join("; "),
                             "synchronous_commit is overridden; these commits do not wait for a \
                          synchronous standby"
                         );
                     }
-                    found.overrides = overrides;
-                    found.is_known = true;
+                    reported.commit_overrides = overrides;
+                    reported.commits_watched = true;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "could not check for synchronous_commit overrides")
                 }
             }
-            self.findings.set_commits(found);
         }
     }
 

@@ -35,7 +35,7 @@ impl BackgroundTasks {
             }
             // The replacement of a corrupt copy must also pass a scrub.
             let health = self.findings.health();
-            if health.is_corrupt() || health.missing_volume.is_some() {
+            if health.is_corrupt() || health.failover.missing_volume.is_some() {
                 continue;
             }
             match self.postgres.discard_old(copy).await {

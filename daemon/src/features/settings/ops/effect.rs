@@ -135,8 +135,11 @@ impl ServerChange {
         };
         let of_member = format!("members.{}.parameters", report.member);
         let by_precedence = ["parameters", of_role, &of_member];
-        let (values, refusal) = (parameters(settings), report.health.refusal.as_ref());
-        let overrides = &report.health.settings_effect.as_ref()?.overrides;
+        let (values, refusal) = (
+            parameters(settings),
+            report.health.settings.refusal.as_ref(),
+        );
+        let overrides = &report.health.settings.effect.as_ref()?.overrides;
         let (mut found, mut is_affected) = (BTreeSet::new(), self.has_access_rules);
         for (prefix, name) in &self.parameters {
             let Some(level) = by_precedence.iter().position(|other| other == prefix) else {
@@ -204,9 +207,9 @@ fn current_report<'a>(
     ) {
         return Err(Unconfirmed::NotRunning(report.postgres.as_str()));
     }
-    let effect = report.health.settings_effect.as_ref();
+    let effect = report.health.settings.effect.as_ref();
     let effect = effect.ok_or(Unconfirmed::Late)?;
-    if effect.revision < Some(revision) || report.health.pending_restart.is_none() {
+    if effect.revision < Some(revision) || report.health.settings.pending_restart.is_none() {
         return Err(Unconfirmed::Late);
     }
     Ok(report)

@@ -337,7 +337,7 @@ fn check_raft_timers(local_status: &LocalStatus, now: BootTime, preset: Preset) 
     let all = topology::members(local_status, now);
     let slow = all.iter().filter_map(|facts| {
         let report = facts.report.filter(|_| facts.is_fresh);
-        let reason = match report.map(|report| report.health.raft_election_ms) {
+        let reason = match report.map(|report| report.health.failover.raft_election_ms) {
             Some(Some(ms)) if lease_survives(preset, Duration::from_millis(ms)) => return None,
             Some(Some(ms)) => format!("needs up to {ms} ms for an election"),
             Some(None) => "must be upgraded first".to_owned(),

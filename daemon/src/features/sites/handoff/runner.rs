@@ -186,7 +186,14 @@ impl StepRunner {
         };
         let stored = protector.full_backup().await?;
         let id = stored.entry.id.clone();
-        if !self.cluster.local_status().own.health.reads_repository {
+        if !self
+            .cluster
+            .local_status()
+            .own
+            .health
+            .backups
+            .reads_repository
+        {
             return Ok(format!(
                 "took backup {id}; {NOT_TESTED}, because the primary has no private key"
             ));

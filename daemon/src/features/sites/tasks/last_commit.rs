@@ -41,7 +41,7 @@ impl BackgroundTasks {
                 has_failed = result.is_err();
                 known = result.ok().or(known);
             }
-            self.findings.lock().last_commit = known.map(|known| Box::new(known.wal));
+            self.findings.lock().health.sites.last_commit = known.map(|known| Box::new(known.wal));
         }
     }
 

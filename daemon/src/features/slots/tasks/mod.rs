@@ -460,7 +460,7 @@ impl BackgroundTasks {
         let merged = self.merged.borrow();
         merged
             .iter()
-            .map(|(name, seen)| (name.clone(), seen.report.health.slots.clone()))
+            .map(|(name, seen)| (name.clone(), seen.report.health.slots.observed.clone()))
             .collect()
     }
 }

@@ -93,7 +93,7 @@ impl UpgradeRunner {
             Work::Check => {
                 let is_source = spec.source == *me;
                 let copies = spec.keeper == *me || !is_source && !spec.relinked.contains(me);
-                let backup = status.own.health.backup.as_ref();
+                let backup = status.own.health.backups.setup.as_ref();
                 let repository = backup.and_then(|it| Some(&*it.setup.store()?.location));
                 match self
                     .postgres

@@ -1,5 +1,6 @@
 //! What members report about the endpoint and the poolers.
 
+pub mod health;
 pub mod pool_mode;
 pub mod setting;
 

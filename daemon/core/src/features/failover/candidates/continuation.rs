@@ -36,7 +36,7 @@ pub(crate) fn keeper_of_unlogged<'a>(view: &'a ClusterView) -> Option<&'a Member
 pub(crate) fn awaited(view: &ClusterView) -> Option<Reason> {
     let ended = view.state.own_epoch_state()?;
     let report = view.fresh(&ended.holder);
-    let is_back = report.is_some_and(|it| it.seal.is_some() && !it.health.is_leaving);
+    let is_back = report.is_some_and(|it| it.seal.is_some() && !it.health.membership.is_leaving);
     let is_due = ended.ended_because == Some(Cause::AllStopped)
         && view.state.moving_request().is_none()
         && view.ended_age.min(view.listening_for) < RESTART_LIMIT;

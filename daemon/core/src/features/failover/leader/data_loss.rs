@@ -65,7 +65,7 @@ pub(super) fn force(
         .find(|seal| seal.member == *request.to)?;
     // Such a member would only release the grant.
     view.fresh(request.to)
-        .filter(|report| report.health.missing_volume.is_none())?;
+        .filter(|report| report.health.failover.missing_volume.is_none())?;
     let position = view.state.ledger.position(seal.timeline, seal.end)?;
     let best = assessment.best?;
     let missing = match view.state.settings.mode {

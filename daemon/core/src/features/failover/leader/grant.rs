@@ -110,7 +110,7 @@ fn last_write(view: &ClusterView, chosen: &SealReport) -> Option<u64> {
         let PostgresStatus::Standby(standby) = &report.postgres else {
             return None;
         };
-        let commit = report.health.last_commit.as_deref();
+        let commit = report.health.sites.last_commit.as_deref();
         let commit = commit.filter(|commit| commit.end.timeline == chosen.timeline);
         let time = commit.and_then(|commit| commit.last_commit_unix_ms);
         (standby.timeline == chosen.timeline).then_some(time.max(standby.replayed_at_unix_ms))?

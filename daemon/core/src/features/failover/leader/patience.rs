@@ -22,7 +22,7 @@ pub(super) fn reason_to_wait(view: &ClusterView, epoch_state: &EpochState) -> Op
     let is_restarting = view
         .reports
         .get(holder)
-        .is_some_and(|it| it.report.health.is_restarting);
+        .is_some_and(|it| it.report.health.failover.is_restarting);
     if view.base_age > view.times.lost_after() {
         None
     } else if view.listening_for <= view.times.suspect_after() {
@@ -50,8 +50,8 @@ fn has_only_daemon_crashed(view: &ClusterView, holder: &MemberName) -> bool {
     };
     let last = view.reports.get(holder);
     let mut fresh = view.reports.keys().filter_map(|name| view.fresh(name));
-    last.is_some_and(|it| it.report.health.is_supervised)
-        && fresh.any(|it| it.health.refused_by.contains(holder))
+    last.is_some_and(|it| it.report.health.failover.is_supervised)
+        && fresh.any(|it| it.health.failover.refused_by.contains(holder))
         && view.fresh_databases().any(streams_from_holder)
 }
 
@@ -74,7 +74,7 @@ fn can_fail_over(view: &ClusterView, holder: &MemberName) -> bool {
 fn bridges<'a>(view: &ClusterView<'a>, member: &MemberName) -> Vec<&'a MemberName> {
     let is_called = |name| {
         view.fresh(name)
-            .is_some_and(|it| it.health.callers.contains(member))
+            .is_some_and(|it| it.health.failover.callers.contains(member))
     };
     if view.fresh(member).is_some()
         || view

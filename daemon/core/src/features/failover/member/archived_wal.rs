@@ -23,7 +23,7 @@ pub fn pending<'a>(
     let is_behind = state
         .own_epoch_state()
         .is_some_and(|it| it.holder != *member);
-    if !is_behind || !health.reads_archive || state.granted().is_some() {
+    if !is_behind || !health.failover.reads_archive || state.granted().is_some() {
         return None;
     }
     let request = state.requests.values().find(|request| {

@@ -43,8 +43,8 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
         | PostgresStatus::Starting { .. } => !view.set.is_empty,
         // A planned shutdown keeps the lease until its shutdown checkpoint is written.
         PostgresStatus::Stopping => {
-            let is_planned =
-                view.health.is_leaving || view.busy.is_some_and(|busy| busy.with == "stop");
+            let is_planned = view.health.membership.is_leaving
+                || view.busy.is_some_and(|busy| busy.with == "stop");
             is_planned && !view.set.is_empty
         }
         // A start as the primary uses the grant before the postmaster exists.

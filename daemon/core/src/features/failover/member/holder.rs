@@ -75,7 +75,8 @@ pub(crate) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
         ),
         // Releasing kills the server, so a requested shutdown may finish while the lease lasts.
         PostgresStatus::Stopping
-            if view.health.is_leaving && view.holder.may_serve(epoch, view.now, &view.times) =>
+            if view.health.membership.is_leaving
+                && view.holder.may_serve(epoch, view.now, &view.times) =>
         {
             idle(Reason::Stopping)
         }
@@ -168,7 +169,7 @@ fn promote(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
             Reason::StopReceiving(epoch_state.epoch),
         );
     }
-    if view.health.slot_status.has_staged && !view.state.has_unsafe_slot_copies() {
+    if view.health.slots.status.has_staged && !view.state.has_unsafe_slot_copies() {
         return act(Action::RestartStandby { request: None }, Reason::LoadSlots);
     }
     if standby.replay_is_held {

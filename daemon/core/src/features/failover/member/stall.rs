@@ -22,7 +22,10 @@ pub(crate) fn is_disturbed(view: &MemberView) -> bool {
 
 /// `None` for a server that does not run.
 fn is_stalled(report: &MemberReport) -> Option<bool> {
-    let volumes = [report.health.data_volume, report.health.wal_volume];
+    let volumes = [
+        report.health.failover.data_volume,
+        report.health.failover.wal_volume,
+    ];
     match report.postgres {
         PostgresStatus::Unresponsive { .. } => Some(true),
         PostgresStatus::Primary(_) | PostgresStatus::Standby(_) => Some(

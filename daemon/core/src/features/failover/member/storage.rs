@@ -49,9 +49,9 @@ pub(crate) fn cannot_write(view: &MemberView) -> Option<WriteFailure> {
         return None;
     }
     let probes = [
-        ("the data volume", view.health.data_volume),
-        ("the WAL volume", view.health.wal_volume),
-        ("a local commit", view.health.commit),
+        ("the data volume", view.health.failover.data_volume),
+        ("the WAL volume", view.health.failover.wal_volume),
+        ("a local commit", view.health.failover.commit),
     ];
     let failure = probes.into_iter().find_map(|(probe_name, probe)| {
         let probe = probe?;
@@ -71,7 +71,7 @@ pub(super) fn hangs(view: &MemberView, for_ms: u64) -> bool {
         is_only_slow(view, &probe) || !is_failing(&probe) && lasted < longest_wait(view)
     };
     lasted >= UNRESPONSIVE_LIMIT
-        && !view.health.commit.is_some_and(is_slow)
+        && !view.health.failover.commit.is_some_and(is_slow)
         && new_epoch_helps(view, for_ms)
 }
 

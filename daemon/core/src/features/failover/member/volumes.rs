@@ -29,6 +29,7 @@ pub(crate) fn review(view: &MemberView, mut verdict: MemberVerdict) -> MemberVer
     let is_waiting = matches!(verdict.reason, Reason::Busy(_) | Reason::NotCurrent);
     let Some(missing) = view
         .health
+        .failover
         .missing_volume
         .as_deref()
         .filter(|_| !is_waiting)
@@ -136,6 +137,7 @@ fn incomplete_source(view: &MemberView, action: &Action) -> Option<String> {
         .get(from)?
         .report
         .health
+        .failover
         .missing_volume
         .as_ref()?;
     let kind = request.and_then(|id| Some(&view.state.requests.get(id)?.kind));

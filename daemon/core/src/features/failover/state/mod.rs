@@ -1,6 +1,7 @@
 //! What is stored and reported about failovers.
 
 pub mod flush_marks;
+pub mod health;
 
 use std::collections::BTreeSet;
 

@@ -195,7 +195,7 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
     let poolers = view
         .reports
         .get(&epoch_state.holder)
-        .and_then(|seen| seen.report.health.poolers.as_ref());
+        .and_then(|seen| seen.report.health.endpoint.poolers.as_ref());
     let mut waited = Duration::from_millis(poolers.map_or(0, |poolers| poolers.waited_ms));
     if switchover::logical_primary(view).is_some() {
         waited = waited.saturating_add(STEP_LIMIT);
@@ -270,7 +270,7 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             }
             if let Some(missing) = view
                 .fresh(to)
-                .and_then(|report| report.health.missing_volume.as_ref())
+                .and_then(|report| report.health.failover.missing_volume.as_ref())
             {
                 return fail(
                     request,
@@ -360,7 +360,7 @@ pub fn member_requests(view: &ClusterView) -> Verdict {
                 ..
             }
         );
-        if is_from_backup && !report.health.reads_repository {
+        if is_from_backup && !report.health.backups.reads_repository {
             let why = format!("{member} cannot read a backup repository");
             return fail(request, why);
         }

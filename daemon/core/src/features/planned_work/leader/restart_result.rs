@@ -13,7 +13,7 @@ pub(super) const START_LIMIT: Duration = Duration::from_secs(600);
 /// `None` while the start can still succeed.
 pub(super) fn restart_result(report: &MemberReport) -> Option<Result<(), String>> {
     let name = &report.member;
-    match (&report.postgres, &report.health.refusal) {
+    match (&report.postgres, &report.health.settings.refusal) {
         (PostgresStatus::Primary(_) | PostgresStatus::Standby(_), None) => Some(Ok(())),
         (PostgresStatus::Primary(_) | PostgresStatus::Standby(_), Some(refusal)) => {
             Some(Err(format!(
@@ -26,6 +26,7 @@ pub(super) fn restart_result(report: &MemberReport) -> Option<Result<(), String>
         {
             let problem = report
                 .health
+                .status
                 .checks
                 .get(Code::LastAction.name())
                 .and_then(|it| it.problem());

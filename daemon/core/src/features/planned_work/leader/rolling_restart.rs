@@ -218,7 +218,8 @@ fn require_recent_checks(view: &ClusterView) -> Result<(), NotReady> {
     let requested = open_request(view).map(|request| request.index);
     let is_outdated = |name: &MemberName| {
         let report = view.fresh(name);
-        let checked = report.and_then(|it| it.health.pending_restart.as_ref()?.after_index);
+        let checked =
+            report.and_then(|it| it.health.settings.pending_restart.as_ref()?.after_index);
         checked.is_some_and(|index| Some(index) < requested)
     };
     match view.state.databases().find(|(name, _)| is_outdated(name)) {
@@ -300,7 +301,7 @@ fn next(view: &ClusterView, asked: &[&Request], down: &Absent) -> Result<NextSte
 fn has_unlogged(view: &ClusterView, primary: &MemberName) -> bool {
     let checked = view
         .fresh(primary)
-        .and_then(|it| it.health.pending_restart.as_ref());
+        .and_then(|it| it.health.settings.pending_restart.as_ref());
     checked.is_some_and(|checked| checked.has_unlogged)
 }
 
@@ -354,7 +355,7 @@ fn all_recorded(
     pending_changes: &PendingChanges,
 ) -> Result<(), NotReady> {
     let known = view.fresh(&epoch_state.holder).map(|report| &report.health);
-    let known = known.and_then(|health| health.pending_restart.as_ref());
+    let known = known.and_then(|health| health.settings.pending_restart.as_ref());
     for (name, parameters) in pending_changes {
         if replays_late(view, name) {
             continue;
@@ -410,13 +411,14 @@ fn pending<'a>(
     }
     let revision = report
         .health
-        .settings_effect
+        .settings
+        .effect
         .as_ref()
         .and_then(|it| it.revision);
     if revision.is_some_and(|revision| revision < view.state.settings_revision()) {
         return Err(not_ready("has not loaded the latest settings"));
     }
-    let known = report.health.pending_restart.as_ref();
+    let known = report.health.settings.pending_restart.as_ref();
     match known.filter(|known| known.of_unix_ms == started_unix_ms) {
         Some(known) => Ok(known.what.iter().collect()),
         None => Err(not_ready("has not reported its pending restart status yet")),
@@ -429,7 +431,11 @@ fn unprepared_slot<'a>(view: &'a ClusterView, report: &MemberReport) -> Option<&
     if replays_late(view, &report.member) {
         return None;
     }
-    let primary = &view.fresh(&view.state.granted()?.holder)?.health.slots;
+    let primary = &view
+        .fresh(&view.state.granted()?.holder)?
+        .health
+        .slots
+        .observed;
     let slots = view.state.settings.slots.iter();
     let logical = slots.filter(|(_, slot)| **slot != PermanentSlot::Physical);
     logical.map(|(name, _)| name).find(|name| {
@@ -443,6 +449,7 @@ fn unprepared_slot<'a>(view: &'a ClusterView, report: &MemberReport) -> Option<&
         let own = report
             .health
             .slots
+            .observed
             .iter()
             .find(|slot| slot.is_permanent && slot.name == **name);
         !is_broken && !is_listed && own.is_none_or(|slot| slot.needs_restart)

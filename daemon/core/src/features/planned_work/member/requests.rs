@@ -60,7 +60,7 @@ pub(crate) fn on_request(view: &MemberView, epoch_state: &EpochState) -> Option<
 pub(crate) fn load_slots(view: &MemberView) -> Option<MemberVerdict> {
     let request = view.state.moving_request()?;
     let is_target = matches!(&request.step, Step::Prepare { to } if to == view.me);
-    (is_target && view.health.slot_status.has_staged && are_usable(&view.health.slots))
+    (is_target && view.health.slots.status.has_staged && are_usable(&view.health.slots.observed))
         .then(|| act(Action::RestartStandby { request: None }, Reason::LoadSlots))
 }
 
@@ -92,6 +92,7 @@ pub(crate) fn fail_restart(view: &MemberView, verdict: &MemberVerdict) -> Option
         ) => verdict.reason.to_string(),
         (Action::StartSealed | Action::Attach { .. }, _) if has_reinit() => view
             .health
+            .status
             .checks
             .get(Code::LastAction.name())?
             .problem()?

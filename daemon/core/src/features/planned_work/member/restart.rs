@@ -33,7 +33,7 @@ pub fn stop(
 ) -> Option<MemberVerdict> {
     let mut open = view.state.open_requests().into_iter();
     open.find(|request| restarts(request, view.me) && !view.state.granted_since(request.index))?;
-    let pending = view.health.pending_restart.iter();
+    let pending = view.health.settings.pending_restart.iter();
     let held: Vec<_> = pending
         .filter(|pending| pending.of_unix_ms == primary.started_unix_ms)
         .flat_map(|pending| &pending.what)
@@ -106,10 +106,14 @@ pub(crate) fn is_unchanged(stopped: &Stopped, granted: &EpochState) -> bool {
 
 /// Why a primary that has shut down cleanly, and that no action has stopped, releases its epoch.
 pub(crate) fn cause_of_stop(view: &MemberView, held: &EpochState) -> Cause {
-    let serves = |name| view.recent(name).is_some_and(|it| !it.health.is_leaving);
+    let serves = |name| {
+        view.recent(name)
+            .is_some_and(|it| !it.health.membership.is_leaving)
+    };
     let names = view.state.databases().map(|(name, _)| name);
     let mut others = names.filter(|name| *name != view.me).peekable();
-    let is_last = view.health.is_leaving && others.peek().is_some() && !others.any(serves);
+    let is_last =
+        view.health.membership.is_leaving && others.peek().is_some() && !others.any(serves);
     if held.fork.is_none() && held.continues(view.state) {
         // The start has failed, and the next one belongs to the same operation.
         held.reason.clone()

@@ -169,7 +169,9 @@ impl Survey {
             primary.is_some_and(|it| matches!(it.postgres, PostgresStatus::Primary(_)));
         // The request for an unreachable target fails by itself.
         let remedy = (!is_running && view.fresh(to).is_some()).then(|| HAND_OFF.to_owned());
-        let reads_archive = view.fresh(to).is_some_and(|it| it.health.reads_archive);
+        let reads_archive = view
+            .fresh(to)
+            .is_some_and(|it| it.health.failover.reads_archive);
         let fetched = archive.end().filter(|_| reads_archive);
         let mut survey = Survey {
             kept: member_finding(view, to)

@@ -21,7 +21,7 @@ pub fn record(view: &ClusterView) -> Verdict {
     let Some(report) = view.fresh(&epoch_state.holder) else {
         return Verdict::Pass;
     };
-    if !report.health.commits_watched {
+    if !report.health.replication.commits_watched {
         return Verdict::Pass;
     }
     let current = SyncBypass::of(

@@ -55,8 +55,13 @@ pub(crate) fn standby_facts(
                 .map(Duration::from_millis);
             let is_leaving = is_leaving(view, name, report) || is_reinitialized(view, name);
             let is_connected = found.is_some_and(|standby| standby.is_connected);
-            let progress =
-                holder.and_then(|holder| view.fresh(holder)?.health.standby_progress_ms.get(name));
+            let progress = holder.and_then(|holder| {
+                view.fresh(holder)?
+                    .health
+                    .replication
+                    .standby_progress_ms
+                    .get(name)
+            });
             let mut facts = StandbyFacts {
                 progress_age: progress.copied().map(Duration::from_millis),
                 incarnation: member.incarnation,
@@ -102,7 +107,7 @@ pub(crate) fn standby_facts(
 fn is_leaving(view: &ClusterView, name: &MemberName, report: Option<&MemberReport>) -> bool {
     let next = view.state.next_request_of(name);
     next.is_some_and(|request| matches!(request.kind, RequestKind::Restart { .. }))
-        || report.is_some_and(|report| report.health.is_leaving)
+        || report.is_some_and(|report| report.health.membership.is_leaving)
 }
 
 /// A standby leaves the sync quorum before its data is replaced, even if it is the last one.
@@ -216,8 +221,8 @@ pub(crate) fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) 
         }
     }
     let probes = [
-        ("data", report.health.data_volume),
-        ("WAL", report.health.wal_volume),
+        ("data", report.health.failover.data_volume),
+        ("WAL", report.health.failover.wal_volume),
     ];
     probes.into_iter().find_map(|(volume, probe)| {
         probe

@@ -245,7 +245,7 @@ fn reason(newest: &SyncQuorum, change: Change) -> Reason {
 /// does not help, so then only a hang ends the epoch.
 fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) -> Verdict {
     let has_intact_link = view.fresh(&seen.latest_epoch.holder).is_some_and(|report| {
-        let mut intact = report.health.intact_links.iter();
+        let mut intact = report.health.replication.intact_links.iter();
         intact.any(|name| seen.newest.set.contains_key(name))
     });
     let limit = match (seen.latest_epoch.is_activated, has_intact_link) {

@@ -4,6 +4,7 @@
 //! primary is then stopped, and a new generation starts from that copy. Every member keeps its
 //! pre-restore data directory, so the restore can be undone until an operator confirms it.
 
+pub mod health;
 pub mod origin;
 pub mod tablespace;
 

@@ -58,7 +58,7 @@ fn may_protect_again(view: &ClusterView, handoff: &Handoff, failed_unix_ms: u64)
     let report = primary.and_then(|epoch| view.fresh(&epoch.holder));
     let delay = failed_unix_ms.saturating_sub(handoff.at_unix_ms);
     let due = failed_unix_ms.saturating_add(delay.clamp(MIN_RETRY_MS, MAX_RETRY_MS));
-    report.is_some_and(|report| report.health.has_repository)
+    report.is_some_and(|report| report.health.backups.has_repository)
         && view.state.pause.is_none()
         && view.wall_unix_ms >= Some(due)
 }

@@ -56,7 +56,13 @@ fn can_clone(view: &ClusterView) -> bool {
     let state = view.state;
     let reports = state.databases().filter_map(|(name, _)| view.fresh(name));
     let results: Vec<_> = reports
-        .map(|report| report.health.checks.get(Code::UpgradeBinaries.name()))
+        .map(|report| {
+            report
+                .health
+                .status
+                .checks
+                .get(Code::UpgradeBinaries.name())
+        })
         .collect();
     !results.is_empty()
         && results.iter().all(|it| *it == Some(&CheckResult::Passed))
@@ -74,7 +80,7 @@ fn other_database(view: &ClusterView) -> Option<SiteDatabase> {
     }
     let system_identifier = match state.current_standby_leader() {
         Some(leader) => {
-            let probe = view.fresh(leader)?.health.remote.as_ref()?;
+            let probe = view.fresh(leader)?.health.sites.remote.as_ref()?;
             probe.server?.system_identifier
         }
         None if report?.lag.is_none() => state.upgrades.predecessors.last()?.system_identifier,

@@ -106,7 +106,9 @@ fn candidates<'a>(view: &ClusterView<'a>) -> Vec<&'a MemberName> {
 /// worst state.
 pub(super) fn slot_copies(view: &ClusterView) -> Vec<SlotReport> {
     let reports = candidates(view).into_iter().filter_map(|it| view.fresh(it));
-    let lists: Vec<&[SlotReport]> = reports.map(|it| it.health.slots.as_slice()).collect();
+    let lists: Vec<&[SlotReport]> = reports
+        .map(|it| it.health.slots.observed.as_slice())
+        .collect();
     let worst = |slot: &SlotReport| {
         let copies = lists
             .iter()
@@ -154,7 +156,7 @@ pub(super) fn standby_fault(view: &ClusterView) -> Option<String> {
         return Some("it has no running standby leader".to_owned());
     };
     let (name, health) = (&report.member, &report.health);
-    let failure = |check: &str| Some(&health.checks.get(check)?.problem()?.message);
+    let failure = |check: &str| Some(&health.status.checks.get(check)?.problem()?.message);
     if let Some(cause) = failure(Code::ReplicationLogin.name()) {
         return Some(format!("{name} cannot log in for replication: {cause}"));
     }
@@ -168,7 +170,7 @@ pub(super) fn standby_fault(view: &ClusterView) -> Option<String> {
             "{name} does not stream from the active site: {cause}"
         ));
     }
-    let lag = health.remote.as_ref().and_then(|probe| probe.lag);
+    let lag = health.sites.remote.as_ref().and_then(|probe| probe.lag);
     if let Some(lag) = lag.filter(|lag| Duration::from_millis(lag.ms) > MAX_LAG) {
         return Some(format!("it is {} min behind", lag.ms / 60_000));
     }

@@ -44,7 +44,7 @@ pub fn site_report(view: &ClusterView) -> Option<SiteReport> {
     let versions = view
         .reports
         .values()
-        .map(|seen| seen.report.health.feature_version);
+        .map(|seen| seen.report.health.membership.feature_version);
     let is_steady = !site.is_changing_role() && other(view).is_none_or(|it| !it.is_changing_role);
     Some(SiteReport {
         pairing: site.pairing.as_ref()?.id.clone(),
@@ -91,7 +91,7 @@ pub fn remote_probe<'a>(view: &'a ClusterView) -> Option<&'a RemoteProbe> {
         (None, Some(demotion)) => (&state.latest_epoch.as_ref()?.holder, &demotion.to),
         (None, None) => return None,
     };
-    let probe = view.fresh(prober)?.health.remote.as_deref()?;
+    let probe = view.fresh(prober)?.health.sites.remote.as_deref()?;
     (probe.target == target.to_string()).then_some(probe)
 }
 

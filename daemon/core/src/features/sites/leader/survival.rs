@@ -97,7 +97,7 @@ pub fn member_wal(view: &ClusterView, name: &MemberName) -> Result<MemberWal, Un
     }
     let end = WalEnd { timeline, lsn };
     // `pg_last_xact_replay_timestamp()` is not used, because a rollback also sets it.
-    let found = report.health.last_commit.as_deref();
+    let found = report.health.sites.last_commit.as_deref();
     let found = found.filter(|found| end.includes(found.end));
     Ok(MemberWal {
         incarnation,

@@ -6,6 +6,7 @@
 pub(crate) mod database;
 mod demotion;
 pub mod handoff;
+pub mod health;
 pub(crate) mod location;
 mod report;
 pub(crate) mod settings;

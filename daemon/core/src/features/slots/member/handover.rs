@@ -35,7 +35,7 @@ pub fn end_of_lost_wal(
     last_primary: Option<&MemberReport>,
     fork: Lsn,
 ) -> Option<Lsn> {
-    let is_drained = last_primary.is_some_and(|it| it.health.slot_status.final_slots.is_some());
+    let is_drained = last_primary.is_some_and(|it| it.health.slots.status.final_slots.is_some());
     if is_drained || found.iter().all(|slot| slot.logical.is_none()) {
         return None;
     }
@@ -43,7 +43,9 @@ pub fn end_of_lost_wal(
         PostgresStatus::Primary(primary) => Some(primary.flushed),
         _ => None,
     });
-    let slots = last_primary.into_iter().flat_map(|it| &it.health.slots);
+    let slots = last_primary
+        .into_iter()
+        .flat_map(|it| &it.health.slots.observed);
     let confirmed = slots.filter_map(|slot| slot.confirmed);
     confirmed.chain(flushed).chain([fork]).max()
 }

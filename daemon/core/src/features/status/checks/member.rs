@@ -54,7 +54,7 @@ pub(super) fn of_member<'a>(
         );
     }
     found.extend(of_host(view, report));
-    for (name, result) in &report.health.checks {
+    for (name, result) in &report.health.status.checks {
         let outcome = match result.problem().cloned() {
             None => Outcome::Passed,
             Some(problem) if Code::of(name).is_advisory() => Outcome::Warning(problem),
@@ -67,7 +67,7 @@ pub(super) fn of_member<'a>(
         found.extend(promotable(view, report).map(|outcome| (Code::Promotable.name(), outcome)));
     }
     // Most checks cannot run without the server, which is reported already.
-    for name in report.health.unknown_checks.iter().filter(|_| is_up) {
+    for name in report.health.status.unknown_checks.iter().filter(|_| is_up) {
         if found.iter().all(|(known, _)| known != name) {
             let cause = match Code::of(name) {
                 Code::Rechecks => "the results from before its restart apply meanwhile",
@@ -163,7 +163,7 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
 
 /// `None` unless there is evidence of corruption, or a complete scrub without any.
 fn data_integrity(view: &ClusterView, report: &MemberReport) -> Option<Outcome> {
-    let integrity = report.health.integrity.as_ref()?;
+    let integrity = report.health.scrubs.integrity.as_ref()?;
     let Some(damage) = &integrity.damage else {
         return integrity.is_verified_since(0).then_some(Outcome::Passed);
     };
@@ -178,13 +178,17 @@ fn data_integrity(view: &ClusterView, report: &MemberReport) -> Option<Outcome> 
 fn data_volume(report: &MemberReport) -> Option<Outcome> {
     if report
         .health
+        .failover
         .missing_volume
         .as_ref()
         .is_some_and(|missing| !missing.has_wal)
     {
         return None;
     }
-    let probes = [report.health.data_volume?, report.health.wal_volume?];
+    let probes = [
+        report.health.failover.data_volume?,
+        report.health.failover.wal_volume?,
+    ];
     if probes
         .iter()
         .any(|probe| probe.has_failed || probe.is_stuck)
@@ -211,7 +215,7 @@ fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outc
             Code::HostDifferences.name(),
             Outcome::Warning(problem(differences.join("; "), remedy)),
         ));
-    } else if report.health.host.is_some() {
+    } else if report.health.status.host.is_some() {
         found.push((Code::HostDifferences.name(), Outcome::Passed));
     }
     let others = view

@@ -113,7 +113,8 @@ pub fn vip_problem(view: &ClusterView) -> Option<Problem> {
         .pooler_vip()
         .filter(|_| settings.standby_cluster.is_none())?;
     let holds = |name: &&MemberName| {
-        let endpoint = reachable(view, name).and_then(|report| report.health.endpoint.as_ref());
+        let endpoint =
+            reachable(view, name).and_then(|report| report.health.endpoint.pooler.as_ref());
         endpoint.is_some_and(|endpoint| endpoint.holds_vip)
     };
     let holders: Vec<&str> = view

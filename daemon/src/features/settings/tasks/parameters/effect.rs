@@ -63,7 +63,8 @@ impl BackgroundTasks {
                 .get(member)?
                 .report
                 .health
-                .settings_effect
+                .settings
+                .effect
                 .as_ref()?;
             let names: Vec<&str> = own
                 .altered
