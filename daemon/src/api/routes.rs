@@ -202,10 +202,9 @@ fn site(call: &Call) -> HttpReply {
     if call.status.state.identity.is_none() {
         return HttpReply::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet");
     }
-    let status = crate::features::sites::status::build(&call.status, call.http.lease.now());
     HttpReply::json(
         StatusCode::OK,
-        &crate::features::sites::status::json(&status),
+        &crate::features::sites::status::json(&call.status, call.http.lease.now()),
     )
 }
 

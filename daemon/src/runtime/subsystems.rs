@@ -119,7 +119,6 @@ impl Subsystems<'_> {
         let recorder = ProblemRecorder {
             status: self.status.subscribe(),
             lease: Arc::new(self.lease.clone()),
-            forecast: Arc::new(DecisionForecast),
             proposer: self.proposer(),
         };
         self.io_runtime.spawn(auxiliary(

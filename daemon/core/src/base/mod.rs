@@ -25,6 +25,7 @@ pub mod slot;
 pub mod sync_quorum;
 pub mod terminal;
 pub mod text;
+pub mod timestamp;
 pub mod units;
 pub mod volumes;
 pub mod wal;

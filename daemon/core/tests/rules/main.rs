@@ -17,5 +17,6 @@ mod settings;
 mod sites;
 mod slots;
 mod snapshots;
+mod status;
 mod stored_formats;
 mod upgrade;

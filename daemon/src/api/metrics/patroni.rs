@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::PostgresStatus;
+use cluster_core::features::status::server_state::ServerState;
 
 use crate::api::scrape::{STATES, Scrape, number, seconds};
 use crate::features::status::health::Health;
@@ -78,7 +79,7 @@ pub(super) fn patroni(
     );
     patroni_wal(scrape, &own.postgres, is_primary, is_replica);
     if let Some(version) = own.server_version.filter(|_| health.is_running) {
-        let is_streaming = health.replication_state == Some("streaming");
+        let is_streaming = health.replication_state == Some(ServerState::Streaming);
         scrape.flag(
             "patroni_postgres_streaming",
             "Value is 1 if Postgres is streaming, 0 otherwise.",
@@ -87,7 +88,7 @@ pub(super) fn patroni(
         scrape.flag(
             "patroni_postgres_in_archive_recovery",
             "Value is 1 if Postgres is replicating from archive, 0 otherwise.",
-            is_replica && health.replication_state == Some("in archive recovery"),
+            is_replica && health.replication_state == Some(ServerState::InArchiveRecovery),
         );
         scrape.gauge(
             "patroni_postgres_server_version",
@@ -150,7 +151,7 @@ fn patroni_cluster(
     lease: &dyn LeaseView,
     wall: Duration,
 ) {
-    let state_name = topology::postgres_state(&local_status.own);
+    let state_name = ServerState::of(&local_status.own).as_str();
     let state = STATES.iter().position(|state| *state == state_name);
     let timeline = match &local_status.own.postgres {
         PostgresStatus::Primary(primary) => primary.timeline.0,

@@ -257,7 +257,7 @@ fn is_my_turn(status: &LocalStatus, waited: Duration) -> bool {
 
 /// The keys that differ between two members. An older version reports only its repository.
 fn differences(one: &Health, other: &Health) -> Vec<&'static str> {
-    let setups = one.backup.as_ref().zip(other.backup.as_ref());
+    let setups = one.backups.setup.as_ref().zip(other.backups.setup.as_ref());
     let mut keys = setups.map_or_else(Vec::new, |(one, other)| one.setup.differences(&other.setup));
     // Hosts may mount one repository at different paths.
     let is_same = match (

@@ -7,7 +7,6 @@ pub mod archiving;
 pub(crate) mod cli;
 pub mod control;
 pub(crate) mod error;
-pub(crate) mod findings;
 pub(crate) mod grpc;
 mod identity;
 pub(crate) mod inheritance;

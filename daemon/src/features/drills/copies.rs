@@ -15,6 +15,7 @@ use cluster_core::base::lease::BootTime;
 use cluster_core::base::units::show_duration;
 use cluster_core::features::backups::state::run::VerifyLevel;
 use cluster_core::features::drills::state::{DrillKind, DrillOutcome, DrillResult};
+use cluster_core::features::sites::status::SiteLag;
 use cluster_core::{ClusterState, Lsn, PostgresStatus, RecoverySettings};
 use cluster_host::clock::{millis, now_unix_ms};
 use cluster_host::error_chain;
@@ -146,9 +147,10 @@ impl CopyDrills {
         let PostgresStatus::Standby(standby) = &status.own.postgres else {
             return Err(DrillError::NotStandby);
         };
-        let lag_ms = sites::status::build(&status, (self.clock)())
-            .lag
-            .and_then(|lag| lag.ms);
+        let lag_ms = match sites::status::of(&status, (self.clock)()).lag {
+            Some(SiteLag::Known(lag)) => Some(lag.ms),
+            _ => None,
+        };
         let (rpo_ms, rpo_basis) = site_rpo(lag_ms, standby.replayed_at_unix_ms.and_then(age_ms));
         let limit = Duration::from_millis(state.settings.recovery.verify_timeout_ms);
         let scratch = self.postgres.state_dir().join(SCRATCH);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::backups::state::job::JobKind;
 use cluster_core::features::drills::objectives::{self, Objective, ObjectiveStatus};
+use cluster_core::features::sites::status::SiteLag;
 use cluster_core::features::status::jobs::reported;
 use cluster_host::clock::millis;
 use cluster_proto::v1;
@@ -34,8 +35,11 @@ pub fn evaluate(local_status: &LocalStatus, now: BootTime, wall: Duration) -> Ve
 /// A passive site has no primary, so it neither archives nor runs scheduled jobs. What it would
 /// lose is its lag.
 fn of_passive_site(local_status: &LocalStatus, now: BootTime, now_unix_ms: u64) -> Vec<Objective> {
-    let lag = sites::status::build(local_status, now).lag;
-    let lag_ms = lag.and_then(|lag| lag.ms.or(lag.at_most_ms));
+    let lag_ms = match sites::status::of(local_status, now).lag {
+        Some(SiteLag::Known(lag)) => Some(lag.ms),
+        Some(SiteLag::AtMost(ms)) => Some(ms),
+        Some(SiteLag::Unknown(..)) | None => None,
+    };
     let received = lag_ms.map(|ms| now_unix_ms.saturating_sub(ms));
     let mut all = objectives::objectives(&local_status.state, received, None, now_unix_ms);
     for objective in &mut all {

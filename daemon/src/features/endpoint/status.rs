@@ -54,15 +54,15 @@ pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
                 .filter(|seen| seen.age <= view.times.lease);
             let health = seen.map(|seen| &seen.report.health);
             let own = health
-                .and_then(|it| it.endpoint.as_deref())
+                .and_then(|it| it.endpoint.pooler.as_deref())
                 .cloned()
                 .unwrap_or_default();
-            let poolers = health.and_then(|it| it.poolers.as_deref());
+            let poolers = health.and_then(|it| it.endpoint.poolers.as_deref());
             let poolers = poolers.filter(|_| state.granted().is_some_and(|it| it.holder == *name));
             let poolers = poolers.cloned().unwrap_or_default();
             reply.attached.extend(poolers.attached);
             reply.notes.extend(poolers.notes);
-            let addresses = health.and_then(|it| it.addresses.as_deref());
+            let addresses = health.and_then(|it| it.endpoint.addresses.as_deref());
             let notes = addresses.map_or(&own.notes, |it| &it.notes);
             let held = AddressKind::ALL
                 .into_iter()
@@ -76,7 +76,7 @@ pub fn build(status: &LocalStatus, now: BootTime) -> v1::EndpointStatus {
                 Code::EndpointAddresses.name(),
             ]
             .into_iter();
-            let problem = problems.find_map(|check| health?.checks.get(check)?.problem());
+            let problem = problems.find_map(|check| health?.status.checks.get(check)?.problem());
             reply.members.push(v1::EndpointMember {
                 member: name.to_string(),
                 peer: member.addresses.peer.clone(),

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_core::base::text::shortened;
+use cluster_core::base::timestamp::timestamp_iso;
 use cluster_core::features::history::display::message;
 use cluster_core::features::history::entry::{HISTORY_KEPT, HistoryEntry};
 use cluster_core::features::settings::secrets::mask_message;
@@ -23,7 +24,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::reconcile::local_status::LocalStatus;
-use crate::sys::timestamp::timestamp_iso;
 
 /// Maximum number of concurrent subscribers on one member, gRPC and HTTP combined.
 pub const MAX_SUBSCRIBERS: usize = 64;

@@ -40,7 +40,7 @@ mod tests {
     use cluster_proto::v1;
 
     use super::*;
-    use crate::sys::timestamp::timestamp_iso;
+    use cluster_core::base::timestamp::timestamp_iso;
 
     #[test]
     fn events_and_gaps_keep_their_released_form() {

@@ -10,9 +10,9 @@ use cluster_core::features::status::findings::lasting::Tracker;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::features::status::cluster;
+use crate::features::status::summary;
 use crate::fencing::lease::LeaseView;
-use crate::reconcile::local_status::{FailoverForecast, LocalStatus, Propose};
+use crate::reconcile::local_status::{LocalStatus, Propose};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -23,8 +23,6 @@ pub struct ProblemRecorder {
     pub status: watch::Receiver<Arc<LocalStatus>>,
     /// This member's lease.
     pub lease: Arc<dyn LeaseView>,
-    /// Predicts a failover.
-    pub forecast: Arc<dyn FailoverForecast>,
     /// Proposes the records.
     pub proposer: Arc<dyn Propose>,
 }
@@ -54,14 +52,15 @@ impl ProblemRecorder {
             *tracker = Tracker::default();
             return None;
         }
-        let status = cluster::build(&local, &*self.lease, &*self.forecast);
+        let now = self.lease.now();
+        let evidence = summary::evidence(&local, &*self.lease, now);
         // Without a quorum, a record would be applied only after its problem has ended.
-        if status.is_stale() {
+        if evidence.has_joined && !evidence.has_quorum {
             return None;
         }
-        let (_, diagnosis, routine) = cluster::diagnose(&local, self.lease.now(), &status);
+        let (verdict, routine) = summary::judge(&local, now, &evidence);
         // Every member keeps the timers, so that changes of leader cannot postpone a report.
-        let command = tracker.observe(&diagnosis, &routine, INTERVAL);
+        let command = tracker.observe(&verdict.diagnosis, &routine, INTERVAL);
         command.filter(|_| local.raft.is_ready_leader)
     }
 }

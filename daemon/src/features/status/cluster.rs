@@ -41,12 +41,14 @@ pub fn build(
     let voters = topology::voters(local_status, &all);
     let state = &local_status.state;
     let identity = state.identity.as_ref();
-    let primary = topology::writable_primary(local_status, &all)
-        .filter(|facts| *facts.name != local_status.me || local_status.serves_as_primary(lease));
-    let checks = local_status.with_view(now, checks);
+    let evidence = summary::evidence(local_status, lease, now);
+    let (verdict, _) = summary::judge(local_status, now, &evidence);
+    let blocked = evidence.blocked.as_ref().map(|blocked| v1::Blocked {
+        command: evidence.unblocking_command().unwrap_or_default(),
+        ..wire::blocked(blocked)
+    });
     let confirming = local_status.with_view(now, sync_status::sync_status);
     let lease_left = lease_left(local_status, lease, &all);
-    let evaluated = objectives::evaluate(local_status, now, wall_clock());
     let mut open = local_status.with_view(now, |view| view.operations());
     if let Some(why) = local_status.with_view(now, rolling_restart::delay)
         && let Some(restart) = open
@@ -70,9 +72,7 @@ pub fn build(
         answered_by: local_status.me.to_string(),
         epoch: state.epoch().0,
         reign: state.latest_epoch.as_ref().map(wire::latest_epoch),
-        primary: primary
-            .map(|facts| facts.name.to_string())
-            .unwrap_or_default(),
+        primary: evidence.primary.map_or_default(ToString::to_string),
         members: all
             .iter()
             .map(|facts| member(local_status, facts, &confirming))
@@ -82,8 +82,8 @@ pub fn build(
         lease_ms: millis(local_status.times.lease),
         preset: state.settings.preset.as_str().to_owned(),
         mode: state.settings.mode.as_str().to_owned(),
-        verdicts: verdicts(local_status, now, &checks),
-        checks: checks.into_iter().map(wire::check).collect(),
+        verdicts: verdicts(local_status, now, &evidence.checks),
+        checks: evidence.checks.into_iter().map(wire::check).collect(),
         term: local_status.raft.term,
         raft_leader: raft_leader(local_status)
             .map(ToString::to_string)
@@ -116,17 +116,13 @@ pub fn build(
         last_change: last_change
             .filter(|change| change.kind != ChangeKind::Bootstrap)
             .map(|change| wire::primary_change(&change)),
-        blocked: local_status.with_view(now, blocked),
+        blocked,
         confirming: Some(wire::confirming(&confirming, state.settings.mode)),
         backups: backups::wire::scheduled_runs(state, RunKind::Backup),
         verifications: backups::wire::scheduled_runs(state, RunKind::Verify),
         prunings: backups::wire::scheduled_runs(state, RunKind::Prune),
-        objectives: objectives::encode(evaluated),
-        jobs: local_status
-            .jobs(now, wall_clock())
-            .iter()
-            .map(jobs::encode)
-            .collect(),
+        objectives: objectives::encode(evidence.objectives),
+        jobs: evidence.jobs.iter().map(jobs::encode).collect(),
         audit: local_status.audit().map(backups::wire::audit),
         standby_cluster: state
             .settings
@@ -140,30 +136,15 @@ pub fn build(
             .collect(),
         fence_in_ms: lease_left
             .map(|left| left.saturating_sub(millis(local_status.times.stop_soft))),
-        site: Some(sites::status::build(local_status, now)),
+        site: Some(sites::status::encode(local_status, now, evidence.site)),
         operations: Some(v1::Operations {
             open: open.into_iter().map(operation).collect(),
         }),
         security_advice: None,
-        summary: None,
+        summary: Some(summary::encode(verdict)),
     };
     jobs::add_copy_verdicts(&mut status);
-    status.summary = Some(diagnose(local_status, now, &status).0);
     status
-}
-
-/// The verdict on a status, in both forms, and the routine work that it allows for.
-pub fn diagnose(
-    local_status: &LocalStatus,
-    now: BootTime,
-    status: &v1::Status,
-) -> (v1::Summary, Diagnosis, Routine) {
-    let wall = millis(wall_clock());
-    let (further, routine) = local_status.with_view(now, |view| {
-        (missing_schedules(view, wall), Routine::of(view, wall))
-    });
-    let (summary, diagnosis) = summary::summarize(status, further, &routine);
-    (summary, diagnosis, routine)
 }
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is
@@ -413,7 +394,7 @@ fn member(
         name: facts.name.to_string(),
         node_id: facts.member.node.0,
         role: wire_role(facts.role).into(),
-        state: facts.state.to_owned(),
+        state: facts.state.as_str().to_owned(),
         addresses: Some(wire::addresses(&facts.member.addresses)),
         timeline: facts.timeline.map(|timeline| timeline.0),
         receive_lsn: facts.receive.map(|lsn| lsn.0),
@@ -496,13 +477,4 @@ pub fn wire_role(role: Role) -> v1::Role {
         Role::StandbyLeader => v1::Role::StandbyLeader,
         Role::Witness => v1::Role::Witness,
     }
-}
-
-/// Why a failover is blocked. If no member has the old data after an undo, a redo ends that.
-fn blocked(view: &cluster_core::ClusterView) -> Option<v1::Blocked> {
-    let mut blocked = wire::blocked(&fault_tolerance::blocked(view)?);
-    if upgrade::leader::cannot_redo(view).is_none() {
-        "clusterctl upgrade redo".clone_into(&mut blocked.command);
-    }
-    Some(blocked)
 }

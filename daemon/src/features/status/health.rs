@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::base::lease::BootTime;
+use cluster_core::features::status::server_state::ServerState;
 use cluster_core::{PostgresStatus, Tags};
 
 use super::topology::{self, Role};
@@ -48,7 +49,7 @@ pub struct Health {
     /// The last known flush LSN of the primary; 0 if unknown.
     pub primary_lsn: u64,
     /// `streaming`, `in archive recovery`, or `None`.
-    pub replication_state: Option<&'static str>,
+    pub replication_state: Option<ServerState>,
     /// The effective tags.
     pub tags: BTreeMap<String, String>,
 }
@@ -90,7 +91,7 @@ impl Health {
                 && is_responsive
                 && local_status.state.current_standby_leader() == Some(&local_status.me),
             is_running_replica: is_standby && is_responsive,
-            is_running: is_responsive && topology::postgres_state(own) == "running",
+            is_running: is_responsive && ServerState::of(own) == ServerState::Running,
             serves_endpoint: own
                 .health
                 .endpoint
@@ -113,7 +114,7 @@ impl Health {
             replayed,
             received,
             primary_lsn: topology::primary_flush(local_status).map_or(0, |lsn| lsn.0),
-            replication_state: topology::replication_state(own),
+            replication_state: ServerState::of_replication(own),
             tags: effective_tags(&tags),
         }
     }
@@ -168,9 +169,9 @@ impl Health {
             && !self.is_standby_leader
             && !self.noloadbalance
             && !self.is_behind(self.replayed, lag)
-            && query
-                .first("replication_state")
-                .is_none_or(|wanted| self.replication_state == Some(wanted))
+            && query.first("replication_state").is_none_or(|wanted| {
+                self.replication_state.map(ServerState::as_str) == Some(wanted)
+            })
     }
 
     fn is_behind(&self, at: u64, lag: Option<i128>) -> bool {
@@ -206,7 +207,7 @@ impl Health {
             .unwrap_or(i128::from(maximum_lag));
         self.serves_as_primary
             || (self.is_running_replica
-                && self.replication_state == Some("streaming")
+                && self.replication_state == Some(ServerState::Streaming)
                 && !self.is_behind(at, Some(lag)))
     }
 }

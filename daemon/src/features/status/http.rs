@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use cluster_core::base::lease::BootTime;
 use cluster_core::base::postgres::{Primary, Standby};
+use cluster_core::base::timestamp::{timestamp, timestamp_iso};
 use cluster_core::features::planned_work::state::schedule::{
     ScheduleSlot, ScheduledAction, version_text,
 };
 use cluster_core::features::replication::{archive_only, sync_status};
 use cluster_core::features::settings::pending::PendingRestart;
+use cluster_core::features::status::server_state::ServerState;
 use cluster_core::{EventKind, LedgerEntry, Lsn, PostgresStatus, Schedule, TimelineId};
 use serde_json::{Map, Value, json};
 
@@ -20,7 +22,6 @@ use super::topology::{self, MemberFacts, Role};
 use crate::api::options::{PATRONI_VERSION, VERSION};
 use crate::fencing::lease::LeaseView;
 use crate::reconcile::local_status::LocalStatus;
-use crate::sys::timestamp::{timestamp, timestamp_iso};
 
 /// Builds the body of `/patroni` and the health check endpoints. Without `has_role`, it omits the
 /// values of parameters, the names of roles, and consumers other than the members.
@@ -34,7 +35,7 @@ pub fn status(
     let own = &local_status.own;
     let mut body = Map::new();
     let mut put = |key: &str, value: Value| body.insert(key.to_owned(), value);
-    let state = topology::postgres_state(own);
+    let state = ServerState::of(own).as_str();
     let is_answering = health.is_running;
     put(
         "state",
@@ -175,7 +176,7 @@ fn put_standby(
         }),
     );
     if let Some(state) = health.replication_state {
-        put("replication_state", json!(state));
+        put("replication_state", json!(state.as_str()));
     }
     if health.is_sync {
         put("sync_standby", json!(true));
@@ -228,7 +229,7 @@ pub fn cluster(
     if !witnesses.is_empty() {
         let names: Vec<_> = witnesses
             .into_iter()
-            .map(|facts| json!({ "name": facts.name.as_str(), "state": facts.state }))
+            .map(|facts| json!({ "name": facts.name.as_str(), "state": facts.state.as_str() }))
             .collect();
         body["witnesses"] = Value::Array(names);
     }
@@ -307,7 +308,8 @@ fn member(
     };
     let scheme = if is_https { "https" } else { "http" };
     let addresses = &facts.member.addresses;
-    let mut body = json!({ "name": facts.name.as_str(), "role": role, "state": facts.state });
+    let mut body =
+        json!({ "name": facts.name.as_str(), "role": role, "state": facts.state.as_str() });
     if !addresses.http.is_empty() {
         body["api_url"] = json!(format!("{scheme}://{}/patroni", addresses.http));
     }

@@ -8,11 +8,11 @@ use cluster_core::base::address::Address;
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::membership::reachability::is_reachable;
 use cluster_core::features::settings::pending::PendingRestart;
+use cluster_core::features::status::server_state::ServerState;
 use cluster_core::{
     ClusterState, Incarnation, Lsn, Member, MemberKind, MemberName, MemberReport, PostgresStatus,
     TimelineId,
 };
-use cluster_proto::v1;
 
 use crate::reconcile::local_status::LocalStatus;
 
@@ -52,8 +52,8 @@ pub struct MemberFacts<'a> {
     pub is_fresh: bool,
     /// The member's role.
     pub role: Role,
-    /// Patroni's state name: `streaming` for a streaming standby, `unknown` without a fresh report.
-    pub state: &'static str,
+    /// The state of its server, which is unknown without a fresh report.
+    pub state: ServerState,
     /// The current timeline.
     pub timeline: Option<TimelineId>,
     /// The end of WAL on a standby, or the flush LSN on the primary.
@@ -114,7 +114,7 @@ pub fn members(local_status: &LocalStatus, now: BootTime) -> Vec<MemberFacts<'_>
             };
             let state = match report {
                 Some(report) if is_fresh => member_state(report, role),
-                Some(_) | None => "unknown",
+                Some(_) | None => ServerState::Unknown,
             };
             MemberFacts {
                 name,
@@ -248,54 +248,13 @@ fn upstream_position(postgres: &PostgresStatus) -> Option<Lsn> {
     }
 }
 
-/// Returns Patroni's name for the state of PostgreSQL.
-pub fn postgres_state(report: &MemberReport) -> &'static str {
-    let busy_with = report.busy.as_ref().map(|busy| busy.with.as_str());
-    match (&report.postgres, busy_with) {
-        (PostgresStatus::Standby(_) | PostgresStatus::Primary(_), _) => "running",
-        (_, Some("initdb")) => "initializing new cluster",
-        (_, Some("clone" | "basebackup")) => "creating replica",
-        // The data directory is unusable until the rewind has finished.
-        (PostgresStatus::Unusable { .. }, Some("rewind")) => "stopped",
-        (PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. }, _) => "unknown",
-        (PostgresStatus::Unusable { .. }, _) => "start failed",
-        (PostgresStatus::Stopped(stopped), _) if !stopped.clean => "crashed",
-        (PostgresStatus::Empty | PostgresStatus::Stopped(_), _) => "stopped",
-        (PostgresStatus::Starting { .. }, _) => "starting",
-        (PostgresStatus::Stopping, _) => "stopping",
-    }
-}
-
-fn member_state(report: &MemberReport, role: Role) -> &'static str {
+fn member_state(report: &MemberReport, role: Role) -> ServerState {
     match role {
-        Role::Witness => "witness",
-        Role::Primary => postgres_state(report),
+        Role::Witness => ServerState::Witness,
+        Role::Primary => ServerState::of(report),
         Role::Standby | Role::SyncStandby | Role::QuorumStandby | Role::StandbyLeader => {
-            replication_state(report).unwrap_or_else(|| postgres_state(report))
+            ServerState::of_replication(report).unwrap_or_else(|| ServerState::of(report))
         }
-    }
-}
-
-/// Returns Patroni's name for a standby's WAL source, if it has one.
-pub fn replication_state(report: &MemberReport) -> Option<&'static str> {
-    let PostgresStatus::Standby(standby) = &report.postgres else {
-        return None;
-    };
-    if is_streaming(report) {
-        Some("streaming")
-    } else {
-        standby.archive_silent_for_ms.map(|_| "in archive recovery")
-    }
-}
-
-/// Whether the standby's WAL receiver is streaming.
-pub fn is_streaming(report: &MemberReport) -> bool {
-    match &report.postgres {
-        PostgresStatus::Standby(standby) => standby
-            .receiver
-            .as_ref()
-            .is_some_and(|receiver| receiver.is_streaming),
-        _ => false,
     }
 }
 
@@ -410,8 +369,4 @@ impl Voters {
 pub fn host_and_port(address: &str) -> Option<(String, u16)> {
     let address: Address = address.parse().ok()?;
     Some((address.host().to_owned(), address.port()))
-}
-
-pub(crate) fn has_quorum(status: &v1::Status) -> bool {
-    status.voters_up > status.voters_total / 2
 }

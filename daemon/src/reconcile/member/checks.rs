@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use cluster_core::base::check::CheckResult;
 use cluster_core::base::finding::Code;
+use cluster_core::features::sites::status::is_warm_leader;
 use cluster_core::features::upgrade::state::UpgradeStage;
 use cluster_core::{ClusterState, MemberReport, PostgresStatus, Reason};
 use cluster_postgres::{Major, Postgres};
 
 use super::MemberLoop;
 use super::memory::LoopState;
-use crate::features::sites::status::is_warm_leader;
 use crate::fencing::host_clock::now;
 
 /// A standby that has not streamed for this long is reported. Longer than a failover with preset `lan`.

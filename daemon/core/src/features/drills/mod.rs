@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub mod commands;
+pub(crate) mod findings;
 pub mod leader;
 pub mod objectives;
 pub mod operations;

@@ -62,7 +62,7 @@ fn current_topology(local_status: &LocalStatus, lease: &dyn LeaseView) -> v1::To
             Some(v1::StandbyEndpoint {
                 endpoint: Some(endpoint(facts)?),
                 role: wire_role(facts.role).into(),
-                state: facts.state.to_owned(),
+                state: facts.state.as_str().to_owned(),
                 replay_lag_bytes: facts.replay_lag(),
                 noloadbalance: facts.report.is_some_and(|report| {
                     let tags = local_status.state.effective_tags(facts.name, &report.tags);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::endpoint::state::setting::AddressKind;
+use cluster_core::features::status::server_state::ServerState;
 use cluster_core::{Epoch, PostgresStatus};
 use cluster_pooler::services::NO_CLAIM;
 
 use super::is_isolated;
 use crate::features::endpoint::status::working_others;
 use crate::features::status::health::Health;
-use crate::features::status::topology::is_streaming;
 use crate::fencing::lease::LeaseView;
 use crate::reconcile::local_status::LocalStatus;
 
@@ -110,7 +110,7 @@ impl Claims {
         }
         let keeps = facts.held.contains(&AddressKind::Primary)
             && now.since(*self.primary_at.get_or_insert(now)) <= status.times.lost_after()
-            && !is_streaming(&status.own);
+            && ServerState::of_replication(&status.own) != Some(ServerState::Streaming);
         if keeps { Claim::Hold } else { Claim::Release }
     }
 

@@ -1,5 +1,6 @@
 //! Starts and cancels the steps of a handoff. Starting a step again has no effect unless it failed.
 
+use cluster_core::base::timestamp::timestamp_iso;
 use cluster_core::features::sites::commands::SiteCommand;
 use cluster_core::features::sites::state::{Confirmation, HandoffStep, StepState};
 use cluster_core::{Applied, ClusterState, Command};
@@ -11,7 +12,6 @@ use crate::api::error::OpError;
 use crate::api::handle::request_id;
 use crate::peer::messages::ProposeError;
 use crate::sys::limits;
-use crate::sys::timestamp::timestamp_iso;
 
 /// The options of every change.
 #[derive(Clone, Debug, Default)]

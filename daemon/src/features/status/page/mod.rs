@@ -8,6 +8,7 @@ mod failovers;
 
 use std::time::Duration;
 
+use cluster_core::base::timestamp::timestamp_iso;
 use cluster_core::features::backups::state::job::JobKind;
 use cluster_host::clock::millis;
 use cluster_proto::json::non_empty;
@@ -19,7 +20,6 @@ use crate::api::options::VERSION;
 use crate::features::history::events;
 use crate::fencing::lease::LeaseView;
 use crate::reconcile::local_status::{FailoverForecast, LocalStatus};
-use crate::sys::timestamp::timestamp_iso;
 
 /// Number of recent events in `/ui/state`.
 const EVENT_COUNT: usize = 60;

@@ -37,6 +37,18 @@ pub enum Outcome {
     Unknown(Problem),
 }
 
+impl Outcome {
+    /// What was found, unless the check passed.
+    pub fn problem(&self) -> Option<&Problem> {
+        match self {
+            Outcome::Passed => None,
+            Outcome::Failed(found) | Outcome::Warning(found) | Outcome::Unknown(found) => {
+                Some(found)
+            }
+        }
+    }
+}
+
 fn problem(message: impl Into<String>, remedy: impl Into<String>) -> Problem {
     Problem {
         message: message.into(),

@@ -1,4 +1,4 @@
-//! Formats Unix times for JSON output.
+//! Formats Unix times for messages and JSON output.
 
 use jiff::Timestamp;
 

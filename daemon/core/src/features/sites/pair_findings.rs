@@ -1,31 +1,22 @@
 //! What the exchange with the paired site has found: faults, differences and outdated addresses.
 
-use cluster_core::ClusterView;
-use cluster_core::base::finding::Code;
-use cluster_core::base::text::shortened;
-use cluster_core::cluster::feature_version::{OLDEST, TooOld};
-use cluster_core::features::sites::drift::Impact;
-use cluster_core::features::sites::leader::{pairing_problem, site_differences, upgrade_gap};
-use cluster_proto::v1;
-
-use super::other_site::OtherSite;
+use super::drift::Impact;
+use super::leader::{pairing_problem, site_differences, upgrade_gap};
+use crate::base::finding::{Code, Finding};
+use crate::base::text::shortened;
+use crate::cluster::feature_version::{OLDEST, TooOld};
+use crate::cluster::view::ClusterView;
 
 /// The most differences that are listed. The others appear as these are removed.
 const MAX_DIFFERENCES: usize = 50;
 
-pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1::SiteFinding> {
+pub(super) fn of(view: &ClusterView, is_unready: bool) -> Vec<Finding> {
     let Some(pairing) = &view.state.site.pairing else {
         return Vec::new();
     };
     let (name, mut all) = (&pairing.other_name, Vec::new());
     let mut add = |code: Code, summary: String, cause: &str, remedy: &str| {
-        all.push(v1::SiteFinding {
-            code: code.name().to_owned(),
-            is_problem: !code.is_advisory(),
-            summary: shortened(&summary),
-            cause: shortened(cause),
-            remedy: remedy.to_owned(),
-        });
+        all.push(Finding::new(code, "", shortened(cause), remedy).titled(shortened(&summary)));
     };
     let look_there = format!("run `clusterctl status` on {name}");
     let gap = upgrade_gap(view);
@@ -37,8 +28,7 @@ pub(super) fn findings(view: &ClusterView, polls: Option<&OtherSite>) -> Vec<v1:
         let causes = other.obstacle.iter().chain(&other.fault);
         let cause = causes.cloned().collect::<Vec<_>>().join("; ");
         let is_active = view.state.settings.standby_cluster.is_none();
-        if is_active && gap.is_none() && !cause.is_empty() && polls.is_some_and(|it| it.is_unready)
-        {
+        if is_active && gap.is_none() && !cause.is_empty() && is_unready {
             let summary = format!("The passive site {name} is not ready to take over");
             add(Code::SiteNotReady, summary, &cause, &look_there);
         } else if !other.failed_checks.is_empty() {

@@ -1,4 +1,0 @@
-//! Findings about sites.
-
-pub(crate) mod promotion;
-pub(crate) mod sites;
