@@ -19,15 +19,9 @@ const CRATES: &[&str] = &[
 ];
 
 /// Directories whose modules are at different heights: a feature's state is below `ClusterState`,
-/// and its rules are above. These modules are compared with each other and with the top level.
-const GROUPS: &[&str] = &[
-    "api",
-    "cluster",
-    "features",
-    "features/*",
-    "legacy",
-    "reconcile",
-];
+/// and its rules are above. The backup library's `legacy` lies between the parts of `blocks` and of
+/// `restore`. These modules are compared with each other and with the top level.
+const GROUPS: &str = "api blocks cluster features features/* legacy reconcile restore";
 
 pub type Module = Vec<String>;
 
@@ -97,7 +91,7 @@ pub fn is_within(path: &[String], pattern: &str) -> bool {
 
 /// The number of segments that name the outermost module of `path` which is not a group.
 fn depth_below_groups(path: &[String]) -> usize {
-    let groups = GROUPS.iter().filter(|group| is_within(path, group));
+    let groups = GROUPS.split(' ').filter(|group| is_within(path, group));
     let depths = groups.map(|group| group.split('/').count());
     depths.max().unwrap_or(0) + 1
 }

@@ -8,7 +8,7 @@ use crate::{read, rust_files};
 /// The top-level modules of a crate, lowest first. A module may import only those before it, so
 /// they cannot form a cycle. Modules joined by `+` are one layer, and `cycles` compares their parts.
 const LAYERS: &[(&str, &str)] = &[
-    ("daemon/core/src", "base+features+cluster+legacy fuzz"),
+    ("daemon/core/src", "base features+cluster fuzz"),
     (
         "daemon/backup/src",
         "error progress format local codec storage wal unpack blocks restore mirror retention snapshot take verify",
@@ -22,6 +22,9 @@ const LAYERS: &[(&str, &str)] = &[
         "terminal exit units help_entry options client output context request local_daemon host features+installer demo cli completions dispatch",
     ),
 ];
+
+/// Crate roots and binaries, and `legacy`, which serves several layers.
+const UNORDERED: [&str; 4] = ["lib", "main", "bin", "legacy"];
 
 /// Paths that the files in a directory must not name, in addition to the layer order.
 const FORBIDDEN: &[(&str, &str)] = &[
@@ -153,10 +156,10 @@ fn group_heads(group: &str) -> Vec<String> {
     heads
 }
 
-/// Returns the top-level module that `file` belongs to, unless it is part of a crate root or binary.
+/// Returns the top-level module that `file` belongs to, unless it is in no layer.
 fn top_level_module<'a>(file: &'a Path, root: &str) -> Option<&'a str> {
     let first = file.strip_prefix(root).ok()?.iter().next()?.to_str()?;
-    Some(first.trim_end_matches(".rs")).filter(|name| !["lib", "main", "bin"].contains(name))
+    Some(first.trim_end_matches(".rs")).filter(|name| !UNORDERED.contains(name))
 }
 
 #[test]

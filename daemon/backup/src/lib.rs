@@ -7,12 +7,13 @@
 //!
 //! The modules are layers, and each imports only from those before it: `error`, `progress`, `format`, `local`,
 //! `codec`, `storage`, `wal`, `unpack`, `blocks`, `restore`, and then `mirror`, `retention`,
-//! `snapshot`, `take` and `verify`.
+//! `snapshot`, `take` and `verify`. `legacy` has the readers of old formats for these layers.
 
 pub mod blocks;
 pub mod codec;
 mod error;
 pub mod format;
+mod legacy;
 pub mod local;
 pub mod mirror;
 pub mod progress;

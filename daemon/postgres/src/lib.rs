@@ -15,6 +15,7 @@ pub mod datadir;
 mod dependencies;
 mod durable_file;
 mod error;
+mod legacy;
 mod limits;
 pub mod logging;
 mod marker;

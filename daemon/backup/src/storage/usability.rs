@@ -13,9 +13,10 @@ use object_store::ObjectStoreExt as _;
 
 use crate::format::manifest::{Manifest, parse};
 use crate::format::names;
+use crate::legacy;
 use crate::storage::damage::{self, DamageLog, Kind};
 use crate::storage::repository::data_keys;
-use crate::storage::{chain, identity, old_verifications, pipeline};
+use crate::storage::{chain, identity, pipeline};
 use crate::{Error, Repository};
 
 /// Whether a backup can be relied on, from best to worst, with the reason.
@@ -198,7 +199,7 @@ impl Survey {
             self.backups.push(manifest);
             self.leftovers.extend(folder.leftovers);
         }
-        for (id, why) in old_verifications::failed(repository, database, &self.backups).await? {
+        for (id, why) in legacy::verifications::failed(repository, database, &self.backups).await? {
             self.evidence.add(&id, Condition::Marked(why));
         }
         Ok(())

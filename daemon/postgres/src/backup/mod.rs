@@ -2,7 +2,6 @@
 //! across a promotion.
 
 pub(crate) mod mode;
-mod old_spool;
 mod padding;
 mod repository_identity;
 

@@ -1,10 +1,10 @@
 //! Opens what a new layer is compared with: the backup's ancestors and its own earlier attempts.
 
 use crate::blocks::cache::{self, Destination};
-use crate::blocks::legacy;
 use crate::blocks::merge::Merge;
 use crate::format::names;
 use crate::format::packed::{FILE_LIST, FileList};
+use crate::legacy::blocks::Index;
 use crate::storage::chain::missing_ancestor;
 use crate::storage::manifest;
 use crate::storage::pipeline::corrupt;
@@ -13,7 +13,7 @@ use crate::{Error, Manifest};
 pub(super) struct Parent {
     pub layers: Merge,
     /// For the start of the chain, if it has format 1 or 2.
-    pub legacy: Option<legacy::Index>,
+    pub legacy: Option<Index>,
     /// Empty unless there is a parent of format 3.
     pub list: FileList,
 }
@@ -28,7 +28,7 @@ impl Parent {
         for id in backup.builds_on().iter().rev() {
             // Such an index covers the rest of the chain, whose manifests may be unreadable.
             if ancestors.iter().all(|it: &Manifest| it.packed.is_some())
-                && let Ok(index) = legacy::Index::open(&to.dir(id))
+                && let Ok(index) = Index::open(&to.dir(id))
             {
                 legacy = Some(index);
                 break;
@@ -45,8 +45,7 @@ impl Parent {
         let (released, packed) =
             ancestors.split_at(ancestors.partition_point(|it| it.packed.is_none()));
         if let Some((last, earlier)) = released.split_last() {
-            legacy =
-                Some(legacy::Index::rebuild(&to.reader, earlier, last, &to.dir(&last.id)).await?);
+            legacy = Some(Index::rebuild(&to.reader, earlier, last, &to.dir(&last.id)).await?);
         }
         let chain: Vec<&Manifest> = packed.iter().chain([backup]).collect();
         let (layers, list) = tokio::try_join!(

@@ -14,8 +14,9 @@ use crate::blocks::batches::{BATCH_BYTES, Batches, Slice};
 use crate::blocks::frames::Encoder;
 use crate::blocks::merge::Merge;
 use crate::blocks::source::relation;
-use crate::blocks::{BLOCK, CHUNK, failed, fill, legacy};
+use crate::blocks::{BLOCK, CHUNK, failed, fill};
 use crate::format::packed::{Digest, FileEntry, Frame, MAX_FRAME, Run, decode_path};
+use crate::legacy;
 use crate::progress::Meter;
 use crate::storage::tasks::{ABORTED, Queue, Workers};
 use crate::{Error, Recipient, Repository};
@@ -25,7 +26,7 @@ pub(super) struct Scanner {
     pub pages: Pages,
     /// The files to read, with the sizes that they had after backup mode started.
     pub files: Vec<FileEntry>,
-    pub legacy: Option<legacy::Index>,
+    pub legacy: Option<legacy::blocks::Index>,
     pub key: Option<Recipient>,
     pub meter: Meter,
 }

@@ -15,9 +15,10 @@ use cluster_host::files::sync_parent;
 use super::batches::{BATCH_BYTES, Batches};
 use super::listing::{self, Content, entry_of};
 use super::merge::{Merge, require_complete};
-use super::{CONTROL, LABEL, LISTING, failed, legacy};
+use super::{CONTROL, LABEL, LISTING, failed};
 use crate::format::manifest::OWN_WAL;
 use crate::format::packed::{Database, Digest, FILE_LIST, FileEntry, FileList, SUMMARY, Summary};
+use crate::legacy;
 use crate::progress::Meter;
 use crate::storage::pipeline::{corrupt, read_document, read_file};
 use crate::storage::tasks::{Queue, Workers, blocking};
@@ -74,7 +75,7 @@ pub async fn restore(
     let Placement {
         into, tablespaces, ..
     } = placement;
-    Box::pin(legacy::assemble(
+    Box::pin(legacy::blocks::assemble(
         repository,
         ancestors,
         backup,
@@ -168,7 +169,7 @@ async fn restore_layers(
             )
         };
         let listed = Arc::new(files.iter().map(entry).collect());
-        Box::pin(legacy::write_chain(
+        Box::pin(legacy::blocks::write_chain(
             repository, released, &listed, into, meter,
         ))
         .await?;

@@ -6,7 +6,7 @@ use std::process::Command;
 use cluster_core::features::restore::state::tablespace::mapping;
 
 use crate::format::tablespaces::TablespaceDirs;
-use crate::restore::Plan;
+use crate::restore::planner::Plan;
 use crate::{Error, Manifest};
 
 /// The working directory, inside the new data directory, for the unpacked backups and the combined

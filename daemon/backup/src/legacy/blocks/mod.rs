@@ -11,5 +11,5 @@ mod assemble;
 mod index;
 mod runs;
 
-pub(super) use assemble::{assemble, write_chain};
-pub(super) use index::Index;
+pub(crate) use assemble::{assemble, write_chain};
+pub(crate) use index::Index;

@@ -4,8 +4,9 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use crate::blocks::listing::{self, Listing};
-use crate::blocks::{BASE, BLOCKS, CHUNK, LISTING, NEVER_INHERITED};
+use crate::blocks::{BASE, BLOCKS, LISTING, NEVER_INHERITED};
 use crate::format::manifest;
+use crate::format::packed::CHUNK;
 use crate::storage::pipeline;
 use crate::{Error, Manifest, Repository};
 

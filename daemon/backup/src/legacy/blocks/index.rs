@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::runs;
 use crate::blocks::listing::Content;
-use crate::blocks::{BLOCK, failed, for_each_chunk};
+use crate::blocks::{failed, for_each_chunk};
+use crate::format::packed::BLOCK;
 use crate::local::dirs::make_private;
 use crate::{Error, Manifest, Repository};
 

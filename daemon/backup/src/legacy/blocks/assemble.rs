@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use super::runs::{self, Run};
 use crate::blocks::listing::{Content, Listing};
-use crate::blocks::{BASE, CHUNK, LISTING, failed, for_each_chunk};
+use crate::blocks::{BASE, LISTING, failed, for_each_chunk};
 use crate::format::manifest;
+use crate::format::packed::CHUNK;
 use crate::format::tablespaces::TablespaceDirs;
 use crate::local::dirs::make_private;
 use crate::local::volume::start_writeback;
@@ -65,7 +66,7 @@ pub(crate) async fn assemble(
 }
 
 /// Writes what `chain` has of `files` into existing directories.
-pub(in crate::blocks) async fn write_chain(
+pub(crate) async fn write_chain(
     repository: &Repository,
     chain: &[&Manifest],
     files: &Arc<Listing>,

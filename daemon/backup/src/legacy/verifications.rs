@@ -21,7 +21,7 @@ struct Level {
 }
 
 /// The backups that failed a level and have not passed it since, each with the reason.
-pub(super) async fn failed(
+pub(crate) async fn failed(
     repository: &Repository,
     database: u64,
     backups: &[Manifest],
