@@ -270,23 +270,25 @@ fn local_pgbouncer_follows_the_primary_and_hides_switchovers() -> Result<()> {
     })?;
     switch_over_under_load(&cluster, host)?;
 
-    // After a failover, the surviving member repoints PgBouncer.
-    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
-    if old != 0 {
-        cluster.members[old].kill_host()?;
-        let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
-        let address = "SELECT host(inet_server_addr())";
-        wait_until(
-            "it leads to the next primary",
-            WAIT_TIMEOUT,
-            || match psql_at(&cluster, host, "postgres", address) {
-                Ok(found) if found == cluster.members[new].host.address => Ok(()),
-                other => Err(format!("{other:?}")),
-            },
-        )?;
-        cluster.members[old].start()?;
-        cluster.wait_replicating(WAIT_TIMEOUT)?;
+    // After a failover, the first member repoints PgBouncer, so it must not be the one that fails.
+    if cluster.wait_replicating(WAIT_TIMEOUT)? == 0 {
+        cluster.ctl(&["switchover", "--yes"])?;
+        cluster.wait_other_primary(0, WAIT_TIMEOUT)?;
     }
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    cluster.members[old].kill_host()?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    let address = "SELECT host(inet_server_addr())";
+    wait_until(
+        "it leads to the next primary",
+        WAIT_TIMEOUT,
+        || match psql_at(&cluster, host, "postgres", address) {
+            Ok(found) if found == cluster.members[new].host.address => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )?;
+    cluster.members[old].start()?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     drop(pooler);
     cluster.finish()
 }
