@@ -12,6 +12,7 @@ use cluster_core::base::check::CheckResult;
 use cluster_core::base::finding::Code;
 use cluster_core::features::sites::state::FileSettings;
 use cluster_host::{Secret, process, system};
+use cluster_postgres::Postgres;
 use nix::unistd::{AccessFlags, access, getpid};
 use ring::hmac;
 
@@ -47,46 +48,21 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
     let durable = subsystems.durable.clone();
     let check = Arc::new(move || {
         let mut items = configured_items(&config, &secret);
-        for library in postgres
-            .iter()
-            .flat_map(|postgres| postgres.config().own_libraries())
-        {
-            let name = Path::new(&library)
-                .file_stem()
-                .unwrap_or_default()
-                .display();
-            items.insert(format!("preload_libraries.{name}"), BTreeSet::new());
-        }
+        items.extend(postgres.iter().flat_map(library_items));
         findings.set_check(Code::Commands, check_commands(&config, &mut items));
         let imported_rules = postgres
             .as_ref()
             .and_then(|postgres| postgres.config().imported_rule_checksums());
         findings.edit_host(|host| (host.items, host.imported_rules) = (items, imported_rules));
-        let unfinished = config.shared.unfinished().map(|command| {
-            CheckResult::failed(
-                "the old value may still be valid, and the members' files may differ",
-                format!("unless it is still running, run `{command}`"),
-            )
-        });
-        findings.set_check(Code::UnfinishedRotation, unfinished);
-        let data_dir = config
-            .postgres
-            .as_ref()
-            .map(|postgres| postgres.data_dir.as_path());
+        findings.set_check(Code::UnfinishedRotation, check_rotation(&config));
         // Until a takeover is complete, its rollback needs the cluster.
-        let owned = data_dir.filter(|_| durable.get().incarnation.is_some());
+        let owned = data_dir(&config).filter(|_| durable.get().incarnation.is_some());
         let registered = owned.and_then(|it| unregister_clusters(Path::new("/"), it));
         findings.set_check(Code::DebianCluster, registered);
-        let found = boot_problems(Path::new("/"), &units, data_dir).into_iter();
-        let (problems, fixes): (Vec<_>, Vec<_>) =
-            found.map(|found| (found.description, found.fix)).unzip();
-        let applies = !units.is_empty() || !problems.is_empty();
-        let remedy = format!("on {}, run as root: {}", config.name, fixes.join("; "));
-        findings.set_check(
-            Code::SystemdUnits,
-            applies.then(|| CheckResult::of(&problems, &remedy)),
-        );
-        problems.is_empty()
+        let boot = check_boot(&config, &units);
+        let would_boot = boot.as_ref().and_then(CheckResult::problem).is_none();
+        findings.set_check(Code::SystemdUnits, boot);
+        would_boot
     });
     subsystems.io_runtime.spawn(auxiliary(
         "host checks",
@@ -104,6 +80,39 @@ pub(super) fn start(subsystems: &Subsystems<'_>, secret: &ClusterSecret) {
             }
         },
     ));
+}
+
+fn data_dir(config: &Config) -> Option<&Path> {
+    Some(&config.postgres.as_ref()?.data_dir)
+}
+
+fn library_items(postgres: &Postgres) -> Items {
+    let libraries = postgres.config().own_libraries().into_iter();
+    let item = |library| {
+        let name = Path::new(&library).file_stem().unwrap_or_default();
+        (
+            format!("preload_libraries.{}", name.display()),
+            BTreeSet::new(),
+        )
+    };
+    libraries.map(item).collect()
+}
+
+fn check_rotation(config: &Config) -> Option<CheckResult> {
+    let command = config.shared.unfinished()?;
+    Some(CheckResult::failed(
+        "the old value may still be valid, and the members' files may differ",
+        format!("unless it is still running, run `{command}`"),
+    ))
+}
+
+fn check_boot(config: &Config, units: &[String]) -> Option<CheckResult> {
+    let found = boot_problems(Path::new("/"), units, data_dir(config)).into_iter();
+    let (problems, fixes): (Vec<_>, Vec<_>) =
+        found.map(|found| (found.description, found.fix)).unzip();
+    let remedy = format!("on {}, run as root: {}", config.name, fixes.join("; "));
+    let applies = !units.is_empty() || !problems.is_empty();
+    applies.then(|| CheckResult::of(&problems, &remedy))
 }
 
 /// The units that must start at boot. A daemon that was started by hand is in the unit of sshd or cron.
