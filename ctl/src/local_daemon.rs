@@ -1,6 +1,6 @@
 //! Finds the daemon on this host from its own configuration.
 //!
-//! Its admin socket needs no credentials. Older releases have no such socket and are reached over TCP,
+//! Its admin socket needs no credentials. If that is unavailable, the daemon is reached over TCP,
 //! with the address, certificates and token that the configuration names.
 
 use std::ffi::OsStr;

@@ -13,11 +13,12 @@ pub const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 pub const PREVIOUS: &str = RELEASES[RELEASES.len() - 1];
 
 /// Its names that were removed on purpose, with all that follows them. The changelog lists them.
-const REMOVED: [&str; 4] = [
+const REMOVED: [&str; 5] = [
     "clusterctl dr drill cancel",
     "clusterctl handoff cancel",
     "clusterctl site abort",
     "clusterd.v1.Raft/AppendEntries",
+    "parameters-taken-back",
 ];
 
 /// Names in the public interface, one per line of a fixture.

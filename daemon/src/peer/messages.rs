@@ -23,15 +23,13 @@ pub struct MergedView {
     pub reports: BTreeMap<MemberName, ReceivedReport>,
     /// The leader's verdicts.
     pub verdicts: Vec<AgedVerdict>,
-    /// Duration of the last failover, if this leader has seen one.
-    pub last_failover: Option<Duration>,
     /// Failovers seen by this leader, by reason code.
     pub failovers: BTreeMap<String, u64>,
     /// The leader's applied log index when it answered.
     pub applied_index: u64,
     /// The member that should take over Raft leadership by starting an election.
     pub asked_to_lead: Option<MemberName>,
-    /// The time since a quorum last acknowledged the leader. Releases up to 0.3.0 do not send it.
+    /// The time since a quorum last acknowledged the leader.
     pub quorum_age: Option<Duration>,
 }
 

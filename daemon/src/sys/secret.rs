@@ -11,9 +11,6 @@ use ring::{hkdf, hmac};
 
 use super::replay::ReplayGuard;
 
-/// Minimum length of a secret in bytes.
-pub const MIN_SECRET_LEN: usize = 16;
-
 /// The secret shared by all members. Clones share their replay protection.
 #[derive(Clone)]
 pub struct ClusterSecret {

@@ -646,7 +646,6 @@ impl PeerBackend for World {
                 .iter()
                 .map(|line| AgedVerdict::of(line, now))
                 .collect(),
-            last_failover: None,
             failovers: board.failovers.clone(),
             applied_index: board.applied_index,
             asked_to_lead: None,

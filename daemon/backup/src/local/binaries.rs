@@ -15,8 +15,8 @@ pub fn of_major(bin_dir: &Path, major: u32) -> PathBuf {
         text.ok().and_then(|text| installation::parse_major(&text)) != Some(major)
     };
     let found = installation::find(bin_dir, major);
-    // A directory that was never right is a mistake, which the caller reports.
     let found = found.filter(|found| found != bin_dir && is_other());
+    // If `bin_dir` never held a server, it is mistyped. Keep it, so that the caller reports it.
     let was_server =
         installation::has_server(bin_dir) || found == installation::sibling_name(bin_dir, major);
     found

@@ -221,10 +221,6 @@ pub const HAZARDS: &[(&str, Key)] = &[
 /// The targets that no schedule can reach, with the reason.
 pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "waiting-for-member", ""), "no rule returns it"),
-    (
-        ("reason", "parameters-taken-back", ""),
-        "no rule returns it",
-    ),
     (("reason", "rule-withdrawn", ""), NEVER_WITHDRAWN),
     (("accepted", "Withdraw", ""), NEVER_WITHDRAWN),
     (("rule", "corruption", ""), NEVER_CORRUPT),

@@ -54,9 +54,6 @@ reasons! {
     PromotionStalled(member: MemberName) => member,
     /// Recording a member's new address, tags or data directory.
     MemberChanged(member: MemberName) => member,
-    /// A leader of release 0.2.0 or older is reverting parameters that prevented a start.
-    #[strum(serialize = "parameters-taken-back")]
-    ParametersReverted(parameters: String) => parameters,
     /// The new lease duration is in effect on all members.
     LeaseSettled,
     /// Bootstrap is waiting for a member with an existing database, or for all database members to

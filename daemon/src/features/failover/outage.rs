@@ -84,7 +84,6 @@ impl OutageTimer {
             "{} completed",
             change.kind
         );
-        backend.lock_leader_status().last_failover = outage;
     }
 
     /// Proposes the latest measurement. That is refused until every member supports it, so the

@@ -148,7 +148,7 @@ pub fn build(
 }
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is
-/// no longer reachable, or from an older release.
+/// no longer reachable.
 fn verdicts(local_status: &LocalStatus, now: BootTime, checks: &[Check]) -> Vec<v1::VerdictLine> {
     let is_failing = checks
         .iter()

@@ -78,7 +78,7 @@ pub fn encode_view(view: &MergedView) -> v1::MergedView {
             })
             .collect(),
         verdicts: view.verdicts.iter().map(verdict_line).collect(),
-        last_failover_ms: view.last_failover.map(millis),
+        last_failover_ms: None,
         quorum_age_ms: view.quorum_age.map(millis),
         failovers: view.failovers.clone().into_iter().collect(),
         applied_index: view.applied_index,
@@ -116,7 +116,6 @@ pub fn decode_view(view: v1::MergedView) -> Result<MergedView, Error> {
                 age: Duration::from_millis(line.age_ms),
             })
             .collect(),
-        last_failover: view.last_failover_ms.map(Duration::from_millis),
         quorum_age: view.quorum_age_ms.map(Duration::from_millis),
         failovers: view.failovers.into_iter().collect(),
         applied_index: view.applied_index,

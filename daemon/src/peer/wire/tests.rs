@@ -149,7 +149,6 @@ fn merged_view_round_trips() {
             text: "the primary renews its lease".to_owned(),
             age: Duration::from_secs(5),
         }],
-        last_failover: Some(Duration::from_millis(2_345)),
         failovers: BTreeMap::from([("primary-silent".to_owned(), 2)]),
     };
     assert_eq!(decode_view(encode_view(&before)).expect("decoded"), before);

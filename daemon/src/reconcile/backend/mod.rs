@@ -42,8 +42,6 @@ pub struct LeaderStatus {
     pub verdicts: Vec<VerdictLine>,
     /// The member that should take over Raft leadership.
     pub asked_to_lead: Option<MemberName>,
-    /// The latest outage, for members of earlier releases, which do not read it from the history.
-    pub last_failover: Option<Duration>,
     /// Failovers by reason.
     pub failovers: BTreeMap<String, u64>,
 }
@@ -137,7 +135,6 @@ impl Backend {
                 .iter()
                 .map(|line| AgedVerdict::of(line, at))
                 .collect(),
-            last_failover: status.last_failover,
             failovers: status.failovers,
             applied_index: self.store.state().index,
             asked_to_lead: status.asked_to_lead,

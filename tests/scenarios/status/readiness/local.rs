@@ -53,7 +53,7 @@ fn local_commands_work_with_client_certificates_an_allowlist_and_a_config_direct
         write_private(&config.join("20-secure.toml"), &text)
     };
 
-    // Without the socket, as with an older daemon, only the member's own address is admitted.
+    // Without the socket, only the member's own address is admitted.
     secure(&address)?;
     member.start()?;
     eventually("the daemon answers", || {

@@ -212,12 +212,7 @@ impl Code {
 
     /// Whether `wait --healthy` waits while this check has no result.
     pub fn is_awaited(self) -> bool {
-        match self {
-            // Release 0.1.0 never reports it, which must not block its upgrade.
-            Code::StateVolume => false,
-            // A rollout must not continue on evidence about the previous configuration.
-            Code::Rechecks => true,
-            _ => !self.is_advisory(),
-        }
+        // A rollout must not continue on evidence about the previous configuration.
+        self == Code::Rechecks || !self.is_advisory()
     }
 }

@@ -8,7 +8,7 @@ pub struct MembershipHealth {
     /// Whether PostgreSQL is about to stop because the member was asked to leave.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
-    /// The feature version of its daemon; absent in the first release.
+    /// The feature version of its daemon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_version: Option<u32>,
 }

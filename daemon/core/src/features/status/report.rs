@@ -16,7 +16,7 @@ pub struct ChecksHealth {
     /// The required checks that have no recent result.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unknown_checks: BTreeSet<String>,
-    /// What is compared between hosts. Absent in releases up to 0.2.0.
+    /// What is compared between hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<Box<HostFacts>>,
 }

@@ -201,7 +201,7 @@ fn data_volume(report: &MemberReport) -> Option<Outcome> {
     Some(Outcome::Passed)
 }
 
-/// Compares the member's host with the others. Releases up to 0.2.0 do not describe theirs.
+/// Compares the member's host with the others.
 fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outcome)> {
     let name = &report.member;
     let mut found = Vec::new();
@@ -222,7 +222,7 @@ fn of_host(view: &ClusterView, report: &MemberReport) -> Vec<(&'static str, Outc
         .state
         .databases()
         .filter_map(|(other, _)| Some((reachable(view, other)?.server_version?, other)));
-    // Release 0.1.0, and a daemon that has no session yet, report only the major version.
+    // A daemon that has no session yet reports only the major version.
     let own = report
         .server_version
         .filter(|own| !own.is_multiple_of(10_000));
