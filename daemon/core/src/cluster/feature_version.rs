@@ -8,7 +8,6 @@ use super::state::ClusterState;
 use crate::base::{MemberName, Rejected};
 use crate::features::endpoint::state::pool_mode::PoolMode;
 use crate::features::settings::change::SettingsChange;
-use crate::features::settings::values::Settings;
 
 /// The feature version of release 0.4.0, the oldest with which this build can run.
 pub const OLDEST: u32 = 16;
@@ -34,34 +33,26 @@ fn names_pool_mode(change: &SettingsChange) -> bool {
     endpoints.any(|it| it.pool_mode != PoolMode::Unconfirmed)
 }
 
-fn has_plain_switch(settings: &Settings) -> bool {
-    settings.return_to_strict || settings.accept_subscription_loss || settings.hold_jobs
-}
-
 impl Command {
     /// The lowest supported feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
             Command::Grant(grant) if grant.continues => PLAIN_DEFAULTS,
             Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
-            Command::Form { requires_tls, .. } if *requires_tls => PLAIN_DEFAULTS,
-            Command::ChangeSettings { change, .. }
-                if names_pool_mode(change)
-                    || change
-                        .return_to_strict
-                        .or(change.accept_subscription_loss)
-                        .or(change.hold_jobs)
-                        .is_some()
-                    || change.whole.as_deref().is_some_and(has_plain_switch) =>
-            {
-                PLAIN_DEFAULTS
+            Command::ChangeSettings { change, .. } => {
+                let of_pool_mode = names_pool_mode(change).then_some(PLAIN_DEFAULTS);
+                change.feature_version().max(of_pool_mode).unwrap_or(OLDEST)
             }
-            Command::Form { settings, .. }
-            | Command::Restored { settings, .. }
-            | Command::RestoredBackup { settings, .. }
-                if has_plain_switch(settings) =>
-            {
-                PLAIN_DEFAULTS
+            Command::Form {
+                settings,
+                requires_tls,
+                ..
+            } => {
+                let of_tls = requires_tls.then_some(PLAIN_DEFAULTS);
+                settings.feature_version().max(of_tls).unwrap_or(OLDEST)
+            }
+            Command::Restored { settings, .. } | Command::RestoredBackup { settings, .. } => {
+                settings.feature_version().unwrap_or(OLDEST)
             }
             _ => OLDEST,
         }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::access::AccessChange;
+use super::fields::simple_settings;
 use super::recovery::RecoverySetting;
 use super::switches::Switch;
 use super::values::{MemberSettings, Settings};
@@ -24,119 +25,109 @@ pub type PerMember<T> = BTreeMap<MemberName, Option<T>>;
 /// PostgreSQL parameter values. `None` removes the parameter.
 pub type ParameterChange = BTreeMap<String, Option<String>>;
 
-/// The settings to change. This is stored in the Raft log, so fields must never be renamed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct SettingsChange {
-    /// Replaces all settings before the other fields are applied.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub whole: Option<Box<Settings>>,
-    /// See [`Settings::mode`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub mode: Option<Mode>,
-    /// See [`Settings::k`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub k: Option<u32>,
-    /// See [`Settings::k_min`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub k_min: Option<u32>,
-    /// See [`Settings::auto_sync_standbys`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub auto_sync_standbys: Option<bool>,
-    /// See [`Settings::require_other_zone`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub require_other_zone: Option<bool>,
-    /// See [`Settings::return_to_strict`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub return_to_strict: Option<bool>,
-    /// See [`Settings::accept_subscription_loss`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub accept_subscription_loss: Option<bool>,
-    /// See [`Settings::hold_jobs`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub hold_jobs: Option<bool>,
-    /// See [`Settings::preset`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub preset: Option<Preset>,
-    /// See [`Settings::maximum_lag_on_failover_bytes`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub maximum_lag_on_failover_bytes: Option<u64>,
-    /// See [`Settings::seal_patience_ms`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub seal_patience_ms: Option<u64>,
-    /// See [`Settings::probe_limit_ms`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub probe_limit_ms: Option<u64>,
-    /// See [`Settings::keep_standby_sessions`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub keep_standby_sessions: Option<bool>,
-    /// See [`Settings::accept_other_collations`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub accept_other_collations: Option<bool>,
-    /// See [`Settings::standby_cluster`]. `Some(None)` removes it.
-    #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
-    pub standby_cluster: Option<Option<RemotePrimary>>,
-    /// See [`Settings::backup_schedule`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backup_schedule: Option<Recurrence>,
-    /// See [`Settings::recovery`]. Applied in order.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub recovery: Vec<RecoverySetting>,
-    /// See [`Settings::zones`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub zones: PerMember<String>,
-    /// See [`MemberSettings::nosync`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub nosync: PerMember<bool>,
-    /// See [`MemberSettings::sync_priority`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub sync_priority: PerMember<u32>,
-    /// See [`MemberSettings::nofailover`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub nofailover: PerMember<bool>,
-    /// See [`MemberSettings::failover_priority`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub failover_priority: PerMember<u32>,
-    /// See [`MemberSettings::noloadbalance`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub noloadbalance: PerMember<bool>,
-    /// See [`MemberSettings::clonefrom`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub clonefrom: PerMember<bool>,
-    /// See [`Settings::parameters`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub parameters: ParameterChange,
-    /// See [`Settings::primary_parameters`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub primary_parameters: ParameterChange,
-    /// See [`Settings::standby_parameters`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub standby_parameters: ParameterChange,
-    /// See [`MemberSettings::tags`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub member_tags: BTreeMap<MemberName, ParameterChange>,
-    /// See [`MemberSettings::parameters`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub member_parameters: BTreeMap<MemberName, ParameterChange>,
-    /// See [`Settings::access`]. Applied in order.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub access: Vec<AccessChange>,
-    /// See [`Settings::slots`]. `None` removes a slot.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub slots: BTreeMap<String, Option<PermanentSlot>>,
-    /// See [`Settings::member_slots_ttl_ms`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub member_slots_ttl_ms: Option<u64>,
-    /// See [`Settings::endpoint`]. `Some(None)` disables it.
-    #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
-    pub endpoint: Option<Option<Endpoint>>,
-    /// See [`Settings::security`]. Applied in order.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub security: Vec<Switch>,
-    /// See [`Settings::webhooks`]. `None` removes a webhook.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub webhooks: BTreeMap<String, Option<Webhook>>,
+macro_rules! define_change {
+    (
+        [$($(#[$early_attribute:meta])* $early:ident: $early_type:ty = $early_default:expr,)+]
+        [$($(#[$attribute:meta])* $field:ident: $type:ty = $default:expr,)+]
+    ) => {
+        /// The settings to change. This is stored in the Raft log, so fields must never be renamed.
+        #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(deny_unknown_fields, default)]
+        pub struct SettingsChange {
+            /// Replaces all settings before the other fields are applied.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub whole: Option<Box<Settings>>,
+            /// See [`Settings::mode`].
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub mode: Option<Mode>,
+            /// See [`Settings::k`].
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub k: Option<u32>,
+            /// See [`Settings::k_min`].
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub k_min: Option<u32>,
+            $(
+                #[doc = concat!("See [`Settings::", stringify!($early), "`].")]
+                #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+                pub $early: Option<$early_type>,
+            )+
+            /// See [`Settings::preset`].
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub preset: Option<Preset>,
+            $(
+                #[doc = concat!("See [`Settings::", stringify!($field), "`].")]
+                #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+                pub $field: Option<$type>,
+            )+
+            /// See [`Settings::recovery`]. Applied in order.
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            pub recovery: Vec<RecoverySetting>,
+            /// See [`Settings::zones`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub zones: PerMember<String>,
+            /// See [`MemberSettings::nosync`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub nosync: PerMember<bool>,
+            /// See [`MemberSettings::sync_priority`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub sync_priority: PerMember<u32>,
+            /// See [`MemberSettings::nofailover`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub nofailover: PerMember<bool>,
+            /// See [`MemberSettings::failover_priority`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub failover_priority: PerMember<u32>,
+            /// See [`MemberSettings::noloadbalance`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub noloadbalance: PerMember<bool>,
+            /// See [`MemberSettings::clonefrom`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub clonefrom: PerMember<bool>,
+            /// See [`Settings::parameters`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub parameters: ParameterChange,
+            /// See [`Settings::primary_parameters`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub primary_parameters: ParameterChange,
+            /// See [`Settings::standby_parameters`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub standby_parameters: ParameterChange,
+            /// See [`MemberSettings::tags`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub member_tags: BTreeMap<MemberName, ParameterChange>,
+            /// See [`MemberSettings::parameters`].
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub member_parameters: BTreeMap<MemberName, ParameterChange>,
+            /// See [`Settings::access`]. Applied in order.
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            pub access: Vec<AccessChange>,
+            /// See [`Settings::slots`]. `None` removes a slot.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub slots: BTreeMap<String, Option<PermanentSlot>>,
+            /// See [`Settings::member_slots_ttl_ms`].
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub member_slots_ttl_ms: Option<u64>,
+            /// See [`Settings::endpoint`]. `Some(None)` disables it.
+            #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+            pub endpoint: Option<Option<Endpoint>>,
+            /// See [`Settings::security`]. Applied in order.
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            pub security: Vec<Switch>,
+            /// See [`Settings::webhooks`]. `None` removes a webhook.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub webhooks: BTreeMap<String, Option<Webhook>>,
+        }
+
+        impl SettingsChange {
+            fn apply_simple(&self, next: &mut Settings) {
+                $(assign(self.$early.as_ref(), &mut next.$early);)+
+                $(assign(self.$field.as_ref(), &mut next.$field);)+
+            }
+        }
+    };
 }
+
+simple_settings!(define_change);
 
 impl SettingsChange {
     /// Completes a requested endpoint before it is proposed. See [`Endpoint::inherit_pool_mode`].
@@ -161,45 +152,23 @@ impl SettingsChange {
             Some(whole) => (**whole).clone(),
             None => settings.clone(),
         };
-        next.mode = self.mode.unwrap_or(next.mode);
-        next.k = self.k.unwrap_or(next.k);
+        self.apply_simple(&mut next);
+        assign(self.preset.as_ref(), &mut next.preset);
+        assign(self.mode.as_ref(), &mut next.mode);
+        assign(self.k.as_ref(), &mut next.k);
+        assign(self.k_min.as_ref(), &mut next.k_min);
+        assign(self.endpoint.as_ref(), &mut next.endpoint);
         // A number that the operator chooses stays, even in a document that repeats the other setting.
         let is_overridden = settings.auto_sync_standbys && next.k != settings.k;
-        let is_automatic = self
-            .auto_sync_standbys
-            .unwrap_or(next.auto_sync_standbys && self.k.is_none());
-        next.auto_sync_standbys = is_automatic && !is_overridden;
-        next.require_other_zone = self.require_other_zone.unwrap_or(next.require_other_zone);
+        let is_chosen = self.k.is_some() && self.auto_sync_standbys.is_none();
+        next.auto_sync_standbys &= !is_chosen && !is_overridden;
         // A mode that the operator chooses is final.
-        let returns = next.return_to_strict && self.mode.is_none();
-        next.return_to_strict = self.return_to_strict.unwrap_or(returns);
-        let accepts = self.accept_subscription_loss;
-        next.accept_subscription_loss = accepts.unwrap_or(next.accept_subscription_loss);
-        next.hold_jobs = self.hold_jobs.unwrap_or(next.hold_jobs);
-        next.k_min = self.k_min.unwrap_or(next.k_min);
-        next.preset = self.preset.unwrap_or(next.preset);
-        let bytes = self.maximum_lag_on_failover_bytes;
-        next.maximum_lag_on_failover_bytes = bytes.unwrap_or(next.maximum_lag_on_failover_bytes);
-        next.seal_patience_ms = self.seal_patience_ms.unwrap_or(next.seal_patience_ms);
-        next.probe_limit_ms = self.probe_limit_ms.unwrap_or(next.probe_limit_ms);
-        let keeps = self.keep_standby_sessions;
-        next.keep_standby_sessions = keeps.unwrap_or(next.keep_standby_sessions);
-        let accepts = self.accept_other_collations;
-        next.accept_other_collations = accepts.unwrap_or(next.accept_other_collations);
-        if let Some(remote) = &self.standby_cluster {
-            next.standby_cluster = remote.clone();
-        }
-        if let Some(endpoint) = &self.endpoint {
-            next.endpoint = endpoint.clone();
-        }
-        if let Some(schedule) = &self.backup_schedule {
-            next.backup_schedule = schedule.clone();
-        }
+        next.return_to_strict &= self.mode.is_none() || self.return_to_strict.is_some();
         for entry in &self.recovery {
             next.recovery.set(entry);
         }
         for switch in &self.security {
-            next.security.set(switch.clone());
+            next.security.set(switch);
         }
         merge_map(&self.webhooks, &mut next.webhooks);
         merge_map(&self.zones, &mut next.zones);
@@ -245,6 +214,12 @@ impl SettingsChange {
 /// Deserializes an explicit `null` as `Some(None)`, to distinguish it from a missing key.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
+}
+
+fn assign<T: Clone>(change: Option<&T>, into: &mut T) {
+    if let Some(value) = change {
+        into.clone_from(value);
+    }
 }
 
 /// Inserts the entries that have a value and removes those that are `None`.

@@ -37,6 +37,9 @@ pub struct Descriptor {
     pub is_in_config_file: bool,
     /// The first and last of a range of invalid numbers, and the error message for them.
     pub invalid: Option<(u64, u64, &'static str)>,
+    /// The feature version that added it, unless every supported release has it.
+    pub since: Option<u32>,
+    pub(super) is_named: fn(&SettingsChange) -> bool,
     pub(super) listed: Listed,
     pub(super) suffix: &'static str,
     pub(super) get: fn(&Settings) -> Value,
@@ -53,6 +56,11 @@ impl Descriptor {
     pub(super) const fn required(mut self) -> Self {
         self.is_required = true;
         self.with_listing(Listed::Always)
+    }
+
+    pub(super) const fn since(mut self, feature_version: u32) -> Self {
+        self.since = Some(feature_version);
+        self
     }
 
     pub(super) const fn in_config_file(mut self) -> Self {

@@ -6,6 +6,7 @@ pub mod change;
 pub mod descriptor;
 mod diff;
 pub mod effect;
+mod fields;
 pub mod hba_rule;
 pub mod health;
 pub mod key;

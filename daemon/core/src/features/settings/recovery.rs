@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::settings_group;
 use crate::base::Recurrence;
 use crate::features::backups::state::repository::{BackupSetup, Destination, Store};
 use crate::features::backups::state::run::VerifyLevel;
@@ -18,50 +19,9 @@ const SCRUB_RATE: u64 = 32 << 20;
 /// The default of `drill_window_length`.
 const DRILL_WINDOW_LENGTH_MS: u64 = 3_600_000;
 
-/// Defines the stored form of each setting: its field in [`RecoverySettings`], its variant of
-/// [`RecoverySetting`] and its default. The table of settings describes them.
-macro_rules! recovery_settings {
-    ($($(#[$attribute:meta])* $field:ident: $variant:ident($kind:ty) = $default:expr,)+) => {
-        /// The recovery settings. An objective of `None` is not checked.
-        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(deny_unknown_fields, default)]
-        #[allow(missing_docs)]
-        pub struct RecoverySettings {
-            $($(#[$attribute])* pub $field: $kind,)+
-        }
-
-        impl Default for RecoverySettings {
-            fn default() -> Self {
-                RecoverySettings { $($field: $default,)+ }
-            }
-        }
-
-        /// One recovery setting with its value. This is stored in the Raft log.
-        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        #[allow(missing_docs)]
-        pub enum RecoverySetting {
-            $($variant($kind),)+
-        }
-
-        impl RecoverySettings {
-            /// All settings.
-            pub fn all(&self) -> Vec<RecoverySetting> {
-                let RecoverySettings { $($field,)+ } = self.clone();
-                vec![$(RecoverySetting::$variant($field),)+]
-            }
-
-            /// Applies one setting.
-            pub fn set(&mut self, setting: &RecoverySetting) {
-                match setting.clone() {
-                    $(RecoverySetting::$variant(value) => self.$field = value,)+
-                }
-            }
-        }
-    };
-}
-
-recovery_settings! {
+settings_group! {
+    /// The recovery settings. An objective of `None` is not checked.
+    RecoverySettings, RecoverySetting;
     #[serde(skip_serializing_if = "is_default")]
     incrementals: Incrementals(u32) = 0,
     #[serde(skip_serializing_if = "Recurrence::is_off")]
@@ -109,11 +69,6 @@ recovery_settings! {
 }
 
 impl RecoverySettings {
-    /// Whether all settings have their default values.
-    pub fn is_default(&self) -> bool {
-        *self == RecoverySettings::default()
-    }
-
     /// The settings that override `[backup]` in the config files.
     pub fn backup_setup(&self) -> BackupSetup {
         BackupSetup {
@@ -139,16 +94,6 @@ impl RecoverySettings {
             DrillKind::Restore => &self.restore_drill_schedule,
             DrillKind::Site => &self.site_drill_schedule,
         }
-    }
-
-    /// The settings that differ from their defaults.
-    pub fn changed(&self) -> Vec<RecoverySetting> {
-        let default = RecoverySettings::default().all();
-        let current = self.all().into_iter().zip(default);
-        current
-            .filter(|(current, default)| current != default)
-            .map(|(current, _)| current)
-            .collect()
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::fields::settings_group;
 use super::value::{BOOLEAN, InvalidValue, Type, Value};
 use crate::base::InvalidKeyword;
 
@@ -31,54 +32,24 @@ impl HttpClientAuth {
     }
 }
 
-/// The switches. With `None`, each member's config file decides.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Switches {
+settings_group! {
+    /// The switches. With `None`, each member's config file decides.
+    Switches, Switch;
     /// Whether a joining host can fetch the secrets.
-    pub allow_join: Option<bool>,
+    allow_join: AllowJoin(Option<bool>) = None,
     /// Whether reads need a role.
-    pub require_viewer: Option<bool>,
+    require_viewer: RequireViewer(Option<bool>) = None,
     /// The networks that may make changes. An empty list allows all.
-    pub write_allowlist: Option<Vec<String>>,
+    write_allowlist: WriteAllowlist(Option<Vec<String>>) = None,
     /// Whether gRPC clients need a certificate.
-    pub client_auth: Option<bool>,
+    client_auth: ClientAuth(Option<bool>) = None,
     /// Which HTTP requests need a certificate.
-    pub http_client_auth: Option<HttpClientAuth>,
+    http_client_auth: HttpClientAuth(Option<HttpClientAuth>) = None,
     /// Whether health checks may use plain HTTP.
-    pub plain_http_probes: Option<bool>,
-}
-
-/// A new value for one field of [`Switches`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[allow(missing_docs)]
-pub enum Switch {
-    AllowJoin(Option<bool>),
-    RequireViewer(Option<bool>),
-    WriteAllowlist(Option<Vec<String>>),
-    ClientAuth(Option<bool>),
-    HttpClientAuth(Option<HttpClientAuth>),
-    PlainHttpProbes(Option<bool>),
+    plain_http_probes: PlainHttpProbes(Option<bool>) = None,
 }
 
 impl Switches {
-    /// Whether no switch is set.
-    pub fn is_default(&self) -> bool {
-        *self == Switches::default()
-    }
-
-    pub(crate) fn set(&mut self, switch: Switch) {
-        match switch {
-            Switch::AllowJoin(value) => self.allow_join = value,
-            Switch::RequireViewer(value) => self.require_viewer = value,
-            Switch::WriteAllowlist(value) => self.write_allowlist = value,
-            Switch::ClientAuth(value) => self.client_auth = value,
-            Switch::HttpClientAuth(value) => self.http_client_auth = value,
-            Switch::PlainHttpProbes(value) => self.plain_http_probes = value,
-        }
-    }
-
     /// Whether `write_allowlist` admits a caller. `None` if it is not set.
     pub fn admits(&self, address: Option<IpAddr>) -> Option<bool> {
         let list = self.write_allowlist.as_ref()?;

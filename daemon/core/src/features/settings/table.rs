@@ -1,8 +1,8 @@
 //! The table of settings, which drives parsing, range checks, diffs, output, help, `[settings]` and
 //! `docs/reference/settings.md`.
 //!
-//! To add a setting, add its stored field and default (`mod.rs` and `change.rs`, or `recovery.rs`),
-//! add a line to [`SETTINGS`], and require a new feature version for it (`change/feature.rs`).
+//! To add a setting, declare its stored field in `fields.rs` (or `recovery.rs` or `switches.rs`), and add
+//! a line to [`SETTINGS`] with `.since(VERSION)`, the feature version of the next release.
 
 use super::change::SettingsChange;
 use super::descriptor::{Descriptor, Listed};
@@ -21,22 +21,22 @@ macro_rules! setting {
     ($key:literal, security.$field:ident as $variant:ident, $kind:ident, $help:literal) => {
         setting!(@build $key, $kind, $help, false, [security.$field], |change, value| {
             change.security.push(Switch::$variant(value))
-        })
+        }, change.security.iter().any(|it| matches!(it, Switch::$variant(_))))
         .with_alias(stringify!($field))
         .with_listing(Listed::LastIfChanged)
     };
     ($key:literal, recovery.$field:ident as $variant:ident, $kind:ident, $help:literal) => {
         setting!(@build $key, $kind, $help, true, [recovery.$field], |change, value| {
             change.recovery.push(RecoverySetting::$variant(value))
-        })
+        }, change.recovery.iter().any(|it| matches!(it, RecoverySetting::$variant(_))))
     };
     ($key:literal, $field:ident, $kind:ident, $help:literal) => {
         setting!(@build $key, $kind, $help, false, [$field], |change, value| {
             change.$field = Some(value)
-        })
+        }, change.$field.is_some())
     };
     (@build $key:literal, $kind:ident, $help:literal, $is_recovery:literal, [$($path:ident).+],
-     |$change:ident, $value:ident| $store:block) => {
+     |$change:ident, $value:ident| $store:block, $is_named:expr) => {
         Descriptor {
             key: $key,
             alias: None,
@@ -46,6 +46,8 @@ macro_rules! setting {
             is_recovery: $is_recovery,
             is_in_config_file: false,
             invalid: None,
+            since: None,
+            is_named: |$change| $is_named,
             listed: Listed::IfChanged,
             suffix: $kind.suffix,
             get: |settings| ($kind.value)(&settings.$($path).+),
@@ -86,14 +88,16 @@ pub static SETTINGS: &[Descriptor] = &[
         .in_config_file(),
     setting!("return_to_strict", return_to_strict, BOOLEAN,
         "Whether `mode` becomes `strict` as soon as `min_sync_standbys` standbys are synchronous. Restoring a \
-         `strict` cluster onto too few members turns it on. That change, or setting `mode`, turns it off."),
+         `strict` cluster onto too few members turns it on. That change, or setting `mode`, turns it off.")
+        .since(17),
     setting!("accept_subscription_loss", accept_subscription_loss, BOOLEAN,
         "Whether subscriptions keep a `synchronous_commit` below `on`. They then apply small transactions \
          faster, but a failover can lose their rows.")
-        .in_config_file(),
+        .since(17).in_config_file(),
     setting!("hold_jobs", hold_jobs, BOOLEAN,
         "Whether pg_cron, pg_partman and TimescaleDB start no jobs. Restoring a new cluster that preloads one \
-         of them turns it on, and `clusterctl restore confirm` turns it off."),
+         of them turns it on, and `clusterctl restore confirm` turns it off.")
+        .since(17),
     setting!("preset", preset, PRESET, "The lease duration and Raft timers.").required(),
     setting!("maximum_lag_on_failover", maximum_lag_on_failover_bytes, SIZE,
         "In `async` mode, a standby that lags by more than this is not promoted automatically.")
@@ -259,6 +263,27 @@ pub fn find(name: &str) -> Option<&'static Descriptor> {
         .find(|setting| setting.key == name || setting.alias == Some(name))
 }
 
+impl Settings {
+    /// The feature version that a member needs to read these settings, if it is above the oldest.
+    pub(crate) fn feature_version(&self) -> Option<u32> {
+        let is_set = |it: &&Descriptor| it.since.is_some() && it.value(self) != it.default_value();
+        SETTINGS
+            .iter()
+            .filter(is_set)
+            .filter_map(|it| it.since)
+            .max()
+    }
+}
+
+impl SettingsChange {
+    /// Like [`Settings::feature_version`]. A change that names a setting needs its version even to reset it.
+    pub(crate) fn feature_version(&self) -> Option<u32> {
+        let named = SETTINGS.iter().filter(|it| (it.is_named)(self));
+        let whole = self.whole.as_deref().and_then(Settings::feature_version);
+        named.filter_map(|it| it.since).chain(whole).max()
+    }
+}
+
 impl BackupSetup {
     /// The key and value of each field that is set, as `settings set` accepts them.
     pub fn rows(&self) -> Vec<(String, String)> {
@@ -349,7 +374,22 @@ mod tests {
         }
         assert_eq!(settings.rows(), rows);
         assert_eq!(rows.len(), SETTINGS.len());
-        assert_eq!(settings.recovery.changed(), settings.recovery.all());
+        let of_recovery = SETTINGS.iter().filter(|setting| setting.is_recovery);
+        assert_eq!(settings.recovery.changed().len(), of_recovery.count());
+    }
+
+    #[test]
+    fn a_new_setting_needs_its_feature_version_and_is_not_stored_by_default() {
+        let stored = serde_json::to_string(&Settings::default()).expect("JSON");
+        for sample in SAMPLES.split(';') {
+            let (key, text) = sample.split_once('=').expect("KEY=VALUE");
+            let (setting, mut change) = (find(key).expect(key), SettingsChange::default());
+            setting.add_to(&mut change, text).expect(key);
+            let whole = SettingsChange::replace_all(change.applied_to(&Settings::default()));
+            assert_eq!(change.feature_version(), setting.since, "{key}");
+            assert_eq!(whole.feature_version(), setting.since, "{key}");
+            assert!(setting.since.is_none() || !stored.contains(key), "{key}");
+        }
     }
 
     #[test]

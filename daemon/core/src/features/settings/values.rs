@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessList, Lines};
+use super::fields::simple_settings;
 use super::libraries::listed;
 use super::recovery::RecoverySettings;
 use super::role::Role;
@@ -83,132 +84,95 @@ impl MemberSettings {
 /// The maximum of `k`. A larger value is never useful and is probably a typo.
 pub const MAX_SYNC_STANDBYS: u32 = 8;
 
-/// All cluster settings. Unknown keys are rejected.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Settings {
-    /// The lease and Raft timing.
-    pub preset: Preset,
-    /// Durability mode.
-    pub mode: Mode,
-    /// The number of standbys that acknowledge a commit, except in `async` mode. Default: 1.
-    #[serde(skip_serializing_if = "is_one")]
-    pub k: u32,
-    /// The minimum number of synchronous standbys in `strict` mode. Default: 1.
-    #[serde(skip_serializing_if = "is_one")]
-    pub k_min: u32,
-    /// The failure domain of each member. If zones are set, the primary and any `k` acknowledging
-    /// standbys span at least two zones, as long as a standby in another zone is available.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub zones: BTreeMap<MemberName, String>,
-    /// Whether `k` follows the number of members. A new cluster's config file turns this on.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub auto_sync_standbys: bool,
-    /// In `strict` mode, whether commits block while no standby in another zone acknowledges them.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub require_other_zone: bool,
-    /// Whether the mode becomes `strict` once `k_min` standbys are synchronous. A restore onto too few
-    /// members turns this on.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub return_to_strict: bool,
-    /// Whether subscriptions keep a `synchronous_commit` with which a failover can lose their rows.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub accept_subscription_loss: bool,
-    /// Whether job schedulers are held back. Restoring a new cluster that has one turns this on.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub hold_jobs: bool,
-    /// Per-member settings.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub members: BTreeMap<MemberName, MemberSettings>,
-    /// In `async` mode, a standby that lags the primary's last report by more bytes than this is
-    /// not promoted. Default: 1 MiB, as in Patroni.
-    pub maximum_lag_on_failover_bytes: u64,
-    /// How long a failover waits for a reachable member to seal before choosing among the others,
-    /// in milliseconds.
-    pub seal_patience_ms: u64,
-    /// A primary loses its lease if its durable write probe has not succeeded for this many
-    /// milliseconds.
-    pub probe_limit_ms: u64,
-    /// Whether sessions on a standby survive its promotion. Their writes are safe, but until the
-    /// epoch is activated they may read rows that a later primary lacks.
-    pub keep_standby_sessions: bool,
-    /// Whether a member whose collation library version differs from the primary's may be promoted.
-    /// Default: no, because its indexes would be corrupt.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub accept_other_collations: bool,
-    /// The remote primary, if this is a standby cluster. Default: the cluster has its own primary.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub standby_cluster: Option<RemotePrimary>,
-    /// When base backups are taken. Default: never.
-    #[serde(skip_serializing_if = "Recurrence::is_off")]
-    pub backup_schedule: Recurrence,
-    /// Backup verification, retention, scrubbing and recovery objectives.
-    #[serde(skip_serializing_if = "RecoverySettings::is_default")]
-    pub recovery: RecoverySettings,
-    /// PostgreSQL parameters for every member. A member's config file overrides them.
-    pub parameters: BTreeMap<String, String>,
-    /// PostgreSQL parameters for the primary. They override `parameters`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub primary_parameters: BTreeMap<String, String>,
-    /// PostgreSQL parameters for standbys. They override `parameters`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub standby_parameters: BTreeMap<String, String>,
-    /// `pg_hba.conf` and `pg_ident.conf` lines, placed after clusterd's own lines and before those
-    /// from the member's config file.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub access: BTreeMap<AccessList, Lines>,
-    /// Permanent replication slots that every primary has, by name.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub slots: BTreeMap<String, PermanentSlot>,
-    /// A member's slots are dropped after it has been unreachable for this many milliseconds. 0
-    /// keeps them for as long as it is a member.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub member_slots_ttl_ms: u64,
-    /// The endpoint for applications. Default: none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub endpoint: Option<setting::Endpoint>,
-    /// The security switches, which override the config files.
-    #[serde(skip_serializing_if = "switches::Switches::is_default")]
-    pub security: switches::Switches,
-    /// The webhooks, by name.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub webhooks: BTreeMap<String, notifications::state::Webhook>,
+macro_rules! define_settings {
+    (
+        [$($(#[$early_attribute:meta])* $early:ident: $early_type:ty = $early_default:expr,)+]
+        [$($(#[$attribute:meta])* $field:ident: $type:ty = $default:expr,)+]
+    ) => {
+        /// All cluster settings. Unknown keys are rejected.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(deny_unknown_fields, default)]
+        pub struct Settings {
+            /// The lease and Raft timing.
+            pub preset: Preset,
+            /// Durability mode.
+            pub mode: Mode,
+            /// The number of standbys that acknowledge a commit, except in `async` mode. Default: 1.
+            #[serde(skip_serializing_if = "is_one")]
+            pub k: u32,
+            /// The minimum number of synchronous standbys in `strict` mode. Default: 1.
+            #[serde(skip_serializing_if = "is_one")]
+            pub k_min: u32,
+            /// The failure domain of each member. If zones are set, the primary and any `k` acknowledging
+            /// standbys span at least two zones, as long as a standby in another zone is available.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub zones: BTreeMap<MemberName, String>,
+            $($(#[$early_attribute])* pub $early: $early_type,)+
+            /// Per-member settings.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub members: BTreeMap<MemberName, MemberSettings>,
+            $($(#[$attribute])* pub $field: $type,)+
+            /// Backup verification, retention, scrubbing and recovery objectives.
+            #[serde(skip_serializing_if = "RecoverySettings::is_default")]
+            pub recovery: RecoverySettings,
+            /// PostgreSQL parameters for every member. A member's config file overrides them.
+            pub parameters: BTreeMap<String, String>,
+            /// PostgreSQL parameters for the primary. They override `parameters`.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub primary_parameters: BTreeMap<String, String>,
+            /// PostgreSQL parameters for standbys. They override `parameters`.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub standby_parameters: BTreeMap<String, String>,
+            /// `pg_hba.conf` and `pg_ident.conf` lines, placed after clusterd's own lines and before those
+            /// from the member's config file.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub access: BTreeMap<AccessList, Lines>,
+            /// Permanent replication slots that every primary has, by name.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub slots: BTreeMap<String, PermanentSlot>,
+            /// A member's slots are dropped after it has been unreachable for this many milliseconds. 0
+            /// keeps them for as long as it is a member.
+            #[serde(skip_serializing_if = "is_zero")]
+            pub member_slots_ttl_ms: u64,
+            /// The endpoint for applications. Default: none.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub endpoint: Option<setting::Endpoint>,
+            /// The security switches, which override the config files.
+            #[serde(skip_serializing_if = "switches::Switches::is_default")]
+            pub security: switches::Switches,
+            /// The webhooks, by name.
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            pub webhooks: BTreeMap<String, notifications::state::Webhook>,
+        }
+
+        impl Default for Settings {
+            fn default() -> Self {
+                Settings {
+                    preset: Preset::Lan,
+                    mode: Mode::default(),
+                    k: 1,
+                    k_min: 1,
+                    zones: BTreeMap::new(),
+                    $($early: $early_default,)+
+                    members: BTreeMap::new(),
+                    $($field: $default,)+
+                    recovery: RecoverySettings::default(),
+                    parameters: BTreeMap::new(),
+                    primary_parameters: BTreeMap::new(),
+                    standby_parameters: BTreeMap::new(),
+                    access: BTreeMap::new(),
+                    slots: BTreeMap::new(),
+                    member_slots_ttl_ms: 0,
+                    endpoint: None,
+                    security: switches::Switches::default(),
+                    webhooks: BTreeMap::new(),
+                }
+            }
+        }
+    };
 }
 
-impl Default for Settings {
-    fn default() -> Self {
-        Settings {
-            preset: Preset::Lan,
-            mode: Mode::default(),
-            k: 1,
-            k_min: 1,
-            zones: BTreeMap::new(),
-            auto_sync_standbys: false,
-            require_other_zone: false,
-            return_to_strict: false,
-            accept_subscription_loss: false,
-            hold_jobs: false,
-            members: BTreeMap::new(),
-            maximum_lag_on_failover_bytes: 1024 * 1024,
-            seal_patience_ms: 1000,
-            probe_limit_ms: 5000,
-            keep_standby_sessions: false,
-            accept_other_collations: false,
-            standby_cluster: None,
-            backup_schedule: Recurrence::Off,
-            recovery: RecoverySettings::default(),
-            parameters: BTreeMap::new(),
-            primary_parameters: BTreeMap::new(),
-            standby_parameters: BTreeMap::new(),
-            access: BTreeMap::new(),
-            slots: BTreeMap::new(),
-            member_slots_ttl_ms: 0,
-            endpoint: None,
-            security: switches::Switches::default(),
-            webhooks: BTreeMap::new(),
-        }
-    }
-}
+simple_settings!(define_settings);
 
 impl Settings {
     /// The endpoint, if it includes PgBouncer.
