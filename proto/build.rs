@@ -17,7 +17,7 @@ const PLAIN: &str = "\
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
     Job Operation Operations PrimaryChange \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestoredTable RestorePlan Rule Sandbox \
-    ScheduledBackups SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
+    ScheduledBackups SettingSource SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus Upgrade UpgradeMember \
     VerdictLine Verification VerifyBackupReply PruneBackupsReply WalSource WhoAmIReply";
 
@@ -87,6 +87,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("Request", SKIP, "kind at_unix_ms to"),
     ("Schedule", SKIP, "work at_unix_ms"),
     ("ScheduledBackups", SKIP, "runs"),
+    ("SettingSource", SKIP, "key"),
     ("SettingsRevision", SKIP, "at_unix_ms rows"),
     ("SiteLag", OPTIONAL, "at_most_ms"),
     ("SiteStatus", OPTIONAL, "findings"),

@@ -941,8 +941,36 @@ fn settings_in_every_format() {
         priority,
         is_set,
     };
+    let source =
+        |key: &str, source: &str, member: Option<&str>, value: Option<&str>| v1::SettingSource {
+            key: key.to_owned(),
+            source: source.to_owned(),
+            members: member.into_iter().map(str::to_owned).collect(),
+            value: value.map(str::to_owned),
+        };
     let reply = v1::SettingsReply {
         host_rules: Vec::new(),
+        sources: vec![
+            source("mode", "default", None, None),
+            source("k", "cluster_setting", None, None),
+            source("zones.n1", "cluster_setting", None, None),
+            source("members.n3.nosync", "member_setting", None, None),
+            source(
+                "members.n3.parameters.work_mem",
+                "member_setting",
+                None,
+                None,
+            ),
+            source("parameters.work_mem", "cluster_setting", None, None),
+            source(
+                "parameters.work_mem",
+                "config_file",
+                Some("n1"),
+                Some("1GB"),
+            ),
+            source("parameters.work_mem", "unknown", Some("n2"), None),
+            source("backup_repository", "config_file", Some("n1"), Some("/srv")),
+        ],
         settings: Some(v1::Settings {
             preset: "lan".to_owned(),
             mode: "sync".to_owned(),

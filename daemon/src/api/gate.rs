@@ -8,6 +8,7 @@ use axum::http::{Extensions, HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster_core::features::security::state::access::Role;
+use cluster_core::features::settings::switches::Switches;
 use cluster_host::clock::now_unix_ms;
 use ipnet::IpNet;
 
@@ -282,10 +283,7 @@ impl Rules {
     }
 
     fn requires_viewer(&self) -> bool {
-        self.tls
-            .switches()
-            .require_viewer
-            .unwrap_or(self.require_viewer)
+        self.tls.switches().require_viewer(self.require_viewer)
     }
 
     fn reads_need_certificate(&self, rule: Rule) -> bool {
@@ -296,9 +294,9 @@ impl Rules {
                 self.tls.grpc_client_auth()
             }
             Protocol::Grpc => {
-                let setting = self.tls.switches().client_auth;
-                self.tls.grpc_client_auth()
-                    || (setting == Some(true) && self.tls.requires_external())
+                let in_file = self.tls.grpc_client_auth();
+                in_file
+                    || (self.tls.requires_external() && self.tls.switches().client_auth(in_file))
             }
         }
     }
@@ -316,11 +314,9 @@ impl Rules {
         // No file can correct the setting after the addresses have changed, so this host always may.
         let is_way_back = caller.operation == "Admin/ChangeSettings"
             && address.is_some_and(|it| it.is_loopback());
-        let is_admitted = match self.tls.switches().admits(address) {
-            Some(is_listed) => is_listed || is_way_back,
-            None => self.write_allowlist.is_empty() || self.write_allowlist.iter().any(is_in),
-        };
-        if !is_admitted {
+        let by_setting = self.tls.switches().admits(address);
+        let by_file = self.write_allowlist.is_empty() || self.write_allowlist.iter().any(is_in);
+        if !Switches::by_write_allowlist(by_setting.map(|it| it || is_way_back), by_file) {
             return Err(Denial::AddressNotAllowed);
         }
         let needs_certificate = self.protocol == Protocol::Http

@@ -39,9 +39,9 @@ pub type Secrets = BTreeMap<String, BTreeMap<String, String>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inherited {
-    /// From the cluster settings. It overrides the config file.
+    /// From the cluster settings.
     pub settings: BackupSetup,
-    /// From the other members' config files. This member's own file overrides it.
+    /// From the other members' config files.
     pub members: BackupSetup,
 }
 
@@ -145,6 +145,11 @@ impl BackupSources {
 
     /// The configuration that results from inheriting `inherited`.
     pub fn setup(&self, inherited: &Inherited) -> BackupSetup {
+        BackupSetup::resolve(&inherited.settings, &self.file_setup(), &inherited.members)
+    }
+
+    /// The part of `[backup]` that the settings can override.
+    pub(super) fn file_setup(&self) -> BackupSetup {
         let store = |location: &str, credentials: &Option<PathBuf>| {
             let mut store = Store {
                 location: location.to_owned(),
@@ -157,15 +162,14 @@ impl BackupSources {
         let repository = self
             .in_file()
             .map(|location| store(location, &options.credentials));
-        let own = BackupSetup {
+        BackupSetup {
             repository: repository.map_or(Destination::Unset, Destination::Store),
             recipients: options.recipients.iter().map(ToString::to_string).collect(),
             copies: copies
                 .map(|copy| store(&copy.repository, &copy.credentials))
                 .collect(),
             stream_interval_ms: millis(self.own.stream_interval),
-        };
-        inherited.settings.or(&own).or(&inherited.members)
+        }
     }
 
     /// Adds this member's credentials, key and tuning to `setup`.

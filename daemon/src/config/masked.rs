@@ -1,5 +1,7 @@
-//! The configuration as a support bundle shows it.
+//! The configuration without its secrets, as a support bundle and the member's reports show it.
 
+use cluster_core::features::settings::effect::FileValues;
+use cluster_core::features::settings::origin;
 use cluster_core::features::settings::secrets::{MASK, is_secret_at};
 use toml::Value;
 
@@ -18,6 +20,36 @@ pub struct MaskedConfig {
 }
 
 impl Config {
+    /// The values that compete with the cluster's settings. A key with its default counts as not set.
+    pub fn file_values(&self) -> FileValues {
+        let (security, backups) = (&self.effective.security, &self.backup_sources);
+        let switches = [
+            ("allow_join", security.allow_join.to_string()),
+            ("require_viewer", security.require_viewer.to_string()),
+            ("write_allowlist", security.write_allowlist.join(",")),
+            ("client_auth", security.client_auth.to_string()),
+            ("http_client_auth", security.http_client_auth.clone()),
+            ("plain_http_probes", security.plain_http_probes.to_string()),
+        ];
+        let mut rows = backups.file_setup().rows();
+        rows.extend(origin::tag_rows(&self.name, &self.tags));
+        for (key, value) in switches {
+            if !matches!(value.as_str(), "false" | "none" | "") {
+                rows.push((format!("security.{key}"), value));
+            }
+        }
+        for (name, value) in self.postgres.iter().flat_map(|it| &it.parameters) {
+            rows.push((
+                format!("parameters.{}", name.to_ascii_lowercase()),
+                value.clone(),
+            ));
+        }
+        for hook in &self.webhooks {
+            rows.push((format!("webhooks.{}", hook.name), MASK.to_owned()));
+        }
+        FileValues::new(rows, backups.inherited.members.rows())
+    }
+
     /// Like [`Config::dump`], but also masks parameters, access rules with a credential, webhook URLs,
     /// HTTP headers and the arguments of commands.
     pub fn masked(&self) -> MaskedConfig {

@@ -134,6 +134,7 @@ pub(super) fn start_loops(
         (reads_repository(config), backs_up_primary_only(config)),
         options.is_some_and(|options| options.external_restore_command.is_some()),
     ));
+    findings.lock().settings_effect.file = Some(config.file_values());
     findings.carry_over(&config.state_dir);
     let subsystems = Subsystems {
         config,

@@ -104,7 +104,7 @@ fn current_settings(cluster: &Cluster) -> Result<Rows> {
     let text = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let rows = text.lines().skip(1);
     Ok(rows
-        .filter_map(|line| line.split_once('\t'))
+        .filter_map(|line| line.rsplit_once('\t')?.0.split_once('\t'))
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect())
 }

@@ -192,7 +192,8 @@ fn a_replacement_returns_to_strict_mode_once_it_has_a_standby() -> Result<()> {
     lost.iter().try_for_each(Machine::power_off)?;
 
     let (first, second) = (machines.add("first")?, machines.add("second")?);
-    let has_mode = |mode| format!("clusterctl settings show -o tsv | grep -qx mode.{mode}");
+    let has_mode =
+        |mode| format!("clusterctl settings show -o tsv | cut -f1,2 | grep -qx mode.{mode}");
     ctl(&first, &format!("init --restore {REPOSITORY} --take-over"))?;
     first.sh(&has_mode("sync"))?;
     sql(&first, "CREATE TABLE written_alone ()")?;

@@ -105,9 +105,13 @@ pub(crate) fn settings_keys() -> String {
         }
         text += &entry(&setting.names(), &help);
     }
-    text.extend(KEY_PATTERNS.iter().map(|(key, help)| entry(key, help)));
+    text.extend(KEY_PATTERNS.iter().map(|(key, _, help)| entry(key, help)));
     text += "\nWith --member (overrides the member's configuration file):\n";
-    text.extend(MEMBER_SETTINGS.iter().map(|(key, help)| entry(key, help)));
+    text.extend(
+        MEMBER_SETTINGS
+            .iter()
+            .map(|(key, _, help)| entry(key, help)),
+    );
     text += "\nA schedule is off, 'every 6h', 'daily 02:00', 'weekly sun 02:00' or cron's, in UTC.";
     text.replace('`', "")
 }

@@ -9,7 +9,7 @@ use cluster_proto::json::extend;
 use cluster_proto::v1;
 use serde_json::json;
 
-/// Returns every setting, and the overrides of each member.
+/// Returns every setting, the overrides of each member and the sources.
 pub fn document(reply: &v1::SettingsReply) -> serde_json::Value {
     let settings = reply.settings.clone().unwrap_or_default();
     let members = reply.priorities.iter().map(|entry| {
@@ -21,7 +21,12 @@ pub fn document(reply: &v1::SettingsReply) -> serde_json::Value {
         .iter()
         .filter_map(|row| Some((row.key.strip_prefix("webhooks.")?, row.value.as_str())))
         .collect();
+    let mut sources: BTreeMap<&str, Vec<&v1::SettingSource>> = BTreeMap::new();
+    for source in &reply.sources {
+        sources.entry(&source.key).or_default().push(source);
+    }
     let rest = json!({
+        "sources": sources,
         "zones": settings.zones,
         "parameters": settings.parameters,
         "primary_parameters": settings.primary_parameters,

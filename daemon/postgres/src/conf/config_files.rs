@@ -12,7 +12,8 @@ use std::path::Path;
 pub(crate) use cluster_backup::local::layout::MANUAL_START_CONF;
 use cluster_core::MemberName;
 use cluster_core::features::replication::state::sync_standbys::members_named;
-use cluster_core::features::settings::parameters;
+use cluster_core::features::settings::precedence::Source;
+use cluster_core::features::settings::{parameters, resolve};
 use cluster_core::features::slots::state::{SPARE_SLOTS, limit_for};
 use cluster_host::files::if_exists;
 use cluster_host::system;
@@ -218,8 +219,7 @@ impl ConfigFiles {
         durable_file::write(&path, text.as_bytes(), self.owner)
     }
 
-    /// Merges parameters, in increasing precedence: defaults, imported values, cluster settings,
-    /// the member's config file, and the member's runtime settings.
+    /// Our defaults, overridden by the parameters of every source.
     pub(crate) fn wanted_parameters(&self, inputs: &ConfigInputs) -> BTreeMap<String, String> {
         let mut all: BTreeMap<String, String> = DEFAULTS
             .iter()
@@ -243,9 +243,13 @@ impl ConfigFiles {
         }
         let imported = self.data.imported().parameters;
         let own = &self.options.parameters;
-        let cluster = &inputs.parameters;
-        let runtime = &inputs.member_parameters;
-        for (name, value) in imported.iter().chain(cluster).chain(own).chain(runtime) {
+        let layers = resolve::PARAMETERS.ascending([
+            (Source::Imported, &imported),
+            (Source::Cluster, &inputs.parameters),
+            (Source::File, own),
+            (Source::Member, &inputs.member_parameters),
+        ]);
+        for (name, value) in layers.flatten() {
             let name = name.to_ascii_lowercase();
             // Managed parameters are filtered here too, because a later release may manage more
             // than the one that did the import. Only the member's config file may include other

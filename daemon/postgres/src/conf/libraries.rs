@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use cluster_core::features::settings::libraries::{PARAMETER, combine, is_plain, listed, split};
 use cluster_core::features::settings::pending::PendingRestart;
+use cluster_core::features::settings::precedence::Source;
+use cluster_core::features::settings::resolve::LIBRARIES;
 use cluster_host::installation::has_library;
 
 use crate::options::ConfigInputs;
@@ -19,8 +21,11 @@ const LOADED: &str = "SELECT setting FROM pg_settings WHERE name = 'shared_prelo
 impl ConfigInputs {
     /// The libraries that the settings give this member, if they have a list.
     pub(crate) fn libraries(&self) -> Option<Vec<&str>> {
-        let list = self.member_parameters.get(PARAMETER);
-        Some(split(list.or(self.parameters.get(PARAMETER))?))
+        let list = LIBRARIES.pick([
+            (Source::Member, self.member_parameters.get(PARAMETER)),
+            (Source::Cluster, self.parameters.get(PARAMETER)),
+        ]);
+        Some(split(list?))
     }
 }
 
@@ -52,11 +57,10 @@ impl ConfigFiles {
         if !all.contains_key("dynamic_library_path") {
             shared.retain(|name| !self.lacks_library(name));
         }
-        let own = self
-            .options
-            .parameters
-            .get(PARAMETER)
-            .or(imported.get(PARAMETER));
+        let own = LIBRARIES.pick([
+            (Source::File, self.options.parameters.get(PARAMETER)),
+            (Source::Imported, imported.get(PARAMETER)),
+        ]);
         let own = own.map_or("", String::as_str);
         // By default, pg_cron's jobs log in over TCP, for which they have no password.
         if shared.contains(&"pg_cron") && !own.contains("pg_cron") && !all.contains_key("cron.host")

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use cluster_core::features::settings::origin::{Origin, origins};
+use cluster_core::features::settings::secrets::MASK;
 use cluster_proto::v1;
 
 use super::AdminService;
 use crate::features::settings;
+use crate::features::status::topology;
 use crate::peer::wire;
 
 impl AdminService {
-    /// Only an admin sees possible secrets and the rules of this host.
+    /// Only an admin sees possible secrets, the values in config files and the rules of this host.
     pub(super) async fn settings_reply(&self, is_admin: bool) -> v1::SettingsReply {
         let host_rules = if is_admin {
             self.validator.host_rules().await
@@ -28,7 +31,23 @@ impl AdminService {
             is_set: state.settings.members.contains_key(name),
         });
         let revisions = state.settings_log.iter().map(wire::settings_revision);
+        let members = topology::members(&local_status, self.lease.now());
+        let files = members.iter().map(|facts| {
+            let report = facts.report.filter(|_| facts.is_fresh);
+            let file = report.and_then(|it| it.health.settings.effect.as_ref()?.file.as_ref());
+            (facts.name, facts.member.kind, file)
+        });
+        let sources = origins(&state.settings, &files.collect::<Vec<_>>());
+        let source = |origin: Origin| v1::SettingSource {
+            key: origin.key,
+            source: origin.provenance.as_str().to_owned(),
+            members: origin.members.iter().map(ToString::to_string).collect(),
+            value: origin
+                .value
+                .map(|it| if is_admin { it } else { MASK.to_owned() }),
+        };
         v1::SettingsReply {
+            sources: sources.into_iter().map(source).collect(),
             settings: Some(wire::encode_settings(&state.settings)),
             priorities: priorities.collect(),
             revision: state.settings_revision(),

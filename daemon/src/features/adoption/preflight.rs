@@ -7,8 +7,9 @@ use std::os::unix::fs::DirBuilderExt;
 
 use anyhow::Context;
 use cluster_core::Settings;
-use cluster_core::features::settings::access;
+use cluster_core::features::settings::precedence::Source;
 use cluster_core::features::settings::role::Role;
+use cluster_core::features::settings::{access, resolve};
 use cluster_postgres::parameters::{StartCheck, unmanaged_auto_conf};
 use cluster_postgres::{PostgresOptions, binaries_major};
 
@@ -104,9 +105,13 @@ pub(super) async fn try_start(
     let mut problems = Vec::new();
     for role in [Role::Standby, Role::Primary] {
         check.0.parameters = imported.parameters.clone();
-        check.set(&settings.parameters_of(role));
-        check.set(&own.parameters);
-        check.set(&settings.parameters_of_member(&config.name));
+        for layer in resolve::PARAMETERS.ascending([
+            (Source::Cluster, &settings.parameters_of(role)),
+            (Source::File, &own.parameters),
+            (Source::Member, &settings.parameters_of_member(&config.name)),
+        ]) {
+            check.set(layer);
+        }
         problems.extend(check.0.start_problem().await?);
         hba.extend(
             settings

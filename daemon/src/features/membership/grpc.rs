@@ -35,12 +35,12 @@ impl Enrollment for EnrollmentService {
     ) -> Result<Response<v1::EnrollReply>, Status> {
         let connection = request.extensions().get::<Connection>();
         let is_tls = connection.is_some_and(|connection| connection.is_tls);
-        let allow_join = self.tls.switches().allow_join;
+        let switches = self.tls.switches();
         let reply = enrollment::enroll(
             &self.cluster,
             self.enrollment
                 .as_ref()
-                .filter(|it| allow_join.unwrap_or(it.allow_join)),
+                .filter(|it| switches.allow_join(it.allow_join)),
             // A join string cannot verify an external certificate.
             is_tls && !self.tls.has_external(),
             request.into_inner(),

@@ -345,10 +345,7 @@ impl Tls {
 
     /// Whether health probes may use plain text even if other requests may not.
     pub fn allows_plain_probes(&self) -> bool {
-        self.switches()
-            .plain_http_probes
-            .unwrap_or(self.plain_probes)
-            || !self.requires_external()
+        self.switches().plain_http_probes(self.plain_probes) || !self.requires_external()
     }
 
     /// Whether `port` serves any request in plain text.
@@ -363,17 +360,14 @@ impl Tls {
             .as_deref()
             .filter(|_| self.requires_external());
         external.map_or(HttpClientAuth::None, |it| {
-            self.switches()
-                .http_client_auth
-                .unwrap_or(it.http_client_auth)
+            self.switches().http_client_auth(it.http_client_auth)
         })
     }
 
     /// Whether all gRPC clients need a certificate, including members.
     pub fn grpc_client_auth(&self) -> bool {
         let external = self.external.as_deref();
-        external.is_some_and(|external| external.client_auth)
-            && self.switches().client_auth != Some(false)
+        external.is_some_and(|external| external.client_auth) && self.switches().client_auth(true)
     }
 
     /// When the certificates in use expire, in seconds since the Unix epoch. The names are

@@ -5,6 +5,7 @@ pub mod edit;
 pub mod input;
 pub mod revisions;
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use cluster_core::features::settings::readable;
@@ -16,6 +17,8 @@ use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Paint, Report};
 use crate::request::requester;
+
+const UNKNOWN: &str = "unknown";
 
 /// Runs a `settings` subcommand.
 ///
@@ -54,20 +57,42 @@ pub async fn settings(context: &Context) -> Result<v1::SettingsReply, CliError> 
 
 /// Renders the settings as a table.
 pub fn render(settings: &v1::SettingsReply, paint: Paint) -> Report {
-    let cells: Vec<Vec<String>> = settings
+    let mut rows: Vec<(&str, &str)> = settings
         .rows
         .iter()
-        .map(|row| {
-            vec![
-                crate::output::text::setting(&row.key),
-                readable::value(&row.key, &row.value),
-            ]
-        })
+        .map(|row| (&*row.key, &*row.value))
         .collect();
+    for source in settings.sources.iter().filter(|it| it.value.is_some()) {
+        if rows.iter().all(|(key, _)| *key != source.key) {
+            rows.push((&source.key, ""));
+        }
+    }
+    let cells = rows.iter().map(|(key, value)| {
+        vec![
+            crate::output::text::setting(key),
+            readable::value(key, value),
+            describe_sources(settings, key),
+        ]
+    });
+    let names = ["Key", "Value", "Source"];
+    let mut report = Report::listing("", &names, cells.collect(), document(settings), paint);
     // TSV contains only the settings, so that `settings apply` can read it back.
-    let mut report = Report::listing("", &["Key", "Value"], cells, document(settings), paint);
+    report.rows.truncate(1 + settings.rows.len());
     for (cells, row) in report.rows.iter_mut().skip(1).zip(&settings.rows) {
-        *cells = vec![row.key.clone(), row.value.clone()];
+        cells[0].clone_from(&row.key);
+        cells[1].clone_from(&row.value);
+    }
+    let unknown = settings.sources.iter().filter(|it| it.source == UNKNOWN);
+    let unknown: BTreeSet<&str> = unknown
+        .flat_map(|it| &it.members)
+        .map(String::as_str)
+        .collect();
+    if !unknown.is_empty() {
+        let names = Vec::from_iter(unknown).join(", ");
+        let _ = writeln!(
+            report.human,
+            "The config files of {names} are unknown, and may set other keys."
+        );
     }
     if !settings.host_rules.is_empty() {
         let rules = settings.host_rules.join("\n  ");
@@ -85,6 +110,31 @@ pub fn render(settings: &v1::SettingsReply, paint: Paint) -> Report {
         let _ = writeln!(report.human, "{:<12} {text}{overrides}", member.member);
     }
     report
+}
+
+/// Such as `cluster setting; config file of db1, db2: 1GB; unknown on db3`.
+fn describe_sources(settings: &v1::SettingsReply, key: &str) -> String {
+    let describe = |it: &v1::SettingSource| {
+        let mut text = it.source.replace('_', " ");
+        if !it.members.is_empty() {
+            let is_owned = matches!(it.source.as_str(), "config_file" | "member_setting");
+            let _ = write!(
+                text,
+                " {} {}",
+                if is_owned { "of" } else { "on" },
+                it.members.join(", ")
+            );
+        }
+        text.extend(it.value.iter().map(|value| format!(": {value}")));
+        text
+    };
+    let of_key = settings.sources.iter().filter(|it| it.key == key);
+    let all: Vec<String> = of_key.map(describe).collect();
+    if all.is_empty() {
+        UNKNOWN.to_owned()
+    } else {
+        all.join("; ")
+    }
 }
 
 /// Formats the overrides of the synchronous priority in brackets, if there are any.

@@ -1,6 +1,7 @@
 //! Describes one single-valued setting. The descriptors themselves are in [`super::table`].
 
 use super::change::SettingsChange;
+use super::precedence::Precedence;
 use super::value::{InvalidValue, Value};
 use super::values::Settings;
 
@@ -37,6 +38,8 @@ pub struct Descriptor {
     pub is_in_config_file: bool,
     /// The first and last of a range of invalid numbers, and the error message for them.
     pub invalid: Option<(u64, u64, &'static str)>,
+    /// How it ranks against the config files.
+    pub precedence: Precedence,
     /// The feature version that added it, unless every supported release has it.
     pub since: Option<u32>,
     pub(super) is_named: fn(&SettingsChange) -> bool,
@@ -56,6 +59,11 @@ impl Descriptor {
     pub(super) const fn required(mut self) -> Self {
         self.is_required = true;
         self.with_listing(Listed::Always)
+    }
+
+    pub(super) const fn with_precedence(mut self, precedence: Precedence) -> Self {
+        self.precedence = precedence;
+        self
     }
 
     pub(super) const fn since(mut self, feature_version: u32) -> Self {

@@ -41,6 +41,11 @@ pub fn parameter(key: &str) -> Option<&str> {
         .find_map(|prefix| key.strip_prefix(prefix))
 }
 
+/// The member and the rest of a key that begins with `members.NAME.`.
+pub fn of_member(key: &str) -> Option<(&str, &str)> {
+    key.strip_prefix("members.")?.split_once('.')
+}
+
 /// Whether a canonical key names a line of `pg_hba.conf` or `pg_ident.conf`.
 pub fn is_access_line(key: &str) -> bool {
     let of_role = key.strip_prefix("primary.");
@@ -63,7 +68,7 @@ pub fn is_known(key: &str) -> bool {
     let mut patterns = KEY_PATTERNS.iter().chain(MEMBER_SETTINGS);
     table::find(key).is_some()
         || matches!(head, "members" | "security")
-        || patterns.any(|(pattern, _)| pattern.split('.').next() == Some(head))
+        || patterns.any(|(pattern, ..)| pattern.split('.').next() == Some(head))
 }
 
 /// Whether a canonical key looks like a PostgreSQL parameter that lacks `parameters.`.

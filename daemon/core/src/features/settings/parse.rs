@@ -33,7 +33,7 @@ fn is_member_key(key: &str) -> bool {
     !key.contains('.')
         && table::MEMBER_SETTINGS
             .iter()
-            .any(|(known, _)| *known == key)
+            .any(|(known, ..)| *known == key)
 }
 
 /// The endings of the names of PostgreSQL's own parameters that take a duration.

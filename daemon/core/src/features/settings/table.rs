@@ -6,6 +6,9 @@
 
 use super::change::SettingsChange;
 use super::descriptor::{Descriptor, Listed};
+use super::precedence::Precedence::{
+    self, Combined, FileFirst, Inherited, SettingFirst, SettingOnly,
+};
 use super::recovery::{MAX_INCREMENTALS, RecoverySetting};
 use super::switches::{NETWORKS, REQUESTS, SWITCH, Switch};
 use super::value::{
@@ -46,6 +49,7 @@ macro_rules! setting {
             is_recovery: $is_recovery,
             is_in_config_file: false,
             invalid: None,
+            precedence: SettingOnly,
             since: None,
             is_named: |$change| $is_named,
             listed: Listed::IfChanged,
@@ -182,14 +186,18 @@ pub static SETTINGS: &[Descriptor] = &[
         .rejecting(0, 59_999, "must be at least 1min"),
     setting!("backup_repository", recovery.backup_repository as BackupRepository, DESTINATION,
         "Where every member stores backups and WAL. `clusterctl backup enable` checks and sets it. If \
-         it is not set, `[backup]` in the config files applies."),
+         it is not set, `[backup]` in the config files applies.")
+        .with_precedence(Inherited),
     setting!("backup_recipients", recovery.backup_recipients as BackupRecipients, RECIPIENTS,
-        "The public keys for which backups, WAL and snapshots are encrypted."),
+        "The public keys for which backups, WAL and snapshots are encrypted.")
+        .with_precedence(Inherited),
     setting!("backup_copies", recovery.backup_copies as BackupCopies, STORES,
-        "The off-site copies of the repository, each written like `backup_repository`."),
+        "The off-site copies of the repository, each written like `backup_repository`.")
+        .with_precedence(Inherited),
     setting!("backup_stream_interval",
         recovery.backup_stream_interval_ms as BackupStreamIntervalMs, DURATION,
-        "How often the primary archives new WAL without waiting for a full segment, from 50ms to 1min."),
+        "How often the primary archives new WAL without waiting for a full segment, from 50ms to 1min.")
+        .with_precedence(Inherited),
     setting!("standby_cluster", standby_cluster, REMOTE_PRIMARY,
         "The remote primary that this cluster follows as a standby cluster.")
         .in_config_file(),
@@ -208,53 +216,88 @@ pub static SETTINGS: &[Descriptor] = &[
          `transaction_role` and `wait`, as for `clusterctl endpoint enable`, which also verifies the result.")
         .with_listing(Listed::LastIfChanged),
     setting!("security.allow_join", security.allow_join as AllowJoin, SWITCH,
-        "Whether `clusterctl join` can fetch the secrets. Each `security` setting overrides the \
-         config files, which apply while it is not set."),
+        "Whether `clusterctl join` can fetch the secrets.")
+        .with_precedence(SettingFirst),
     setting!("security.require_viewer", security.require_viewer as RequireViewer, SWITCH,
-        "Whether everything except health checks requires a token or a certificate with a role."),
+        "Whether everything except health checks requires a token or a certificate with a role.")
+        .with_precedence(SettingFirst),
     setting!("security.write_allowlist", security.write_allowlist as WriteAllowlist, NETWORKS,
-        "The addresses that may make changes. It must include the one from which it is set."),
+        "The addresses that may make changes. It must include the one from which it is set.")
+        .with_precedence(SettingFirst),
     setting!("security.client_auth", security.client_auth as ClientAuth, SWITCH,
-        "Whether gRPC clients need a certificate. Only for members that require TLS with your own PKI."),
+        "Whether gRPC clients need a certificate. Only for members that require TLS with your own PKI.")
+        .with_precedence(SettingFirst),
     setting!("security.http_client_auth", security.http_client_auth as HttpClientAuth, REQUESTS,
-        "Which HTTP requests need a client certificate on such members. `all` includes health checks."),
+        "Which HTTP requests need a client certificate on such members. `all` includes health checks.")
+        .with_precedence(SettingFirst),
     setting!("security.plain_http_probes", security.plain_http_probes as PlainHttpProbes, SWITCH,
-        "Whether such members answer health checks over plain HTTP."),
+        "Whether such members answer health checks over plain HTTP.")
+        .with_precedence(SettingFirst),
 ];
 
-/// The cluster-wide keys that contain a name or number, with their descriptions.
+/// The cluster-wide keys that contain a name or number, with their precedence and description.
 #[rustfmt::skip]
-pub const KEY_PATTERNS: &[(&str, &str)] = &[
-    ("zones.MEMBER", "The member's failure domain. The primary and the standbys that acknowledge a \
+pub const KEY_PATTERNS: &[(&str, Precedence, &str)] = &[
+    ("zones.MEMBER", SettingOnly, "The member's failure domain. The primary and the standbys that acknowledge a \
         commit span two zones, as long as a standby in another zone is available."),
-    ("parameters.NAME", "A PostgreSQL parameter for all members. A member's config file overrides it, \
-      but adds to `shared_preload_libraries`."),
-    ("primary.parameters.NAME", "Overrides `parameters.NAME` on the primary."),
-    ("standby.parameters.NAME", "Overrides `parameters.NAME` on standbys."),
-    ("hba.NUMBER", "A line of `pg_hba.conf`. Lines are ordered by number. Those of `init` begin at 9000."),
-    ("ident.NUMBER", "A line of `pg_ident.conf`."),
-    ("primary.hba.NUMBER", "A line for the primary only. `standby.hba`, `primary.ident` and \
+    ("parameters.NAME", FileFirst, "A PostgreSQL parameter for all members."),
+    ("parameters.shared_preload_libraries", Combined, "The libraries that every member preloads."),
+    ("primary.parameters.NAME", FileFirst, "Overrides `parameters.NAME` on the primary."),
+    ("standby.parameters.NAME", FileFirst, "Overrides `parameters.NAME` on standbys."),
+    ("hba.NUMBER", SettingOnly, "A line of `pg_hba.conf`. Lines are ordered by number. Those of `init` \
+        begin at 9000. The lines of a member's config file follow them all."),
+    ("ident.NUMBER", SettingOnly, "A line of `pg_ident.conf`."),
+    ("primary.hba.NUMBER", SettingOnly, "A line for the primary only. `standby.hba`, `primary.ident` and \
         `standby.ident` work the same way."),
-    ("slots.NAME", "A replication slot that survives failovers: `physical` or \
+    ("slots.NAME", SettingOnly, "A replication slot that survives failovers: `physical` or \
         `logical DATABASE PLUGIN`."),
-    ("webhooks.NAME", "A receiver of events. `clusterctl webhook add` checks and sets it."),
+    ("webhooks.NAME", SettingFirst, "A receiver of events. `clusterctl webhook add` checks and sets it."),
 ];
 
-/// The per-member keys, with their descriptions.
+/// The per-member keys, with their precedence and description.
 #[rustfmt::skip]
-pub const MEMBER_SETTINGS: &[(&str, &str)] = &[
-    ("parameters.NAME", "A PostgreSQL parameter. It overrides all other sources."),
-    ("nofailover", "Never promote this member."),
-    ("failover_priority", "Among otherwise equal candidates, the higher priority is promoted."),
-    ("noloadbalance", "Return 503 on the replica health check endpoints."),
-    ("clonefrom", "Prefer this member as the source of a clone."),
-    ("nosync", "Never use this member as a synchronous standby."),
-    ("sync_priority", "Members with a higher priority are preferred as synchronous standbys."),
-    ("apply_delay", "Replay WAL this much later. A delayed standby is never synchronous or promoted."),
-    ("replicatefrom", "The standby to stream from (cascading replication)."),
-    ("nostream", "Fetch WAL only from the archive."),
-    ("tags.NAME", "A user-defined tag."),
+pub const MEMBER_SETTINGS: &[(&str, Precedence, &str)] = &[
+    ("parameters.NAME", FileFirst, "A PostgreSQL parameter. It overrides all other sources."),
+    ("nofailover", SettingFirst, "Never promote this member."),
+    ("failover_priority", SettingFirst, "Among otherwise equal candidates, the higher priority is promoted."),
+    ("noloadbalance", SettingFirst, "Return 503 on the replica health check endpoints."),
+    ("clonefrom", SettingFirst, "Prefer this member as the source of a clone."),
+    ("nosync", SettingFirst, "Never use this member as a synchronous standby."),
+    ("sync_priority", SettingFirst, "Members with a higher priority are preferred as synchronous standbys."),
+    ("apply_delay", FileFirst, "Replay WAL this much later. A delayed standby is never synchronous or promoted."),
+    ("replicatefrom", SettingFirst, "The standby to stream from (cascading replication)."),
+    ("nostream", SettingFirst, "Fetch WAL only from the archive."),
+    ("tags.NAME", SettingFirst, "A user-defined tag."),
 ];
+
+/// The precedence of a key that is written exactly as in one of the three lists.
+pub(super) const fn declared(key: &str) -> Option<Precedence> {
+    // Iterators cannot be used in a constant.
+    let mut lists = (SETTINGS, KEY_PATTERNS, MEMBER_SETTINGS);
+    loop {
+        let (known, precedence);
+        (known, precedence, lists) = match lists {
+            ([it, rest @ ..], b, c) => (it.key, it.precedence, (rest, b, c)),
+            (a, [it, rest @ ..], c) => (it.0, it.1, (a, rest, c)),
+            (a, b, [it, rest @ ..]) => (it.0, it.1, (a, b, rest)),
+            ([], [], []) => return None,
+        };
+        if known.eq_ignore_ascii_case(key) {
+            return Some(precedence);
+        }
+    }
+}
+
+/// The precedence of a key of [`Settings::rows`].
+pub fn precedence(key: &str) -> Precedence {
+    let of_member = key
+        .strip_prefix("members.")
+        .and_then(|it| it.split_once('.'));
+    let key = of_member.map_or(key, |(_, key)| key);
+    let key = key.trim_prefix("primary.").trim_prefix("standby.");
+    let pattern = || declared(&format!("{}.NAME", key.split_once('.')?.0));
+    declared(key).or_else(pattern).unwrap_or(SettingOnly)
+}
 
 /// Looks up a single-valued setting by its key or alias.
 pub fn find(name: &str) -> Option<&'static Descriptor> {
@@ -318,13 +361,13 @@ impl BackupSetup {
 /// The cluster-wide keys, for error messages.
 pub(super) fn cluster_keys() -> String {
     let keys = SETTINGS.iter().map(Descriptor::names);
-    let patterns = KEY_PATTERNS.iter().map(|(key, _)| (*key).to_owned());
+    let patterns = KEY_PATTERNS.iter().map(|(key, ..)| (*key).to_owned());
     keys.chain(patterns).collect::<Vec<_>>().join(", ")
 }
 
 /// The per-member keys, for error messages.
 pub(super) fn member_keys() -> String {
-    let keys: Vec<&str> = MEMBER_SETTINGS.iter().map(|(key, _)| *key).collect();
+    let keys: Vec<&str> = MEMBER_SETTINGS.iter().map(|(key, ..)| *key).collect();
     keys.join(", ")
 }
 

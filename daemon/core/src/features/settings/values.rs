@@ -15,7 +15,7 @@ use super::switches;
 use crate::base::durability::Mode;
 use crate::base::lease::{LeaseTimes, Preset};
 use crate::base::remote_primary::RemotePrimary;
-use crate::base::{MemberName, Recurrence, Tags};
+use crate::base::{MemberName, Recurrence};
 use crate::features::endpoint::state::setting;
 use crate::features::notifications;
 use crate::features::slots::state::PermanentSlot;
@@ -38,47 +38,30 @@ pub struct Durability {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemberSettings {
-    /// See [`Tags::nofailover`].
+    /// See [`crate::base::Tags::nofailover`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nofailover: Option<bool>,
-    /// See [`Tags::failover_priority`].
+    /// See [`crate::base::Tags::failover_priority`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failover_priority: Option<u32>,
-    /// See [`Tags::noloadbalance`].
+    /// See [`crate::base::Tags::noloadbalance`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub noloadbalance: Option<bool>,
-    /// See [`Tags::clonefrom`].
+    /// See [`crate::base::Tags::clonefrom`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clonefrom: Option<bool>,
-    /// See [`Tags::nosync`].
+    /// See [`crate::base::Tags::nosync`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nosync: Option<bool>,
-    /// See [`Tags::sync_priority`].
+    /// See [`crate::base::Tags::sync_priority`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_priority: Option<u32>,
-    /// See [`Tags::custom`]. Each overrides the announced tag of the same name.
+    /// See [`crate::base::Tags::custom`]. Each overrides the announced tag of the same name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
     /// PostgreSQL parameters of this member. They override all others, including its config file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
-}
-
-impl MemberSettings {
-    /// Returns the announced tags with these overrides applied.
-    pub fn effective_tags(&self, announced: &Tags) -> Tags {
-        let mut custom = announced.custom.clone();
-        custom.extend(self.tags.clone());
-        Tags {
-            nofailover: self.nofailover.unwrap_or(announced.nofailover),
-            failover_priority: self.failover_priority.or(announced.failover_priority),
-            noloadbalance: self.noloadbalance.unwrap_or(announced.noloadbalance),
-            clonefrom: self.clonefrom.unwrap_or(announced.clonefrom),
-            nosync: self.nosync.unwrap_or(announced.nosync),
-            sync_priority: self.sync_priority.or(announced.sync_priority),
-            custom,
-        }
-    }
 }
 
 /// The maximum of `k`. A larger value is never useful and is probably a typo.
@@ -183,17 +166,6 @@ impl Settings {
     /// The timing of the current preset.
     pub fn times(&self) -> LeaseTimes {
         self.preset.times()
-    }
-
-    /// The PostgreSQL parameters of a server in `role`, without per-member parameters.
-    pub fn parameters_of(&self, role: Role) -> BTreeMap<String, String> {
-        let of_role = match role {
-            Role::Primary => &self.primary_parameters,
-            Role::Standby => &self.standby_parameters,
-        };
-        let mut all = self.parameters.clone();
-        all.extend(of_role.clone());
-        all
     }
 
     /// The PostgreSQL parameters set for one member at run time.

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use cluster_core::features::settings::descriptor::Descriptor;
+use cluster_core::features::settings::precedence::Precedence;
 use cluster_core::features::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SETTINGS};
 use cluster_core::features::settings::value::Value;
 
@@ -24,7 +25,30 @@ where `off` is null.
 | [duration](configuration.md#durations) | `250ms`, `5min`, `7d` |
 | size | `512kB`, `16MB`, `4GB`, in powers of 1024 |
 | [schedule](values.md#schedules) | `off`, `every 6h`, `daily 02:00`, `weekly sun 02:00` or cron's `30 2 * * mon-fri`, in UTC |
+
+## Precedence
+
+A member takes each value from the first source that has one, or else uses the default. `clusterctl settings show`
+[names the source](configuration.md#where-a-value-comes-from).
+
+| Precedence | Sources |
+|---|---|
+| setting only | The setting. `[settings]` in the config file gives only the initial value of a new cluster |
+| setting first | The setting; the member's config file |
+| inherited | The setting; `[backup]` in the member's config file; on a host that joined without it, that of the other members |
+| file first | The setting with `--member`; the member's config file; the setting for its role; the cluster's; an adopted `postgresql.conf` |
+| combined | The first of the settings and the first of the two files, in the order of *file first*, add up |
 ";
+
+fn label(precedence: Precedence) -> &'static str {
+    match precedence {
+        Precedence::SettingOnly => "setting only",
+        Precedence::SettingFirst => "setting first",
+        Precedence::Inherited => "inherited",
+        Precedence::FileFirst => "file first",
+        Precedence::Combined => "combined",
+    }
+}
 
 fn row(setting: &Descriptor) -> String {
     let name = match setting.alias {
@@ -43,7 +67,8 @@ fn row(setting: &Descriptor) -> String {
         help.push_str(" Requires a value.");
     }
     let (kind, field) = (setting.type_name, setting.field());
-    format!("| {name} | {kind} | {default} | {help} | `{field}` |\n")
+    let precedence = label(setting.precedence);
+    format!("| {name} | {kind} | {default} | {precedence} | {help} | `{field}` |\n")
 }
 
 fn page() -> String {
@@ -51,7 +76,7 @@ fn page() -> String {
     for (title, is_recovery) in [("General", false), ("Backup and recovery", true)] {
         let _ = writeln!(page, "\n## {title}\n");
         page.push_str(
-            "| Setting | Type | Default | Description | Field |\n|---|---|---|---|---|\n",
+            "| Setting | Type | Default | Precedence | Description | Field |\n|---|---|---|---|---|---|\n",
         );
         let settings = SETTINGS.iter();
         page.extend(
@@ -64,9 +89,12 @@ fn page() -> String {
         ("Zones, parameters, access rules and slots", KEY_PATTERNS),
         ("Per-member settings (`--member`)", MEMBER_SETTINGS),
     ] {
-        let _ = writeln!(page, "\n## {title}\n\n| Setting | Description |\n|---|---|");
-        for (key, help) in keys {
-            let _ = writeln!(page, "| `{key}` | {help} |");
+        let _ = writeln!(
+            page,
+            "\n## {title}\n\n| Setting | Precedence | Description |\n|---|---|---|"
+        );
+        for (key, precedence, help) in keys {
+            let _ = writeln!(page, "| `{key}` | {} | {help} |", label(*precedence));
         }
     }
     page

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster_core::base::address::Address;
+use cluster_core::features::settings::switches::Switches;
 use cluster_host::shared_secrets::Kind;
 use cluster_postgres::{PostgresOptions, Role};
 use cluster_proto::v1;
@@ -147,10 +148,11 @@ pub(crate) async fn enroll(
             is_withheld,
         ),
         database,
-        require_viewer: switches.require_viewer.unwrap_or(enrollment.require_viewer),
-        write_allowlist: switches
-            .write_allowlist
-            .unwrap_or_else(|| enrollment.write_allowlist.clone()),
+        require_viewer: switches.require_viewer(enrollment.require_viewer),
+        write_allowlist: Switches::by_write_allowlist(
+            switches.write_allowlist,
+            enrollment.write_allowlist.clone(),
+        ),
         authority: authority.certificate.clone(),
         peer_problem,
         backup_secrets,

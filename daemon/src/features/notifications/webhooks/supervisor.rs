@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use cluster_core::ClusterState;
 use cluster_core::features::backups::state::job::JobKind;
+use cluster_core::features::settings::precedence::Source;
+use cluster_core::features::settings::resolve::WEBHOOKS;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -21,16 +23,14 @@ use crate::sys::tasks::{auxiliary, blocking};
 pub(crate) const LACKS_SECRET: &str =
     "this member does not have its URL; repeat `clusterctl webhook add`";
 
-/// This member's webhooks by name, with `None` if it lacks the URL. A setting overrides the file.
+/// This member's webhooks by name, with `None` if it lacks the URL.
 pub(crate) fn resolve(
     in_file: &[WebhookConfig],
     secrets: &SharedSecrets,
     state: &ClusterState,
 ) -> BTreeMap<String, Option<WebhookConfig>> {
-    let mut all = BTreeMap::new();
-    for hook in in_file {
-        all.insert(hook.name.clone(), Some(hook.clone()));
-    }
+    let own = in_file.iter().map(|it| (it.name.clone(), Some(it.clone())));
+    let mut shared = BTreeMap::new();
     for (name, setting) in &state.settings.webhooks {
         let hook = secrets.webhook(&setting.id).map(|secret| WebhookConfig {
             name: name.clone(),
@@ -39,9 +39,9 @@ pub(crate) fn resolve(
             key: secret.key.map(Secret::new),
             min_severity: setting.min_severity,
         });
-        all.insert(name.clone(), hook);
+        shared.insert(name.clone(), hook);
     }
-    all
+    WEBHOOKS.merge([(Source::Cluster, &shared), (Source::File, &own.collect())])
 }
 
 /// Dropping it ends the worker and withdraws the job.

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster_core::features::settings::precedence::Source;
+use cluster_core::features::settings::resolve::PARAMETERS;
 use cluster_core::{Assignment, MemberReport, PostgresStatus, Settings};
 
 use crate::api::handle::ClusterHandle;
@@ -134,7 +136,12 @@ impl ServerChange {
             _ => "standby.parameters",
         };
         let of_member = format!("members.{}.parameters", report.member);
-        let by_precedence = ["parameters", of_role, &of_member];
+        let layers = [
+            (Source::Cluster, "parameters"),
+            (Source::Role, of_role),
+            (Source::Member, &of_member),
+        ];
+        let by_precedence: Vec<&str> = PARAMETERS.ascending(layers).collect();
         let (values, refusal) = (
             parameters(settings),
             report.health.settings.refusal.as_ref(),

@@ -21,8 +21,7 @@ pub(super) struct Entry {
 impl Entry {
     /// An entry without a value. The key may begin with `members.NAME.`.
     pub fn new(key: &str) -> Entry {
-        let of_member = key.strip_prefix("members.");
-        let (member, key) = match of_member.and_then(|rest| rest.split_once('.')) {
+        let (member, key) = match key::of_member(key) {
             Some((member, key)) => (Some(member.to_owned()), key),
             None => (None, key),
         };

@@ -6,15 +6,17 @@ use super::alter_system;
 use super::entry::Entry;
 
 const TSV_HEADER: &str = "key\tvalue";
+const TSV_HEADER_WITH_SOURCE: &str = "key\tvalue\tsource";
 
 /// Reads a document, which may also contain `ALTER SYSTEM` statements.
 pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
     let (mut entries, mut problems) = (Vec::new(), Vec::new());
     let (mut rest, mut number, mut is_tsv) = (text, 1, false);
+    let mut has_source = false;
     while !rest.is_empty() {
         let (line, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
-        let result = if line.trim() == TSV_HEADER {
-            is_tsv = true;
+        let result = if [TSV_HEADER, TSV_HEADER_WITH_SOURCE].contains(&line.trim()) {
+            (is_tsv, has_source) = (true, line.trim() == TSV_HEADER_WITH_SOURCE);
             Ok(None)
         } else if is_blank(line) {
             Ok(None)
@@ -26,7 +28,10 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
                 entry
             })
         } else {
-            entry(line.trim_start(), is_tsv).map(Some)
+            // A line that was added by hand may lack the source.
+            let cells = line.trim_start().rsplit_once('\t');
+            let cells = cells.filter(|(kept, _)| has_source && kept.contains('\t'));
+            entry(cells.map_or(line.trim_start(), |(kept, _)| kept), is_tsv).map(Some)
         };
         match result {
             Ok(found) => entries.extend(found.map(|entry| Entry {

@@ -31,7 +31,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
     reader.find_lines(text, &mut 0, &document);
     for (field, value) in reader.fields("the document", &document) {
         match field.as_str() {
-            "revision" => {}
+            "revision" | "sources" => {}
             "members" => reader.members(value),
             _ => reader.field("", &field, value),
         }

@@ -39,6 +39,7 @@ impl BackgroundTasks {
             revision: Some(state.settings_revision()),
             overrides: found.causes,
             altered: found.altered.into_iter().map(checksum).collect(),
+            file: self.findings.lock().settings_effect.file.clone(),
         };
         let mut problems: Vec<String> = effect
             .overrides
@@ -81,6 +82,10 @@ impl BackgroundTasks {
     /// Nothing is known about a server that is not running.
     pub(super) fn forget_effect(&self) {
         self.findings.set_check(Code::ParameterOverrides, None);
-        self.findings.lock().settings_effect = SettingsEffect::default();
+        let effect = &mut self.findings.lock().settings_effect;
+        *effect = SettingsEffect {
+            file: effect.file.take(),
+            ..SettingsEffect::default()
+        };
     }
 }
