@@ -369,7 +369,7 @@ groups:
           summary: 'Cluster {{ $labels.scope }} has no synchronous standby'
           description: >-
             No standby has acknowledged commits of primary {{ $labels.name }} ({{ $labels.scope }}) for
-            a minute; k is {{ $value }}. If its host fails now, writes stop until it is back.
+            a minute; sync_standbys is {{ $value }}. If its host fails now, writes stop until it is back.
           runbook_url: commits-not-confirmed.md
 
       # As above, but at least one synchronous standby is left. A returning standby must stream for
@@ -385,7 +385,7 @@ groups:
           summary: 'Cluster {{ $labels.scope }} has fewer synchronous standbys than configured'
           description: >-
             For 2 minutes, commits in {{ $labels.scope }} have waited for only {{ $value }} standbys,
-            fewer than k.
+            fewer than sync_standbys.
           runbook_url: commits-not-confirmed.md
 
       # If the mode allows it, a failed standby leaves the sync quorum within 2 s. Writes that are

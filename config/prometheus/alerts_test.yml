@@ -1057,7 +1057,7 @@ tests:
               scope: main
               severity: critical
             exp_annotations:
-              description: "No standby has acknowledged commits of primary m1 (main) for a minute; k is 1. If its host fails now, writes stop until it is back."
+              description: "No standby has acknowledged commits of primary m1 (main) for a minute; sync_standbys is 1. If its host fails now, writes stop until it is back."
               runbook_url: commits-not-confirmed.md
               summary: "Cluster main has no synchronous standby"
   - name: the text of MatriarchArchiveLags

@@ -1070,12 +1070,18 @@ fn parses_assignments_and_reports_all_malformed_ones() {
         .map(|one| (one.key.as_str(), one.value.as_str(), one.member.as_str()))
         .collect();
     assert_eq!(shown, [("sync_priority", "3", "n2"), ("nosync", "", "n2")]);
-    let error =
-        settings::commands::assignments(&set(&["mode", "=sync", "k=1"])).expect_err("refused");
+    let error = settings::commands::assignments(&set(&["mode", "=sync", "sync_standbys=1"]))
+        .expect_err("refused");
     assert_eq!(error.kind, clusterctl::exit::ExitKind::Usage);
     assert_eq!(
         error.message,
         "`mode` is not KEY=VALUE; `=sync` is not KEY=VALUE"
+    );
+    let error =
+        settings::commands::assignments(&set(&["K=2", "seal_patience=2s"])).expect_err("renamed");
+    assert_eq!(
+        error.message,
+        "k: renamed to sync_standbys; seal_patience: renamed to seal_timeout"
     );
 }
 

@@ -302,7 +302,7 @@ mod tests {
     fn the_help_of_settings_has_every_key_and_is_wrapped() {
         let text = help("settings set");
         for setting in SETTINGS {
-            assert!(text.contains(&format!("\n  {}", setting.names())), "{text}");
+            assert!(text.contains(&format!("\n  {}", setting.name)), "{text}");
         }
         assert!(
             settings_keys()

@@ -1,6 +1,5 @@
 //! Phrases that several commands print.
 
-use cluster_core::features::settings::table;
 use cluster_proto::json::non_empty;
 use cluster_proto::v1;
 
@@ -62,10 +61,4 @@ pub fn stage(name: &str) -> &str {
         "open" => "finished, awaiting confirmation",
         other => other,
     }
-}
-
-/// The name of a setting for people, such as `sync_standbys` for `k`.
-pub fn setting(key: &str) -> String {
-    let alias = table::find(key).and_then(|setting| setting.alias);
-    alias.unwrap_or(key).to_owned()
 }

@@ -50,7 +50,7 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
         let values = config_files::parse(&text).map_err(|error| syntax_error(file_path, error))?;
         match files.len() {
             1 => merged = values,
-            _ => merge(&mut merged, resolve_aliases(values)),
+            _ => merge(&mut merged, rename_settings(values)),
         }
     }
     let file = merged
@@ -102,7 +102,7 @@ fn origins(path: &Path) -> Origins {
 
 fn canonical(key: &str) -> String {
     match key.strip_prefix("settings.").and_then(table::find) {
-        Some(setting) => format!("settings.{}", setting.key),
+        Some(setting) => format!("settings.{}", setting.name),
         None => key.to_ascii_lowercase(),
     }
 }
@@ -135,15 +135,15 @@ fn syntax_error(path: &Path, error: impl std::fmt::Display) -> Error {
     }
 }
 
-/// Renames the aliases in `[settings]`, so that a later file overrides a setting by either name.
-fn resolve_aliases(mut file: Table) -> Table {
+/// Renames the keys that earlier releases wrote in `[settings]`, so that their files still load.
+fn rename_settings(mut file: Table) -> Table {
     if let Some(Value::Table(settings)) = file.get_mut("settings") {
         for setting in table::SETTINGS {
             // Validation reports a file that has both names.
-            if !settings.contains_key(setting.key)
-                && let Some(value) = setting.alias.and_then(|alias| settings.remove(alias))
+            if !settings.contains_key(setting.name)
+                && let Some(value) = settings.remove(setting.key)
             {
-                settings.insert(setting.key.to_owned(), value);
+                settings.insert(setting.name.to_owned(), value);
             }
         }
     }

@@ -238,8 +238,8 @@ fn initial_durability_settings_are_read_and_validated_together() {
     );
     let problems = fixture.problems(&bad);
     assert_has(&problems, "settings.mode", "sync, strict or async");
-    assert_has(&problems, "settings.k", "at least 1");
-    assert_has(&problems, "settings.k_min", "at least 1");
+    assert_has(&problems, "settings.sync_standbys", "at least 1");
+    assert_has(&problems, "settings.min_sync_standbys", "at least 1");
     assert_has(&problems, "settings.zones", "no member n9");
     assert_has(
         &problems,
@@ -257,10 +257,10 @@ fn initial_durability_settings_are_read_and_validated_together() {
     assert_has(&problems, "settings.backup_schedule", "empty");
     let too_strict = with("mode = \"strict\"\nk = 9\nk_min = 2", "");
     let problems = fixture.problems(&too_strict);
-    assert_has(&problems, "settings.k", "at most 8");
+    assert_has(&problems, "settings.sync_standbys", "at most 8");
     assert_has(
         &problems,
-        "settings.k_min",
+        "settings.min_sync_standbys",
         "so every write would block (at most 1)",
     );
 }
@@ -1241,7 +1241,7 @@ fn a_wal_segment_size_of_zero_falls_back_to_the_default_with_a_warning() {
 }
 
 #[test]
-fn aliases_override_the_released_keys_of_an_earlier_file() {
+fn names_override_the_released_keys_of_an_earlier_file() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.path("conf")).expect("created");
     let good = as_this_user(fixture.good());
@@ -1258,6 +1258,9 @@ fn aliases_override_the_released_keys_of_an_earlier_file() {
         (3, 2, 2000)
     );
     std::assert_matches!(config.webhooks[0].min_severity, Severity::Info);
+    let reported = config.file_values().own;
+    assert_eq!(reported["webhooks.a"], "********");
+    assert_eq!(reported["parameters.jit"], "off");
 }
 
 #[test]
@@ -1271,8 +1274,8 @@ fn initial_settings_with_a_wrong_name_or_type_are_reported_at_once() {
     assert_eq!(problems.len(), 6, "{problems:#?}");
     assert_has(&problems, "settings.colour", "not a key");
     assert_has(&problems, "settings.rto", "clusterctl settings set");
-    assert_has(&problems, "settings.sync_standbys", "keep one");
-    assert_has(&problems, "settings.k_min", "-1");
+    assert_has(&problems, "settings.k", "also set as sync_standbys");
+    assert_has(&problems, "settings.min_sync_standbys", "-1");
     assert_has(&problems, "settings.probe_limit", "string");
     assert_has(&problems, "settings.zones", "table");
 }

@@ -25,7 +25,7 @@ const LOG: &str = "operator.log";
 const CHANGES: usize = 8;
 /// Settings that are never changed: the checks depend on `k`, and a slot without a consumer would
 /// retain all WAL.
-const EXCLUDED_SETTINGS: [&str; 2] = ["k=", "slots."];
+const EXCLUDED_SETTINGS: [&str; 2] = ["sync_standbys=", "slots."];
 
 /// Runs an operation with `clusterctl`. The random `delay` seeds the choice of settings.
 ///

@@ -131,7 +131,7 @@ fn expected_after(before: &Rows, change: &Change) -> Rows {
             None => key.to_owned(),
         };
         // A fixed number of synchronous standbys ends the automatic choice.
-        if key == "k" {
+        if key == "sync_standbys" {
             rows.remove("auto_sync_standbys");
         }
         match value {

@@ -54,7 +54,7 @@ END"
 fn require_restored_configuration(host: &Machine, recipient: &str) -> Result<()> {
     assert_eq!(sql(host, BEHAVIOR)?, "Asia/Tokyo|pg_stat_statements|7min|2");
     assert_eq!(sql(host, "SELECT subenabled FROM pg_subscription")?, "f");
-    let settings = ctl(host, "settings show")?;
+    let settings = ctl(host, "settings show -o tsv")?;
     ensure!(
         settings.contains("03:17") && settings.contains(recipient),
         "{settings}"

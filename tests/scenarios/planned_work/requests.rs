@@ -191,7 +191,7 @@ fn settings_are_changed_through_any_member() -> Result<()> {
         cluster.ctl(&[&["--endpoints", &endpoint], words].concat())
     };
     for (member, wanted) in [(0, 2), (1, 3), (2, 4)] {
-        let k = format!("k={wanted}");
+        let k = format!("sync_standbys={wanted}");
         let reason = format!("through {member}");
         through(
             member,
@@ -212,14 +212,20 @@ fn settings_are_changed_through_any_member() -> Result<()> {
         }
         let wrong = through(
             member,
-            &["settings", "set", "k=5", "k_min=0", "zones.x=east"],
+            &[
+                "settings",
+                "set",
+                "sync_standbys=5",
+                "min_sync_standbys=0",
+                "zones.x=east",
+            ],
         );
         let wrong = wrong
             .err()
             .map(|error| format!("{error:#}"))
             .unwrap_or_default();
         ensure!(
-            wrong.contains("k_min") && wrong.contains("no member x"),
+            wrong.contains("min_sync_standbys") && wrong.contains("no member x"),
             "{wrong}"
         );
     }
@@ -228,14 +234,14 @@ fn settings_are_changed_through_any_member() -> Result<()> {
     let history = cluster.ctl(&["settings", "history", "-o", "tsv"])?;
     ensure!(history.contains("through 2"), "{history}");
     ensure!(
-        !history.contains("k=5") && !history.contains("-> 5"),
+        !history.contains("sync_standbys=5") && !history.contains("-> 5"),
         "{history}"
     );
     // Export and re-apply the whole document.
     let file = cluster.folder.join("settings.tsv");
     let document = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     ensure!(
-        document.contains("k\t4") && document.contains("nosync\ttrue"),
+        document.contains("sync_standbys\t4") && document.contains("nosync\ttrue"),
         "{document}"
     );
     std::fs::write(&file, &document)?;
@@ -243,7 +249,7 @@ fn settings_are_changed_through_any_member() -> Result<()> {
     cluster.ctl(&[
         "settings",
         "set",
-        "k=2",
+        "sync_standbys=2",
         "maximum_lag_on_failover=2MB",
         "--yes",
     ])?;

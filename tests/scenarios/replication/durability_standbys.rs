@@ -377,9 +377,13 @@ fn settings_change_the_sync_quorum_of_a_running_cluster(cluster: &mut Cluster) -
     };
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     for (change, confirmations, members) in [
-        (words("k=2"), 2, &both),
-        (words("mode=strict k_min=2"), 2, &both),
-        (words("mode=sync k=1 k_min=1"), 1, &both),
+        (words("sync_standbys=2"), 2, &both),
+        (words("mode=strict min_sync_standbys=2"), 2, &both),
+        (
+            words("mode=sync sync_standbys=1 min_sync_standbys=1"),
+            1,
+            &both,
+        ),
         (words("mode=async"), 0, &Vec::new()),
         (words("mode=sync"), 1, &both),
         (zones(["east", "east", "west"]), 1, &vec![far.clone()]),

@@ -80,7 +80,8 @@ fn set_k(cluster: &Cluster, primary: usize, k: u32) -> Result<()> {
     let others = cluster.members.iter().enumerate();
     let others = others.filter(|(index, _)| *index != primary);
     let endpoints: Vec<String> = others.map(|(_, member)| member.grpc()).collect();
-    let mut command = cluster.ctl_command(&["settings", "set", &format!("k={k}"), "--yes"])?;
+    let mut command =
+        cluster.ctl_command(&["settings", "set", &format!("sync_standbys={k}"), "--yes"])?;
     command.env("CLUSTERCTL_ENDPOINTS", endpoints.join(","));
     cluster_tests::cluster::host::Host::run(command).map(drop)
 }

@@ -65,7 +65,7 @@ fn access_rules_follow_the_role_and_never_lock_out_members(cluster: &mut Cluster
         "settings",
         "set",
         "hba.30=host all all all no_such_method",
-        "k=1",
+        "sync_standbys=1",
     ];
     let output = match cluster.ctl(&bad) {
         Ok(text) => text,

@@ -104,7 +104,11 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing(cluster: &mut Clus
     let before = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let output = refused(
         cluster,
-        &["parameters.work_mem=lots", "parameters.no_such=1", "k=2"],
+        &[
+            "parameters.work_mem=lots",
+            "parameters.no_such=1",
+            "sync_standbys=2",
+        ],
     )?;
     ensure!(
         output.contains("work_mem") && output.contains("no_such"),

@@ -198,7 +198,7 @@ fn clusters_swap_roles_and_reclone_only_after_divergence() -> Result<()> {
     ensure!(dry.contains("never reached it are lost"), "{dry}");
     // Setting `standby_cluster`, as an older clusterctl does, is the same demotion.
     let setting = format!("standby_cluster={}", upstream(&one));
-    let mixed = two.ctl(&["settings", "set", &setting, "k=2", "--yes"]);
+    let mixed = two.ctl(&["settings", "set", &setting, "sync_standbys=2", "--yes"]);
     ensure!(
         mixed.is_err(),
         "a demotion was combined with another change"

@@ -103,7 +103,7 @@ pub(crate) fn settings_keys() -> String {
         if !default.is_empty() {
             help += &format!(" Default: {default}.");
         }
-        text += &entry(&setting.names(), &help);
+        text += &entry(setting.name, &help);
     }
     text.extend(KEY_PATTERNS.iter().map(|(key, _, help)| entry(key, help)));
     text += "\nWith --member (overrides the member's configuration file):\n";

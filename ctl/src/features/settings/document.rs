@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::features::settings::table::SETTINGS;
+use cluster_core::features::settings::table::{self, SETTINGS};
 use cluster_core::features::settings::value::Value;
 use cluster_proto::json::extend;
 use cluster_proto::v1;
@@ -23,7 +23,10 @@ pub fn document(reply: &v1::SettingsReply) -> serde_json::Value {
         .collect();
     let mut sources: BTreeMap<&str, Vec<&v1::SettingSource>> = BTreeMap::new();
     for source in &reply.sources {
-        sources.entry(&source.key).or_default().push(source);
+        sources
+            .entry(table::name(&source.key))
+            .or_default()
+            .push(source);
     }
     let rest = json!({
         "sources": sources,

@@ -180,7 +180,7 @@ impl Patroni {
     fn durability(&self) -> Vec<(String, String)> {
         let value = |key: &str| self.value("settings", key);
         let is_strict = value("mode").and_then(Value::as_str) == Some(Mode::Strict.as_str());
-        if !is_strict && value("k").and_then(Value::as_integer) <= Some(1) {
+        if !is_strict && value("sync_standbys").and_then(Value::as_integer) <= Some(1) {
             return Vec::new();
         }
         let text = |it: &Value| it.as_str().map_or_else(|| it.to_string(), str::to_owned);
@@ -234,4 +234,4 @@ impl Patroni {
     }
 }
 
-const DURABILITY_KEYS: [&str; 3] = ["mode", "k", "k_min"];
+const DURABILITY_KEYS: [&str; 3] = ["mode", "sync_standbys", "min_sync_standbys"];

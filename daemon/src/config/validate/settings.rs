@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_core::features::settings::access::AccessChange;
-use cluster_core::features::settings::table::SETTINGS;
+use cluster_core::features::settings::table::{self, SETTINGS};
 use cluster_core::features::settings::value::Value;
 use cluster_core::{MemberName, Settings, SettingsChange};
 
@@ -23,7 +23,7 @@ pub(crate) fn defaults() -> Values {
             Value::Boolean(flag) => flag.into(),
             other => other.to_string().into(),
         };
-        defaults.insert(setting.key.to_owned(), value);
+        defaults.insert(setting.name.to_owned(), value);
     }
     // Stored settings that lack the key are those of an older cluster.
     defaults.insert(AUTOMATIC.to_owned(), true.into());
@@ -43,10 +43,10 @@ impl Validator<'_> {
             ..SettingsChange::default()
         };
         for setting in SETTINGS.iter().filter(|setting| setting.is_in_config_file) {
-            let key = format!("settings.{}", setting.key);
-            if let Some(text) = self.valid(&key, scalar(&table[setting.key])) {
+            let key = format!("settings.{}", setting.name);
+            if let Some(text) = self.valid(&key, scalar(&table[setting.name])) {
                 // An unset template variable must not turn a setting off.
-                if text.trim().is_empty() && setting.key != "standby_cluster" {
+                if text.trim().is_empty() && setting.name != "standby_cluster" {
                     self.problem(
                         &key,
                         "must not be empty; remove the line to use the default",
@@ -90,15 +90,14 @@ impl Validator<'_> {
         settings
     }
 
-    /// Checks names and types, resolves aliases and adds the omitted keys.
+    /// Checks names and types, and adds the omitted keys.
     fn with_defaults(&mut self, given: &Values) -> Values {
         let mut all = defaults();
         if given.contains_key("k") || given.contains_key("sync_standbys") {
             all.insert(AUTOMATIC.to_owned(), false.into());
         }
         for (name, value) in given {
-            let aliased = SETTINGS.iter().find(|setting| setting.alias == Some(name));
-            let key = aliased.map_or(name.as_str(), |setting| setting.key);
+            let key = table::name(name);
             let problem = match all.get_mut(key) {
                 None => "not a key of this table (see `clusterctl settings set --help`)".to_owned(),
                 Some(_) if key != name && given.contains_key(key) => {

@@ -8,7 +8,7 @@ pub mod revisions;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use cluster_core::features::settings::readable;
+use cluster_core::features::settings::{readable, table};
 use cluster_proto::v1;
 
 use super::args::{SetSettings, SettingsCommand};
@@ -69,7 +69,7 @@ pub fn render(settings: &v1::SettingsReply, paint: Paint) -> Report {
     }
     let cells = rows.iter().map(|(key, value)| {
         vec![
-            crate::output::text::setting(key),
+            table::name(key).to_owned(),
             readable::value(key, value),
             describe_sources(settings, key),
         ]
@@ -79,7 +79,6 @@ pub fn render(settings: &v1::SettingsReply, paint: Paint) -> Report {
     // TSV contains only the settings, so that `settings apply` can read it back.
     report.rows.truncate(1 + settings.rows.len());
     for (cells, row) in report.rows.iter_mut().skip(1).zip(&settings.rows) {
-        cells[0].clone_from(&row.key);
         cells[1].clone_from(&row.value);
     }
     let unknown = settings.sources.iter().filter(|it| it.source == UNKNOWN);
@@ -160,6 +159,14 @@ pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, CliError> 
         match input::read_argument(text) {
             Ok(input) => found.extend(input.accept()),
             Err(problems) => errors.extend(problems),
+        }
+    }
+    // A saved document may use a stored key, and so do the requests of 0.4.0, but an argument may not.
+    for assignment in &found {
+        if let Some(it) =
+            table::find(&assignment.key).filter(|it| it.key == assignment.key && it.key != it.name)
+        {
+            errors.push(format!("{}: renamed to {}", it.key, it.name));
         }
     }
     if let Some(member) = &args.member {

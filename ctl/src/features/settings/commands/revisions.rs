@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::features::settings::readable;
+use cluster_core::features::settings::{readable, table};
 use cluster_proto::v1;
 use serde_json::json;
 
@@ -73,18 +73,19 @@ pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, CliError> 
     let mut rows = vec![vec!["key".to_owned(), "from".to_owned(), "to".to_owned()]];
     for key in keys {
         let (before, after) = (from.get(key), to.get(key));
+        let name = table::name(key);
         if before == after {
             continue;
         }
         if let Some(before) = before {
-            human += &format!("- {key} = {}\n", readable::value(key, before));
+            human += &format!("- {name} = {}\n", readable::value(key, before));
         }
         if let Some(after) = after {
-            human += &format!("+ {key} = {}\n", readable::value(key, after));
+            human += &format!("+ {name} = {}\n", readable::value(key, after));
         }
         let text =
             |value: Option<&&str>| value.map_or_else(String::new, |entry| (*entry).to_owned());
-        rows.push(vec![key.to_owned(), text(before), text(after)]);
+        rows.push(vec![name.to_owned(), text(before), text(after)]);
     }
     if human.is_empty() {
         human = "No differences.\n".to_owned();

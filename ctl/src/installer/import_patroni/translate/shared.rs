@@ -45,7 +45,7 @@ impl Translated {
         let mode = patroni::mode(is_synchronous, is_strict);
         self.put("settings", "mode", mode.as_str());
         if is_synchronous || count.is_some() {
-            self.put("settings", "k", count.unwrap_or(1));
+            self.put("settings", "sync_standbys", count.unwrap_or(1));
         }
         if !is_synchronous {
             dynamic.note(
@@ -55,7 +55,7 @@ impl Translated {
             );
         }
         if is_strict && is_synchronous {
-            self.put("settings", "k_min", 1_i64);
+            self.put("settings", "min_sync_standbys", 1_i64);
         } else if is_strict {
             let advice = "has no effect while synchronous_mode is off";
             dynamic.note("synchronous_mode_strict", advice);

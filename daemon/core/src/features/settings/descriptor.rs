@@ -22,10 +22,10 @@ pub(super) type Assign = fn(&mut SettingsChange, Option<&str>) -> Result<(), Inv
 /// Everything that parsing, validation, output and documentation need to know about a setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Descriptor {
-    /// The key in input and output.
+    /// The name for people.
+    pub name: &'static str,
+    /// The key in stored and exchanged data. It differs from the name if that has changed.
     pub key: &'static str,
-    /// A clearer name that is accepted in input.
-    pub alias: Option<&'static str>,
     /// The accepted values, in Markdown.
     pub type_name: &'static str,
     /// The description, in Markdown.
@@ -50,8 +50,8 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
-    pub(super) const fn with_alias(mut self, alias: &'static str) -> Self {
-        self.alias = Some(alias);
+    pub(super) const fn stored_as(mut self, key: &'static str) -> Self {
+        self.key = key;
         self
     }
 
@@ -86,14 +86,6 @@ impl Descriptor {
     pub(super) const fn rejecting(mut self, first: u64, last: u64, message: &'static str) -> Self {
         self.invalid = Some((first, last, message));
         self
-    }
-
-    /// The name for people, followed by the key in output if that differs.
-    pub fn names(&self) -> String {
-        match self.alias {
-            Some(alias) => format!("{alias} ({})", self.key),
-            None => self.key.to_owned(),
-        }
     }
 
     /// The key in the JSON and YAML output of `clusterctl`, which includes the unit.
@@ -145,6 +137,6 @@ impl Descriptor {
         let number = self.value(settings).number()?;
         (first..=last)
             .contains(&number)
-            .then(|| format!("{}: {message}", self.key))
+            .then(|| format!("{}: {message}", self.name))
     }
 }

@@ -58,7 +58,7 @@ impl Assignment {
             .warning
     }
 
-    /// The key as [`Settings::rows`] lists it, with the member and without an alias.
+    /// The key as [`Settings::rows`] lists it, with the member.
     pub fn row_key(&self) -> String {
         let key = key::canonical(&self.key);
         match &self.member {
@@ -126,7 +126,7 @@ struct Reader {
 
 impl Reader {
     fn problem(&mut self, key: &str, text: impl Display) {
-        self.problems.push(format!("{key}: {text}"));
+        self.problems.push(format!("{}: {text}", table::name(key)));
     }
 
     fn cluster_setting(&mut self, key: &str, given: Option<&str>) {
@@ -386,13 +386,13 @@ mod tests {
     }
 
     #[test]
-    fn an_alias_is_the_same_setting_as_its_key() {
-        for (alias, key, value) in [
+    fn a_stored_key_is_read_as_its_setting_and_reported_by_its_name() {
+        for (name, key, value) in [
             ("sync_standbys", "k", "2"),
             ("min_sync_standbys", "k_min", "2"),
             ("seal_timeout", "seal_patience", "2s"),
         ] {
-            let both = [set(alias, value, None), set(key, value, None)];
+            let both = [set(name, value, None), set(key, value, None)];
             assert_eq!(
                 SettingsChange::read(&both[..1]),
                 SettingsChange::read(&both[1..])
@@ -401,8 +401,8 @@ mod tests {
                 SettingsChange::read(&both),
                 SettingsChange::read(&both[1..])
             );
-            let different = [set(alias, "0", None), set(key, value, None)];
-            let expected = format!("{key}: given twice with different values (keep one)");
+            let different = [set(name, "0", None), set(key, value, None)];
+            let expected = format!("{name}: given twice with different values (keep one)");
             assert_eq!(SettingsChange::read(&different).1, [expected]);
         }
     }
@@ -517,11 +517,11 @@ mod tests {
         assert_eq!(change.k_min, Some(2), "valid assignments are kept");
         for (start, expected) in [
             ("mode: ", "sync, strict or async"),
-            ("k: invalid number `-1`", "non-negative integer"),
+            ("sync_standbys: invalid number `-1`", "non-negative integer"),
             ("preset: ", "fast, lan or wan"),
             ("nosync: ", "--member NAME"),
             ("zones.B!: ", "member name"),
-            ("colour: no such key", "k_min"),
+            ("colour: no such key", "min_sync_standbys"),
             ("probe_limit: invalid duration `soon`", "10s"),
             (
                 "parameters.fsync: is managed by clusterd",
@@ -531,7 +531,7 @@ mod tests {
                 "standby.parameters.shared_preload_libraries: ",
                 "config file",
             ),
-            ("k: given twice", "keep one"),
+            ("sync_standbys: given twice", "keep one"),
             ("nosync: invalid value `perhaps`", "true or false"),
             ("mode: is not a per-member setting", "sync_priority"),
             ("--member: ", "member name"),

@@ -53,8 +53,7 @@ fn change(text: &str) -> Option<String> {
             .filter(|text| !text.is_empty())
             .unwrap_or_else(|| side.to_owned())
     });
-    let name = setting.and_then(|setting| setting.alias).unwrap_or(key);
-    Some(format!("{name} {old} -> {new}"))
+    Some(format!("{} {old} -> {new}", table::name(key)))
 }
 
 #[cfg(test)]

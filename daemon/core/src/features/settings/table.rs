@@ -25,7 +25,6 @@ macro_rules! setting {
         setting!(@build $key, $kind, $help, false, [security.$field], |change, value| {
             change.security.push(Switch::$variant(value))
         }, change.security.iter().any(|it| matches!(it, Switch::$variant(_))))
-        .with_alias(stringify!($field))
         .with_listing(Listed::LastIfChanged)
     };
     ($key:literal, recovery.$field:ident as $variant:ident, $kind:ident, $help:literal) => {
@@ -41,8 +40,8 @@ macro_rules! setting {
     (@build $key:literal, $kind:ident, $help:literal, $is_recovery:literal, [$($path:ident).+],
      |$change:ident, $value:ident| $store:block, $is_named:expr) => {
         Descriptor {
+            name: $key,
             key: $key,
-            alias: None,
             type_name: $kind.name,
             help: $help,
             is_required: false,
@@ -77,12 +76,12 @@ pub static SETTINGS: &[Descriptor] = &[
         "Which standbys must acknowledge a commit. `sync`: `sync_standbys` of them, or as many as are \
          available. `strict`: at least `min_sync_standbys`, or writes block. `async`: none.")
         .required().in_config_file(),
-    setting!("k", k, COUNT,
+    setting!("sync_standbys", k, COUNT,
         "The number of synchronous standbys, from 1 to 8. Ignored in `async` mode.")
-        .with_alias("sync_standbys").required().in_config_file(),
-    setting!("k_min", k_min, COUNT,
+        .stored_as("k").required().in_config_file(),
+    setting!("min_sync_standbys", k_min, COUNT,
         "The minimum number of synchronous standbys in `strict` mode, from 1 to `sync_standbys`.")
-        .with_alias("min_sync_standbys").required().in_config_file(),
+        .stored_as("k_min").required().in_config_file(),
     setting!("auto_sync_standbys", auto_sync_standbys, BOOLEAN,
         "Whether `sync_standbys` follows the number of members, so that any minority may fail: 1 of three, \
          2 of five. It is on in a new cluster. Setting `sync_standbys` turns it off.")
@@ -106,10 +105,10 @@ pub static SETTINGS: &[Descriptor] = &[
     setting!("maximum_lag_on_failover", maximum_lag_on_failover_bytes, SIZE,
         "In `async` mode, a standby that lags by more than this is not promoted automatically.")
         .required().in_config_file(),
-    setting!("seal_patience", seal_patience_ms, DURATION,
+    setting!("seal_timeout", seal_patience_ms, DURATION,
         "How long a failover waits for a reachable member to seal (stop receiving WAL and report its \
          position). A switchover target, or a candidate that is catching up, gets three times as long.")
-        .with_alias("seal_timeout").required().in_config_file()
+        .stored_as("seal_patience").required().in_config_file()
         .rejecting(60_001, u64::MAX, "must be at most 1min"),
     setting!("probe_limit", probe_limit_ms, DURATION,
         "The primary steps down if its storage has completed no write for this long, and a standby is better off.")
@@ -299,11 +298,16 @@ pub fn precedence(key: &str) -> Precedence {
     declared(key).or_else(pattern).unwrap_or(SettingOnly)
 }
 
-/// Looks up a single-valued setting by its key or alias.
+/// Looks up a single-valued setting by its name or its stored key. `security.` may be omitted.
 pub fn find(name: &str) -> Option<&'static Descriptor> {
     SETTINGS
         .iter()
-        .find(|setting| setting.key == name || setting.alias == Some(name))
+        .find(|it| [it.name, it.key, it.name.trim_prefix("security.")].contains(&name))
+}
+
+/// The name for people of a stored key, such as `sync_standbys` for `k`.
+pub fn name(key: &str) -> &str {
+    find(key).map_or(key, |setting| setting.name)
 }
 
 impl Settings {
@@ -360,8 +364,8 @@ impl BackupSetup {
 
 /// The cluster-wide keys, for error messages.
 pub(super) fn cluster_keys() -> String {
-    let keys = SETTINGS.iter().map(Descriptor::names);
-    let patterns = KEY_PATTERNS.iter().map(|(key, ..)| (*key).to_owned());
+    let keys = SETTINGS.iter().map(|setting| setting.name);
+    let patterns = KEY_PATTERNS.iter().map(|(key, ..)| *key);
     keys.chain(patterns).collect::<Vec<_>>().join(", ")
 }
 
@@ -445,7 +449,7 @@ mod tests {
     #[test]
     fn values_just_out_of_range_are_reported() {
         for (key, text) in [
-            ("seal_patience", "60001ms"),
+            ("seal_timeout", "60001ms"),
             ("probe_limit", "999ms"),
             ("incrementals", "101"),
             ("verify_timeout", "0"),

@@ -179,20 +179,26 @@ impl Durability {
         let mut messages = Vec::new();
         if self.k == 0 {
             messages.push(
-                "k: must be at least 1 (use mode `async` for no synchronous standby)".to_owned(),
+                "sync_standbys: must be at least 1 (use mode `async` for no synchronous standby)"
+                    .to_owned(),
             );
         }
         if self.k > MAX_SYNC_STANDBYS {
-            messages.push(format!("k: too many (at most {MAX_SYNC_STANDBYS})"));
+            messages.push(format!(
+                "sync_standbys: too many (at most {MAX_SYNC_STANDBYS})"
+            ));
         }
         if self.k_min == 0 {
             messages.push(
-                "k_min: must be at least 1 (use mode `sync` to allow writes without a standby)"
+                "min_sync_standbys: must be at least 1 (use mode `sync` to allow writes without a standby)"
                     .to_owned(),
             );
         }
         if self.mode == Mode::Strict && self.k_min > self.k {
-            messages.push(format!("k_min: must not exceed k (at most {})", self.k));
+            messages.push(format!(
+                "min_sync_standbys: must not exceed sync_standbys (at most {})",
+                self.k
+            ));
         }
         for (member, zone) in &self.zones {
             if zone.trim().is_empty() {
@@ -217,7 +223,7 @@ impl Durability {
                  add a member)"
                     .to_owned(),
                 standbys => format!(
-                    "k_min: exceeds the number of standbys, so every write would block (at \
+                    "min_sync_standbys: exceeds the number of standbys, so every write would block (at \
                      most {standbys})"
                 ),
             });

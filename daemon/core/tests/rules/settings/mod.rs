@@ -94,8 +94,8 @@ fn invalid_key_rejects_whole_change_and_all_errors_are_reported() {
         ]),
     );
     for part in [
-        "k: too many",
-        "k_min: exceeds the number of standbys, so every write would block (at most 2)",
+        "sync_standbys: too many",
+        "min_sync_standbys: exceeds the number of standbys, so every write would block (at most 2)",
         "no member z",
         "no member y",
     ] {

@@ -15,9 +15,8 @@ const HEAD: &str = "\
 <!-- generated from daemon/core/src/features/settings/table.rs -->
 
 Settings apply to the whole cluster, and are [changed](configuration.md#changing-settings) with `clusterctl settings set KEY=VALUE`.
-An empty value (`rpo=`) restores the default, unless the setting requires a value. Where a second name is given in
-parentheses, input accepts both and output uses the second. The field is the key in `settings show -o json` and `-o yaml`,
-where `off` is null.
+An empty value (`rpo=`) restores the default, unless the setting requires a value. The field is the key in
+`settings show -o json` and `-o yaml`, where `off` is null.
 
 | Type | Examples |
 |---|---|
@@ -51,10 +50,7 @@ fn label(precedence: Precedence) -> &'static str {
 }
 
 fn row(setting: &Descriptor) -> String {
-    let name = match setting.alias {
-        Some(alias) => format!("`{alias}` (`{}`)", setting.key),
-        None => format!("`{}`", setting.key),
-    };
+    let name = setting.name;
     let default = match setting.default_value() {
         Value::Unset => "none".to_owned(),
         value => format!("`{value}`"),
@@ -68,7 +64,7 @@ fn row(setting: &Descriptor) -> String {
     }
     let (kind, field) = (setting.type_name, setting.field());
     let precedence = label(setting.precedence);
-    format!("| {name} | {kind} | {default} | {precedence} | {help} | `{field}` |\n")
+    format!("| `{name}` | {kind} | {default} | {precedence} | {help} | `{field}` |\n")
 }
 
 fn page() -> String {

@@ -12,7 +12,7 @@ mod structured;
 use std::collections::BTreeMap;
 
 use cluster_core::Assignment;
-use cluster_core::features::settings::key;
+use cluster_core::features::settings::{key, table};
 use cluster_proto::v1;
 
 use entry::Entry;
@@ -134,7 +134,7 @@ pub fn read_argument(text: &str) -> Result<Input, Vec<String>> {
 
 /// The `KEY = VALUE` line of a setting, quoted if it would otherwise be read differently.
 pub fn line(row: &v1::SettingsRow) -> String {
-    lines::write(&row.key, &row.value)
+    lines::write(table::name(&row.key), &row.value)
 }
 
 /// Whether the text begins like JSON or YAML.
@@ -159,7 +159,8 @@ fn distinct(entries: &[Entry]) -> Result<Vec<v1::Assignment>, Vec<String>> {
                     _ => String::new(),
                 };
                 problems.push(format!(
-                    "{place}{key}: given twice with different values (keep one)"
+                    "{place}{}: given twice with different values (keep one)",
+                    table::name(&key)
                 ));
             }
         }
@@ -255,7 +256,7 @@ mod tests {
         for (text, expected) in [
             (
                 "k = 1\n\nsync_standbys = 2",
-                "lines 1 and 3: k: given twice",
+                "lines 1 and 3: sync_standbys: given twice",
             ),
             (
                 "jit = on\nparameters.JIT = off",

@@ -2,7 +2,7 @@
 //!
 //! The member validates the file, because it may know more settings than this program does.
 
-use cluster_core::features::settings::key;
+use cluster_core::features::settings::{key, table};
 use cluster_core::{Assignment, SettingsChange};
 
 use crate::exit::{CliError, ExitKind};
@@ -34,7 +34,7 @@ impl Origins {
         };
         // The key is the subject, which may follow the name of the member that objects.
         let is_subject = |name: &str| problem.split(": ").take(2).any(|part| part == name);
-        let has_key = |one: &Assignment| is_subject(&one.row_key());
+        let has_key = |one: &Assignment| is_subject(table::name(&one.row_key()));
         let has_parameter = |one: &Assignment| {
             key::parameter(&one.key).is_some_and(|name| {
                 is_subject(name)
