@@ -14,7 +14,7 @@ use cluster_proto::v1::admin_client::AdminClient;
 use cluster_proto::v1::discovery_client::DiscoveryClient;
 use clusterd::api::{options, server};
 use clusterd::peer::client::{Error, Peers, Target};
-use clusterd::peer::messages::{ProposeError, RenewAnswer, RenewRequest};
+use clusterd::peer::messages::{ProposeError, RefusalCode, RenewAnswer, RenewRequest};
 use clusterd::reconcile::local_status::Joiner;
 use clusterd::sys::secret::ClusterSecret;
 use clusterd::sys::tls::{HttpClientAuth, Tls, TlsFiles};
@@ -818,7 +818,7 @@ async fn members_report_propose_and_renew() {
         }
     );
     let refused = peers.renew(to, &renewal(9), LIMIT).await.expect("answered");
-    std::assert_matches!(refused, RenewAnswer::Refused { code, .. } if code == "wrong-epoch");
+    std::assert_matches!(refused, RenewAnswer::Refused { code, .. } if code == RefusalCode::Revoked);
     let pause = Command::Pause { by: "b".to_owned() };
     peers.propose(to, &pause, LIMIT).await.expect("applied");
     assert!(world.now().state.pause.is_some());

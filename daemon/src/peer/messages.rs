@@ -131,14 +131,27 @@ pub enum RenewAnswer {
     },
     /// The lease was not renewed.
     Refused {
-        /// `not-leader`, `not-ready`, `no-quorum`, `revoked`, `wrong-epoch`, `wrong-holder`,
-        /// `wrong-incarnation`.
-        code: String,
+        /// Why not.
+        code: RefusalCode,
         /// The current epoch, if newer than the requested one.
         newer_epoch: Option<Epoch>,
         /// The current leader, if known.
         leader: Option<MemberName>,
     },
+}
+
+/// Why a lease was not renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "kebab-case")]
+pub enum RefusalCode {
+    /// The member is not the Raft leader.
+    NotLeader,
+    /// The leader cannot decide yet.
+    NotReady,
+    /// The leader could not reach a quorum.
+    NoQuorum,
+    /// A confirmed leader knows that the caller does not hold the lease. Only this is final.
+    Revoked,
 }
 
 /// Server side of the peer service, implemented on top of the cluster store.

@@ -11,7 +11,7 @@ use super::backend::{Backend, to_propose_error};
 use crate::features::endpoint::validation::endpoint_problems;
 use crate::features::settings::tasks::parameters;
 use crate::peer::messages::{
-    MergedView, NotLeader, PeerBackend, ProposeError, RenewAnswer, RenewRequest,
+    MergedView, NotLeader, PeerBackend, ProposeError, RefusalCode, RenewAnswer, RenewRequest,
 };
 use crate::raft::RenewRefused;
 
@@ -85,14 +85,16 @@ impl PeerBackend for Backend {
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let newest = self.store.state().state.epoch();
         let (code, leader) = match refused {
-            RenewRefused::NotLeader { leader, .. } => ("not-leader", self.name_of(leader)),
-            RenewRefused::NotReady => ("not-ready", None),
-            RenewRefused::NoQuorum => ("no-quorum", None),
-            RenewRefused::NotGranted { .. } => ("revoked", Some(self.me.clone())),
-            RenewRefused::Stopped(_) => ("not-leader", None),
+            RenewRefused::NotLeader { leader, .. } => {
+                (RefusalCode::NotLeader, self.name_of(leader))
+            }
+            RenewRefused::NotReady => (RefusalCode::NotReady, None),
+            RenewRefused::NoQuorum => (RefusalCode::NoQuorum, None),
+            RenewRefused::NotGranted { .. } => (RefusalCode::Revoked, Some(self.me.clone())),
+            RenewRefused::Stopped(_) => (RefusalCode::NotLeader, None),
         };
         RenewAnswer::Refused {
-            code: code.to_owned(),
+            code,
             newer_epoch: (newest > request.epoch).then_some(newest),
             leader,
         }

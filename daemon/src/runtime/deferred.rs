@@ -11,7 +11,7 @@ use cluster_core::features::sites::state::RemoteProbe;
 use cluster_core::{Command, MemberName, MemberReport, Settings};
 
 use crate::peer::messages::{
-    MergedView, NotLeader, PeerBackend, ProposeError, RenewAnswer, RenewRequest,
+    MergedView, NotLeader, PeerBackend, ProposeError, RefusalCode, RenewAnswer, RenewRequest,
 };
 use crate::reconcile::backend::Backend;
 use crate::reconcile::local_status::{Propose, SettingsValidation, ValidateSettings};
@@ -114,7 +114,7 @@ impl PeerBackend for DeferredBackend {
         match self.inner.get() {
             Some(backend) => backend.renew(request).await,
             None => RenewAnswer::Refused {
-                code: "not-leader".to_owned(),
+                code: RefusalCode::NotLeader,
                 newer_epoch: None,
                 leader: None,
             },

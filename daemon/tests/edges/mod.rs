@@ -28,8 +28,8 @@ use clusterd::api::server::{Dependencies, Listeners};
 use clusterd::features::membership::local_control::{Diagnostics, LocalControl};
 use clusterd::fencing::lease::LeaseView;
 use clusterd::peer::messages::{
-    AgedVerdict, MergedView, NotLeader, PeerBackend, ProposeError, RenewAnswer, RenewRequest,
-    VerdictLine,
+    AgedVerdict, MergedView, NotLeader, PeerBackend, ProposeError, RefusalCode, RenewAnswer,
+    RenewRequest, VerdictLine,
 };
 use clusterd::reconcile::local_status::{
     Candidate, FailoverForecast, LocalStatus, Propose, RaftSummary, SettingsValidation,
@@ -665,7 +665,7 @@ impl PeerBackend for World {
             };
         }
         RenewAnswer::Refused {
-            code: "wrong-epoch".to_owned(),
+            code: RefusalCode::Revoked,
             newer_epoch: Some(Epoch(1)),
             leader: Some(name("w")),
         }

@@ -14,7 +14,7 @@ use crate::features::sites::other_site::OtherSite;
 use crate::fencing::host_clock::now;
 use crate::fencing::lease::{LeaseKeeper, RenewOrder, RenewOutcome};
 use crate::peer::client::Target;
-use crate::peer::messages::{RenewAnswer, RenewRequest};
+use crate::peer::messages::{RefusalCode, RenewAnswer, RenewRequest};
 use crate::raft::{LeaseRenewal, RenewRefused};
 use crate::reconcile::backend::Backend;
 
@@ -95,8 +95,11 @@ impl Backend {
                 lease,
                 newest_quorum,
             },
-            Ok(RenewAnswer::Refused { code, .. }) if is_final(&code) => {
-                tracing::warn!(epoch = %order.epoch, code, "lease renewal refused by the Raft leader");
+            Ok(RenewAnswer::Refused {
+                code: RefusalCode::Revoked,
+                ..
+            }) => {
+                tracing::warn!(epoch = %order.epoch, "lease renewal refused by the Raft leader");
                 RenewOutcome::Refused
             }
             Ok(RenewAnswer::Refused { .. }) => RenewOutcome::Failed,
@@ -122,13 +125,4 @@ impl Backend {
             });
         }
     }
-}
-
-/// Whether a refusal comes from a ready, confirmed leader and means that this member does not hold
-/// the lease.
-fn is_final(code: &str) -> bool {
-    matches!(
-        code,
-        "revoked" | "wrong-epoch" | "wrong-holder" | "wrong-incarnation"
-    )
 }

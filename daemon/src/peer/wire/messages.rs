@@ -11,7 +11,9 @@ use cluster_host::clock::millis;
 use cluster_proto::v1;
 
 use super::{Error, invalid, member_name, name_or_empty, optional_name};
-use crate::peer::messages::{AgedVerdict, MergedView, NotLeader, RenewAnswer, RenewRequest};
+use crate::peer::messages::{
+    AgedVerdict, MergedView, NotLeader, RefusalCode, RenewAnswer, RenewRequest,
+};
 
 /// Version of the report encoding that this build writes.
 pub const REPORT_VERSION: u32 = 1;
@@ -178,7 +180,7 @@ pub fn encode_renewal(attempt: String, answer: &RenewAnswer) -> v1::RenewReply {
             leader,
         } => v1::RenewReply {
             attempt,
-            refused: code.clone(),
+            refused: code.to_string(),
             newer_epoch: newer_epoch.map(|epoch| epoch.0),
             leader: name_or_empty(leader.as_ref()),
             ..v1::RenewReply::default()
@@ -204,7 +206,8 @@ pub fn decode_renewal_answer(attempt: &str, reply: v1::RenewReply) -> Result<Ren
         });
     }
     Ok(RenewAnswer::Refused {
-        code: reply.refused,
+        // A code of a later release is not final.
+        code: reply.refused.parse().unwrap_or(RefusalCode::NotReady),
         newer_epoch: reply.newer_epoch.map(Epoch),
         leader: reply.leader.parse().ok(),
     })

@@ -17,7 +17,7 @@ use cluster_core::{
 };
 use cluster_proto::v1;
 
-use crate::peer::messages::{AgedVerdict, MergedView, RenewAnswer};
+use crate::peer::messages::{AgedVerdict, MergedView, RefusalCode, RenewAnswer};
 
 use super::*;
 
@@ -203,7 +203,7 @@ fn a_renewal_answer_counts_for_its_own_attempt_only() {
             newest_quorum: SyncQuorumId(7),
         },
         RenewAnswer::Refused {
-            code: "revoked".to_owned(),
+            code: RefusalCode::Revoked,
             newer_epoch: Some(Epoch(8)),
             leader: Some("c".parse().expect("name")),
         },
