@@ -1090,6 +1090,7 @@ fn history_in_every_format() {
     let line = |index, what: &str, reason: &str| v1::HistoryEntry {
         change: None,
         drill: None,
+        detail: String::new(),
         index,
         at_unix_ms: NOW + index * 1000,
         epoch: 4,

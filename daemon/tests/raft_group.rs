@@ -412,6 +412,7 @@ fn first_grant() -> Grant {
         live: Vec::new(),
         reason: Cause::FirstPrimary,
         loss: None,
+        loss_period_ms: None,
         last_write_unix_ms: None,
         continues: false,
     }

@@ -4,6 +4,7 @@
 //! `build.rs` derives it from the fields, and this module adds the keys that are computed.
 
 use jiff::Timestamp;
+use serde::de::DeserializeOwned;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
@@ -32,6 +33,11 @@ pub fn extend(message: impl Serialize, extra: Value) -> Value {
         keys.extend(extra);
     }
     document
+}
+
+/// Decodes a field that holds JSON, unless it is empty. A value of a later release is the default.
+pub fn embedded<T: DeserializeOwned + Default>(field: &str) -> Option<T> {
+    non_empty(field).map(|json| serde_json::from_str(json).unwrap_or_default())
 }
 
 /// Returns the members, each with its epoch, which only the whole status determines.

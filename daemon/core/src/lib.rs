@@ -33,6 +33,7 @@ pub use features::backups::state::catalog::CataloguedBackup;
 pub use features::backups::state::run::{BackupOutcome, BackupRun, RunKind, Verification};
 pub use features::failover::fault_tolerance::{BlockedFailover, FaultTolerance, blocked};
 pub use features::failover::member::fencing::wants_renewal;
+pub use features::history::detail::Detail;
 pub use features::history::entry::EventKind;
 pub use features::history::primary_change::{ChangeKind, Estimate, PrimaryChange, Progress};
 pub use features::planned_work::state::maintenance::Maintenance;

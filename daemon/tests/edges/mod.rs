@@ -159,6 +159,7 @@ pub fn formed_state(primary: &str) -> (ClusterState, u64) {
         live: Vec::new(),
         reason: Cause::FirstPrimary,
         loss: None,
+        loss_period_ms: None,
         last_write_unix_ms: None,
         continues: false,
     };

@@ -6,8 +6,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use cluster_core::features::history::display;
-use cluster_proto::json::{extend, format_lsn};
+use cluster_core::features::history::display::Content;
+use cluster_proto::json::{embedded, extend, format_lsn};
 use cluster_proto::v1;
 use cluster_proto::v1::events_client::EventsClient;
 use cluster_proto::v1::follow_events_reply::Told;
@@ -277,6 +277,7 @@ fn short_row(reader: &mut Story, event: &v1::Event) -> Option<Row> {
         what: event.what.clone(),
         member: event.member.clone(),
         reason: event.reason.clone(),
+        detail: event.detail.clone(),
         ..v1::HistoryEntry::default()
     })?;
     row.text += &actor_suffix(event);
@@ -298,7 +299,7 @@ fn format_line(event: &v1::Event) -> String {
 }
 
 fn message(event: &v1::Event) -> String {
-    display::message(&event.what, &event.reason)
+    Content::new(&event.what, embedded(&event.detail), &event.reason).message()
 }
 
 /// `GET /events` has `time` in ISO 8601 in place of `at`.

@@ -1,6 +1,5 @@
 //! `history`: shows the cluster history, oldest first.
 
-use cluster_core::features::history::display::message;
 use cluster_proto::json::format_lsn;
 use cluster_proto::v1;
 use serde_json::json;
@@ -68,7 +67,7 @@ pub fn render(history: &v1::History, paint: Paint) -> Report {
     let shown: Vec<Vec<String>> = entries
         .iter()
         .map(|entry| {
-            let mut text = message(&entry.what, &entry.reason);
+            let mut text = story::content(entry).message();
             if let Some(change) = &entry.change {
                 let (title, _) = title_and_cause(change);
                 text = format!("{title} completed ({}); {text}", impact(change));

@@ -1,11 +1,11 @@
 //! Selects the history entries that matter to an operator, and puts them into words.
 
-use cluster_core::features::history::display::message;
+use cluster_core::features::history::display::Content;
+use cluster_core::features::planned_work::state::request::RequestType;
 use cluster_core::features::settings::readable;
 use cluster_core::features::upgrade::state::UpgradeStage;
-use cluster_core::legacy::stored_text;
-use cluster_core::{Cause, Estimate, EventKind};
-use cluster_proto::json::non_empty;
+use cluster_core::{Cause, Detail, Estimate, EventKind, MemberName};
+use cluster_proto::json::{embedded, non_empty};
 use cluster_proto::v1;
 
 use crate::output::{Align, Paint, WIDTH, table, wrap};
@@ -81,43 +81,48 @@ impl Story {
     fn words<'a>(&mut self, entry: &'a v1::HistoryEntry) -> Option<(&'a str, String)> {
         use EventKind::*;
         let (what, reason) = (entry.what.as_str(), entry.reason.as_str());
-        let unchanged = (what, message(what, reason));
-        // A kind of a later release may matter.
-        let Ok(kind) = what.parse::<EventKind>() else {
-            return Some(unchanged);
-        };
-        match kind {
+        let content = content(entry);
+        let unchanged = (what, content.message());
+        let detail = content.detail;
+        match content.kind {
             Initialize | Initialized | Timeline | FastForward | Promoted | RuleProposed
             | QuorumWithdrawn | Backup | Verify | Prune | Snapshot | RestoreCopied
             | RestoreTurned => None,
-            Revoked | Released => self.end(entry),
+            Revoked | Released => match detail.cause() {
+                Some(cause) => self.end(entry.epoch, cause),
+                None => Some(unchanged),
+            },
             Granted => {
                 self.is_promoting = true;
-                let loss = stored_text::grant(reason).1?;
-                Some(("data-at-risk", format!("may be lost: {loss}")))
+                let Detail::Granted(_, Some(loss)) = detail else {
+                    return None;
+                };
+                Some(("data-at-risk", format!("may be lost: {}", loss.description)))
             }
             Activated => {
                 self.is_promoting = false;
                 // The activation has the row, so a change of durability joins its text.
-                let durability = self.durability(entry);
+                let durability = self.durability(detail);
                 let (title, mut text) = activation(entry);
                 text.extend(durability.map(|(_, note)| format!("\n{note}")));
                 Some((title, text))
             }
-            RuleActivated => self.durability(entry),
-            Request => (stored_text::request_verb(reason) != "reload").then_some(unchanged),
-            RequestEnded if !stored_text::is_success(reason) => {
-                Some(("request-failed", reason.to_owned()))
-            }
-            RequestEnded => match stored_text::request_verb(reason) {
-                "reload" | "switchover" | "failover" => None,
+            RuleActivated => self.durability(detail),
+            Request => (detail != Detail::Request(RequestType::Reload)).then_some(unchanged),
+            RequestEnded => match detail {
+                Detail::RequestFailed(_) => Some(("request-failed", reason.to_owned())),
+                Detail::RequestSucceeded(
+                    RequestType::Reload | RequestType::Switchover | RequestType::Failover,
+                ) => None,
                 _ => Some(unchanged),
             },
-            Upgrade => match stored_text::upgrade_stage(reason) {
-                Some(UpgradeStage::Stopping) => Some(("upgrade-started", reason.to_owned())),
-                Some(UpgradeStage::Undone) => Some(("upgrade-undone", reason.to_owned())),
-                Some(_) => None,
-                None => Some(unchanged),
+            Upgrade => match detail {
+                Detail::Stage(UpgradeStage::Stopping) => {
+                    Some(("upgrade-started", reason.to_owned()))
+                }
+                Detail::Stage(UpgradeStage::Undone) => Some(("upgrade-undone", reason.to_owned())),
+                Detail::Stage(_) => None,
+                _ => Some(unchanged),
             },
             RestoreUndone => Some((what, "the data from before the restore is back".to_owned())),
             MemberJoined | Replaced => Some((what, "is a voting member".to_owned())),
@@ -129,9 +134,8 @@ impl Story {
         }
     }
 
-    fn end(&mut self, entry: &v1::HistoryEntry) -> Option<(&'static str, String)> {
-        let is_first = self.ended.replace(entry.epoch) != Some(entry.epoch);
-        let cause = Cause::from_text(&entry.reason);
+    fn end(&mut self, epoch: u64, cause: &Cause) -> Option<(&'static str, String)> {
+        let is_first = self.ended.replace(epoch) != Some(epoch);
         let what = if self.is_promoting {
             "promotion-failed"
         } else {
@@ -141,8 +145,12 @@ impl Story {
     }
 
     /// Reports only the loss of the last synchronous standby, and the end of that state.
-    fn durability(&mut self, entry: &v1::HistoryEntry) -> Option<(&'static str, String)> {
-        let (count, names, _) = stored_text::sync_quorum(&entry.reason)?;
+    fn durability(&mut self, detail: Detail) -> Option<(&'static str, String)> {
+        let Detail::Quorum { count, standbys } = detail else {
+            return None;
+        };
+        let names: Vec<&str> = standbys.iter().map(MemberName::as_str).collect();
+        let names = names.join(", ");
         let has_standby = count > 0 && !names.is_empty();
         let had_standby = std::mem::replace(&mut self.has_sync_standby, has_standby);
         if had_standby && !has_standby {
@@ -156,6 +164,11 @@ impl Story {
             )
         })
     }
+}
+
+/// The kind and the facts of an entry.
+pub(super) fn content(entry: &v1::HistoryEntry) -> Content<'_> {
+    Content::new(&entry.what, embedded(&entry.detail), &entry.reason)
 }
 
 fn activation(entry: &v1::HistoryEntry) -> (&str, String) {

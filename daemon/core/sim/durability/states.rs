@@ -484,6 +484,7 @@ fn grant(
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::PrimarySilent,
         loss: None,
+        loss_period_ms: None,
         last_write_unix_ms: None,
         continues: false,
     }))

@@ -161,7 +161,7 @@ fn the_cluster_detects_every_fault_and_recovers() {
             }
             let state = Rc::clone(world.log.newest());
             let history = state.history.iter();
-            for grant in history.filter(|entry| entry.kind() == Some(EventKind::Granted)) {
+            for grant in history.filter(|entry| entry.what == EventKind::Granted) {
                 assert_eq!(grant.drill().is_some(), grant.epoch == drill.epoch.next());
             }
             world.must_heal();

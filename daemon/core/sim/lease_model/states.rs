@@ -218,6 +218,7 @@ fn grant(state: &ClusterState, member: usize) -> Command {
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::PrimarySilent,
         loss: None,
+        loss_period_ms: None,
         last_write_unix_ms: None,
         continues: false,
     }))

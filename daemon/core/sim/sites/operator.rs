@@ -143,6 +143,7 @@ impl Deployment {
                     attempt,
                     is_success: !may_force || self.random.chance(800),
                     detail: String::new(),
+                    test_restore: None,
                 };
                 self.request(own, end);
             }

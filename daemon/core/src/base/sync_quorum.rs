@@ -64,26 +64,25 @@ impl SyncQuorum {
 }
 
 impl SyncQuorum {
-    /// Describes the fault tolerance with n healthy standbys: writes continue if n − k are lost,
-    /// and no data is lost if k − 1 are lost together with the primary.
-    pub fn describe_tolerance(&self) -> String {
-        let spare = (self.set.len() as u64).saturating_sub(u64::from(self.k));
-        let durability = match self.k {
-            0 => return "commits do not wait for a standby".to_owned(),
-            1 => "no data loss if only the primary fails".to_owned(),
-            k => format!("no data loss if the primary and {} of them fail", k - 1),
-        };
-        match spare {
-            0 => format!("commits wait if one of them fails; {durability}"),
-            1 => format!("commits continue if 1 of them fails; {durability}"),
-            _ => format!("commits continue if {spare} of them fail; {durability}"),
-        }
-    }
-
     /// The quorum for people. `Display` is the form that the history stores.
     pub fn describe(&self) -> String {
         let names: Vec<&str> = self.set.keys().map(MemberName::as_str).collect();
         describe_standbys(self.k, &names.join(", "))
+    }
+}
+
+/// The failures that a quorum of `count` of the `standbys` tolerates, for people.
+pub(crate) fn describe_tolerance(count: u32, standbys: usize) -> String {
+    let spare = (standbys as u64).saturating_sub(u64::from(count));
+    let durability = match count {
+        0 => return "commits do not wait for a standby".to_owned(),
+        1 => "no data loss if only the primary fails".to_owned(),
+        k => format!("no data loss if the primary and {} of them fail", k - 1),
+    };
+    match spare {
+        0 => format!("commits wait if one of them fails; {durability}"),
+        1 => format!("commits continue if 1 of them fails; {durability}"),
+        _ => format!("commits continue if {spare} of them fail; {durability}"),
     }
 }
 

@@ -143,14 +143,14 @@ fn dispatch(
                 by: by.clone(),
                 at_unix_ms: at.unix_ms,
             });
-            record_history(state, at, EventKind::Paused, None, by.clone());
+            record_history(state, at, EventKind::Paused, None, by.clone()).by(by);
             Ok(Applied::Changed)
         }
         Command::Resume { by } => {
             if state.pause.take().is_none() {
                 return Err(Rejected::Refused("cluster is not paused".to_owned()));
             }
-            record_history(state, at, EventKind::Resumed, None, by.clone());
+            record_history(state, at, EventKind::Resumed, None, by.clone()).by(by);
             Ok(Applied::Changed)
         }
         Command::Dissolve { member, by } => dissolve::dissolve(state, at, member, by),

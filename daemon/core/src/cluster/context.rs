@@ -2,6 +2,7 @@
 
 use super::state::ClusterState;
 use crate::base::{Epoch, EpochState, Member, MemberKind, MemberName, Phase, Rejected};
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::{EventKind, HISTORY_KEPT, HistoryEntry};
 
 /// The effect of an applied command.
@@ -28,44 +29,45 @@ pub(crate) fn changed(is_changed: bool) -> Applied {
     }
 }
 
-/// Appends a history entry. [`HistoryEntry::actor`] and [`HistoryEntry::outcome`] depend on the
-/// delimiters in `reason`.
-pub(crate) fn record_history(
-    state: &mut ClusterState,
+/// Appends a history entry, to which the caller adds its facts with [`HistoryEntry::with`] and
+/// [`HistoryEntry::by`]. Until [`ClusterState::has_typed_events`], they are decoded from `reason`.
+pub(crate) fn record_history<'a>(
+    state: &'a mut ClusterState,
     at: EntryContext,
     kind: EventKind,
     member: Option<&MemberName>,
     reason: String,
-) {
+) -> &'a mut HistoryEntry {
+    let excess = state.history.len().saturating_sub(HISTORY_KEPT - 1);
+    state.history.drain(..excess);
+    let detail = state.has_typed_events().then_some(Detail::Plain);
     let epoch_state = state.latest_epoch.as_ref();
-    state.history.push(HistoryEntry {
+    state.history.push_mut(HistoryEntry {
         index: at.index,
         at_unix_ms: at.unix_ms,
         epoch: epoch_state.map_or(Epoch::NONE, |epoch_state| epoch_state.epoch),
-        what: <&str>::from(kind).to_owned(),
+        what: kind,
         member: member.cloned(),
         timeline: epoch_state.map(|epoch_state| epoch_state.timeline),
         lsn: epoch_state.map(|epoch_state| epoch_state.fork.unwrap_or(epoch_state.start)),
         reason,
         by: None,
         outage_ms: None,
-    });
-    let excess = state.history.len().saturating_sub(HISTORY_KEPT);
-    state.history.drain(..excess);
+        detail,
+    })
 }
 
 /// Appends a history entry with its actor. Only for commands of feature version 4 and later.
-pub(crate) fn record_action(
-    state: &mut ClusterState,
+pub(crate) fn record_action<'a>(
+    state: &'a mut ClusterState,
     at: EntryContext,
     kind: EventKind,
     by: Option<&str>,
     reason: String,
-) {
-    record_history(state, at, kind, None, reason);
-    if let Some(entry) = state.history.last_mut() {
-        entry.by = by.map(str::to_owned);
-    }
+) -> &'a mut HistoryEntry {
+    let entry = record_history(state, at, kind, None, reason);
+    entry.by = by.map(str::to_owned);
+    entry
 }
 
 pub(crate) fn member_mut<'a>(

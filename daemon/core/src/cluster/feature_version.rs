@@ -8,6 +8,7 @@ use super::state::ClusterState;
 use crate::base::{MemberName, Rejected};
 use crate::features::endpoint::state::pool_mode::PoolMode;
 use crate::features::settings::change::SettingsChange;
+use crate::features::sites::commands::SiteCommand;
 
 /// The feature version of release 0.4.0, the oldest with which this build can run.
 pub const OLDEST: u32 = 16;
@@ -18,6 +19,16 @@ pub const FEATURE_VERSION: u32 = 17;
 
 /// From this version on, a grant can continue a timeline, and poolers can give each client a session.
 pub const PLAIN_DEFAULTS: u32 = 17;
+
+/// From this version on, events store their facts as typed values.
+pub const TYPED_EVENTS: u32 = 17;
+
+impl ClusterState {
+    /// Whether every member reads the typed values in events and in the commands that cause them.
+    pub fn has_typed_events(&self) -> bool {
+        self.security.peers.feature_version >= Some(TYPED_EVENTS)
+    }
+}
 
 /// Another member or the paired site has a feature version below [`OLDEST`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +49,15 @@ impl Command {
     pub fn feature_version(&self) -> u32 {
         match self {
             Command::Grant(grant) if grant.continues => PLAIN_DEFAULTS,
+            Command::Grant(grant) if grant.loss_period_ms.is_some() => TYPED_EVENTS,
+            Command::Site(command)
+                if let SiteCommand::EndStep {
+                    test_restore: Some(_),
+                    ..
+                } = **command =>
+            {
+                TYPED_EVENTS
+            }
             Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
             Command::ChangeSettings { change, .. } => {
                 let of_pool_mode = names_pool_mode(change).then_some(PLAIN_DEFAULTS);

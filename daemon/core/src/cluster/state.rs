@@ -204,7 +204,7 @@ impl ClusterState {
     /// Whether the retained history contains a grant after this log index.
     pub fn granted_since(&self, index: u64) -> bool {
         let mut newest = self.history.iter().rev();
-        newest.any(|entry| entry.index > index && entry.kind() == Some(EventKind::Granted))
+        newest.any(|entry| entry.index > index && entry.what == EventKind::Granted)
     }
 
     /// The members that run PostgreSQL.

@@ -1,64 +1,77 @@
-//! The only decoder of the text of history entries. Its phrases and delimiters are part of the
-//! stored format.
+//! Recovers typed values from the sentences in which feature versions below 17 store them.
+//!
+//! A cluster writes that form until it has recorded version 17, and then [`migrate`] converts it.
 
-use std::time::Duration;
+use crate::base::{Cause, units};
+use crate::cluster::state::ClusterState;
+use crate::features::history::detail::{Detail, PossibleLoss};
+use crate::features::history::entry::{EventKind, HistoryEntry};
+use crate::features::planned_work::state::maintenance;
+use crate::features::planned_work::state::request::RequestType;
+use crate::features::sites::state::{HandoffStep, TestRestore};
 
-use crate::base::{Cause, MemberName};
-use crate::features::history::entry::EventKind;
-use crate::features::planned_work::state::maintenance::Maintenance;
-use crate::features::sites::state::HandoffStep;
-use crate::features::upgrade::state::UpgradeStage;
-
-const MAY_BE_LOST: &str = "; may be lost: ";
-pub(crate) const SITE_SWITCHOVER: &str = "site switchover";
-pub(crate) const ALL_WAL_SENT: &str = "the other site has all WAL";
-pub(crate) const LOSSLESS: &str = "; data loss: none";
-pub(crate) const OVERRIDES_ENDED: &str = "no synchronous_commit override";
-/// Begins the result of a drill that an operator cancelled.
+/// Begins the result of a drill or a snapshot that an operator cancelled.
 pub const CANCELLED_BY: &str = "cancelled by ";
-/// Begins the error of a handoff whose test restore failed.
-pub const NOT_VERIFIED: &str = "could not verify";
-/// Occurs in the result of a protection that ended without a test restore.
-pub const NOT_TESTED: &str = "no test restore";
 
-pub(crate) fn encode_grant(cause: &Cause, loss: Option<&str>) -> String {
-    loss.map_or_else(
-        || cause.to_string(),
-        |loss| format!("{cause}{MAY_BE_LOST}{loss}"),
-    )
+/// Whether a failed drill or snapshot was cancelled.
+pub fn is_cancellation(result: &str) -> bool {
+    result.starts_with(CANCELLED_BY)
 }
 
-/// The text for the start or the end of a problem.
-pub fn encode_problem(code: &str, description: &str) -> String {
-    format!("{code}: {description}")
+/// Gives each entry that lacks them its actor and its detail.
+pub(crate) fn migrate(state: &mut ClusterState) {
+    let mut history = std::mem::take(&mut state.history);
+    for entry in history.iter_mut().filter(|entry| entry.detail.is_none()) {
+        entry.by = actor(entry, state).map(str::to_owned);
+        entry.detail = Some(detail(&entry.what, &entry.reason));
+    }
+    state.history = history;
 }
 
-/// The code and the description, if the event is the start or the end of a problem.
-pub fn problem<'a>(what: &str, text: &'a str) -> Option<(&'a str, &'a str)> {
-    let is_problem = matches!(
-        what.parse(),
-        Ok(EventKind::ProblemStarted | EventKind::ProblemEnded)
-    );
-    text.split_once(": ").filter(|_| is_problem)
-}
-
-/// The cause of a grant, and the possible data loss.
-pub fn grant(text: &str) -> (Cause, Option<&str>) {
-    let (cause, loss) = text.split_once(MAY_BE_LOST).unzip();
-    (Cause::from_text(cause.unwrap_or(text)), loss)
-}
-
-/// Describes the loss of the commits of the last `period`, rounded up to a tenth of a second.
-pub fn encode_loss_period(primary: &MemberName, period: Option<Duration>) -> String {
-    let period = match period.map(|period| period.as_millis().div_ceil(100)) {
-        Some(tenths) => format!("in the last {}.{} s", tenths / 10, tenths % 10),
-        None => "since its last report".to_owned(),
+/// The facts in the text of an event. A text that is not recognized states none.
+pub(crate) fn detail(kind: &EventKind, text: &str) -> Detail {
+    use EventKind::*;
+    let found = match kind {
+        Revoked | Released => Some(Detail::Ended(Cause::from_text(text))),
+        Granted => Some(grant(text)),
+        Activated | RuleProposed | RuleActivated => sync_quorum(text),
+        CommitsOverridden if text.starts_with("no synchronous_commit override") => {
+            Some(Detail::OverridesEnded)
+        }
+        Request => request_type(text).map(Detail::Request),
+        RequestEnded if is_success(text) => request_type(text).map(Detail::RequestSucceeded),
+        RequestEnded => request_type(text).map(Detail::RequestFailed),
+        MaintenanceEnded if text == maintenance::Maintenance::BY_EXPIRY => Some(Detail::Expired),
+        VerifyCompleted => restore_time_ms(text).map(Detail::RestoreTime),
+        Upgrade | UpgradeUndo | UpgradeConfirmed | UpgradeFailed => upgrade_stage(text),
+        SiteDemotion | SitePromotion if text.starts_with("site switchover") => {
+            Some(Detail::SiteSwitchover)
+        }
+        SiteDemoted if text.starts_with("the other site has all WAL") => Some(Detail::Lossless),
+        SitePromotion | QuorumRecovered if text.ends_with("; data loss: none") => {
+            Some(Detail::Lossless)
+        }
+        HandoffStepCompleted | HandoffFailed => handoff_step(text, *kind == HandoffStepCompleted),
+        ProblemStarted | ProblemEnded => {
+            let parts = text.split_once(": ");
+            parts.map(|(code, _)| Detail::Problem(code.to_owned()))
+        }
+        _ => None,
     };
-    format!("commits that {primary} acknowledged {period}")
+    found.unwrap_or_default()
 }
 
-/// The period of [`encode_loss_period`], if that is all that may be lost.
-pub(crate) fn loss_period_ms(text: &str) -> Option<u64> {
+fn grant(text: &str) -> Detail {
+    let (cause, loss) = text.split_once("; may be lost: ").unzip();
+    let loss = loss.map(|text| PossibleLoss {
+        period_ms: loss_period_ms(text),
+        description: text.to_owned(),
+    });
+    Detail::Granted(Cause::from_text(cause.unwrap_or(text)), loss)
+}
+
+/// The period in `commits that NAME acknowledged in the last 1.5 s`, if that is the whole text.
+fn loss_period_ms(text: &str) -> Option<u64> {
     let (_, period) = text
         .strip_prefix("commits that ")?
         .split_once(" in the last ")?;
@@ -67,66 +80,94 @@ pub(crate) fn loss_period_ms(text: &str) -> Option<u64> {
     Some(u64::from(seconds) * 1000 + u64::from(tenths) * 100)
 }
 
-/// The parts of `rule ID: COUNT of [NAMES]REST`. `rule ID` alone requires no standby.
-pub fn sync_quorum(text: &str) -> Option<(u32, &str, &str)> {
+/// `rule ID: COUNT of [NAMES]…`. `rule ID` alone requires no standby.
+fn sync_quorum(text: &str) -> Option<Detail> {
     let text = text.strip_prefix("rule ")?;
-    if text.parse::<u64>().is_ok() {
-        return Some((0, "", ""));
+    let (count, rest) = match text.parse::<u64>() {
+        Ok(_) => ("0", "]"),
+        Err(_) => text.split_once(": ")?.1.split_once(" of [")?,
+    };
+    let names = rest.split_once(']')?.0.split_terminator(", ");
+    Some(Detail::Quorum {
+        count: count.parse().ok()?,
+        standbys: names.map(|name| name.parse().ok()).collect::<Option<_>>()?,
+    })
+}
+
+/// `PostgreSQL FROM to TO: STAGE (CAUSE)`.
+fn upgrade_stage(text: &str) -> Option<Detail> {
+    let stage = text.split_once(": ")?.1.split(' ').next()?;
+    stage.parse().ok().map(Detail::Stage)
+}
+
+fn request_type(text: &str) -> Option<RequestType> {
+    if text.starts_with("restart --pending") {
+        return Some(RequestType::RestartPending);
     }
-    let (count, rest) = text.split_once(": ")?.1.split_once(" of [")?;
-    let (names, rest) = rest.split_once(']')?;
-    Some((count.parse().ok()?, names, rest))
-}
-
-/// The stage in `PostgreSQL FROM to TO: STAGE (CAUSE)`.
-pub fn upgrade_stage(text: &str) -> Option<UpgradeStage> {
-    text.split_once(": ")?.1.split(' ').next()?.parse().ok()
-}
-
-/// The command that begins the text of a request and of its end.
-pub fn request_verb(text: &str) -> &str {
-    text.split([' ', ':']).next().unwrap_or(text)
-}
-
-pub(crate) fn is_site_switchover(text: &str) -> bool {
-    text.starts_with(SITE_SWITCHOVER)
-}
-
-/// Whether a demotion or a quorum recovery proved that nothing was lost.
-pub(crate) fn is_lossless(text: &str) -> bool {
-    text.starts_with(ALL_WAL_SENT) || text.ends_with(LOSSLESS)
-}
-
-pub(crate) fn has_overrides(text: &str) -> bool {
-    !text.starts_with(OVERRIDES_ENDED)
-}
-
-/// The step of a handoff that completed or failed. `None` for a cancellation.
-pub fn handoff_step(text: &str) -> Option<HandoffStep> {
-    text.split_once(": ")?.0.parse().ok()
-}
-
-/// Whether the result of a protection is that of a test restore.
-pub fn is_test_restore(text: &str) -> bool {
-    !text.contains(NOT_TESTED)
-}
-
-/// Whether a handoff failed in its test restore.
-pub fn is_failed_test_restore(text: &str) -> bool {
-    text.starts_with(&format!("{}: {NOT_VERIFIED}", HandoffStep::Protection))
+    text.split([' ', ':']).next()?.parse().ok()
 }
 
 /// A request ends with `VERB: result`, `VERB failed: error` or `reinit of MEMBER …`.
-pub fn is_success(text: &str) -> bool {
+fn is_success(text: &str) -> bool {
     text.split_once(": ")
         .is_some_and(|(head, _)| !head.ends_with(" failed") && !head.starts_with("reinit of "))
 }
 
-pub(crate) fn actor(kind: EventKind, text: &str) -> Option<&str> {
+/// `STEP: RESULT`.
+fn handoff_step(text: &str, is_success: bool) -> Option<Detail> {
+    let (step, result) = text.split_once(": ")?;
+    let step = step.parse().ok()?;
+    Some(Detail::Step(step, test_restore(step, is_success, result)))
+}
+
+/// The test restore in the result of a step of a handoff.
+pub(crate) fn test_restore(step: HandoffStep, is_success: bool, result: &str) -> TestRestore {
+    match (step, is_success) {
+        (HandoffStep::Protection, true) if !result.contains("no test restore") => {
+            let rto_ms = restore_time_ms(result);
+            TestRestore::Passed { rto_ms }
+        }
+        (HandoffStep::Protection, false) if result.starts_with("could not verify") => {
+            TestRestore::Failed
+        }
+        _ => TestRestore::NotRun,
+    }
+}
+
+fn restore_time_ms(text: &str) -> Option<u64> {
+    let (_, length) = text.rsplit_once(", accepted queries after ")?;
+    u64::try_from(units::duration(length).ok()?.as_millis()).ok()
+}
+
+/// The name comes from the operation's record while the state retains it, and from the entry's
+/// text after that.
+pub(crate) fn actor<'a>(entry: &'a HistoryEntry, state: &'a ClusterState) -> Option<&'a str> {
+    let recorded = match entry.what {
+        EventKind::Request => {
+            let mut requests = state.requests.values();
+            let request = requests.find(|request| request.index == entry.index);
+            request.map(|request| request.by.as_str())
+        }
+        EventKind::Settings => {
+            let mut revisions = state.settings_log.iter();
+            let revision = revisions.find(|revision| revision.revision == entry.index);
+            revision.map(|revision| revision.by.as_str())
+        }
+        EventKind::Restore => {
+            let restore = state.restore.as_ref();
+            let restore = restore.filter(|restore| restore.index == entry.index);
+            restore.map(|restore| restore.spec.by.as_str())
+        }
+        _ => entry.by.as_deref(),
+    };
+    recorded.or_else(|| actor_in_text(&entry.what, &entry.reason))
+}
+
+fn actor_in_text<'a>(kind: &EventKind, text: &'a str) -> Option<&'a str> {
     let after = |separator: &str| text.split_once(separator).map(|(_, by)| by);
     let between = |prefix: &str, suffix: &str| text.strip_circumfix(prefix, suffix);
     match kind {
-        EventKind::MaintenanceEnded if text == Maintenance::BY_EXPIRY => None,
+        EventKind::MaintenanceEnded if text == maintenance::Maintenance::BY_EXPIRY => None,
         EventKind::Paused
         | EventKind::Resumed
         | EventKind::MaintenanceEnded

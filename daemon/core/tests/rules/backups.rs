@@ -16,11 +16,12 @@ use cluster_core::features::status::jobs::{Job, JobState, jobs};
 use cluster_core::{
     Applied, Assignment, BackupOutcome, CataloguedBackup, ClusterState, ClusterView, Command,
     Epoch, Lsn, MemberName, NodeId, PostgresStatus, Reason, Rejected, RunKind, SettingsChange,
-    StampedCommand, TimelineId, Verdict, Verification, apply,
+    StampedCommand, TimelineId, Verdict, Verification,
 };
 
 use crate::cluster::{commit_grant, grant, name, revoke, rule, seal};
 use crate::failover::decisions::Fixture;
+use crate::typed_events::apply;
 
 const HOUR: u64 = 3_600_000;
 /// 2026-11-23 06:00:00 UTC.
@@ -549,7 +550,7 @@ fn failed_verification_is_retried_but_timed_out_one_is_not() {
         } else {
             "verify-failed"
         };
-        assert_eq!(last.what, what);
+        assert_eq!(last.what.to_string(), what);
         assert!(last.reason.contains(verdict.as_str()), "{}", last.reason);
         assert_eq!(last.reason.contains("damaged"), !is_good);
     }
@@ -685,13 +686,14 @@ fn recovery_objectives_use_last_failover_restore_and_archive() {
         index: 1,
         at_unix_ms,
         epoch: Epoch(2),
-        what: what.to_owned(),
+        what: what.into(),
         member: Some(name("b")),
         timeline: None,
         lsn: None,
         reason: String::new(),
         by: None,
         outage_ms: None,
+        detail: None,
     };
     let history = &mut cluster.fixture.state.history;
     history.push(entry("revoked", NOW));

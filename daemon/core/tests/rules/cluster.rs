@@ -10,8 +10,10 @@ use cluster_core::features::failover::commands::Grant;
 use cluster_core::{
     Addresses, Applied, Cause, ClusterId, ClusterState, Command, Epoch, Generation, Incarnation,
     Lsn, MemberKind, MemberName, NodeId, Rejected, SealReport, Settings, StampedCommand,
-    SyncQuorum, SyncQuorumId, Tags, TimelineId, apply,
+    SyncQuorum, SyncQuorumId, Tags, TimelineId,
 };
+
+use crate::typed_events::apply;
 
 pub fn name(text: &str) -> MemberName {
     text.parse().expect("valid name")
@@ -86,6 +88,7 @@ pub fn grant(
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason: Cause::FirstPrimary,
         loss: None,
+        loss_period_ms: None,
         last_write_unix_ms: None,
         continues: false,
     }

@@ -14,11 +14,12 @@ use cluster_core::features::drills::state::{
 use cluster_core::features::snapshots::leader::UNREACHABLE_LIMIT;
 use cluster_core::{
     Applied, Assignment, Cause, ClusterView, Command, Epoch, NodeId, Reason, Rejected,
-    SettingsChange, StampedCommand, Verdict, apply,
+    SettingsChange, StampedCommand, Verdict,
 };
 
 use crate::cluster::name;
 use crate::failover::decisions::Fixture;
+use crate::typed_events::apply;
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;

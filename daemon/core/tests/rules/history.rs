@@ -1,11 +1,10 @@
 //! The account of each way that a primary changes. The texts are those that the releases stored.
 
-use std::time::Duration;
-
 use cluster_core::features::drills::objectives::{ObjectiveStatus, objectives};
 use cluster_core::features::history::entry::HistoryEntry;
-use cluster_core::legacy::stored_text;
 use cluster_core::{Cause, ChangeKind, ClusterState, Epoch, Estimate, PrimaryChange, Progress};
+
+use crate::typed_events::assert_facts_survive;
 
 /// Each event is `KIND MEMBER REASON`. Its position is its index and its time in seconds.
 fn state(events: &str) -> ClusterState {
@@ -16,13 +15,14 @@ fn state(events: &str) -> ClusterState {
             index,
             at_unix_ms: index * 1000,
             epoch: Epoch(1),
-            what: next(),
+            what: next().into(),
             member: next().parse().ok(),
             reason: next(),
             timeline: None,
             lsn: None,
             by: None,
             outage_ms: None,
+            detail: None,
         }
     };
     ClusterState {
@@ -33,6 +33,7 @@ fn state(events: &str) -> ClusterState {
 
 fn only(events: &str) -> PrimaryChange {
     let mut changes = state(events).primary_changes();
+    assert_facts_survive(&state(events));
     assert_eq!(changes.len(), 1, "{events}: {changes:?}");
     changes.remove(0)
 }
@@ -98,9 +99,8 @@ fn several_epochs_are_one_outage_and_a_failed_switchover_is_a_failover() {
 
 #[test]
 fn the_loss_is_read_as_it_is_written() {
-    let (primary, period) = ("a".parse().expect("a name"), Duration::from_millis(3301));
-    let recent = stored_text::encode_loss_period(&primary, Some(period));
-    let unbounded = stored_text::encode_loss_period(&primary, None);
+    let recent = "commits that a acknowledged in the last 3.4 s";
+    let unbounded = "commits that a acknowledged since its last report";
     for (events, loss) in [
         (
             format!("granted b x; may be lost: {recent}"),

@@ -19,4 +19,5 @@ mod slots;
 mod snapshots;
 mod status;
 mod stored_formats;
+mod typed_events;
 mod upgrade;

@@ -1,6 +1,7 @@
 //! Converts drills to their protobuf form.
 
 use cluster_core::features::drills::state::{Drill, DrillOutcome};
+use cluster_core::legacy::stored_text::is_cancellation;
 use cluster_proto::v1;
 
 /// Encodes a running or ended drill.
@@ -25,5 +26,6 @@ pub fn encode(drill: &Drill) -> v1::Drill {
         rpo_objective_ms: drill.rpo_objective_ms,
         caused_epoch: drill.caused_epoch.map(|epoch| epoch.0),
         timeout_ms: drill.timeout_ms,
+        is_cancelled: result.is_some_and(|result| is_cancellation(&result.detail)),
     }
 }

@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use cluster_core::base::text::shortened;
 use cluster_core::base::timestamp::timestamp_iso;
-use cluster_core::features::history::display::message;
+use cluster_core::features::history::display::Content;
 use cluster_core::features::history::entry::{HISTORY_KEPT, HistoryEntry};
-use cluster_core::features::settings::secrets::mask_message;
 use cluster_core::{ClusterState, EventKind, PrimaryChange};
-use cluster_proto::json::extend;
+use cluster_proto::json::{embedded, extend};
 use cluster_proto::v1;
 use cluster_proto::v1::follow_events_reply::Told;
 use futures_util::{Stream, StreamExt as _};
@@ -217,7 +216,7 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
         index: entry.index,
         at_unix_ms: entry.at_unix_ms,
         epoch: entry.epoch.0,
-        what: entry.what.clone(),
+        what: entry.what.to_string(),
         member: entry
             .member
             .as_ref()
@@ -226,22 +225,28 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
         timeline: entry.timeline.map(|timeline| timeline.0),
         lsn: entry.lsn.map(|lsn| lsn.0),
         reason: shortened(&entry.reason),
-        who: shortened(&mask_message(entry.actor(state).unwrap_or(CLUSTER_ACTOR))),
+        who: entry.actor(state).unwrap_or(CLUSTER_ACTOR).to_owned(),
         outcome: entry.outcome().map_or("", <&str>::from).to_owned(),
         outage_ms: entry.outage_ms,
+        detail: json!(entry.detail()).to_string(),
     }
+}
+
+/// The kind and the facts of an event.
+pub(crate) fn content(event: &v1::Event) -> Content<'_> {
+    Content::new(&event.what, embedded(&event.detail), &event.reason)
 }
 
 /// Converts an event to JSON, for `/events` and the web UI.
 pub fn json(event: &v1::Event) -> Value {
     let time = timestamp_iso(event.at_unix_ms);
-    let message = message(&event.what, &event.reason);
+    let message = content(event).message();
     extend(event, json!({ "time": time, "message": message }))
 }
 
 /// The change of primary that the event begins, turns into a failure, or completes.
 pub(crate) fn change_of(event: &v1::Event, state: &ClusterState) -> Option<PrimaryChange> {
-    let kind = event.what.parse::<EventKind>().ok()?;
+    let kind = content(event).kind;
     let mut changes = state.primary_changes().into_iter();
     changes.rfind(|change| match kind {
         EventKind::Activated => change

@@ -6,7 +6,6 @@ use std::time::Duration;
 use cluster_backup::take::messages::Stored;
 use cluster_core::features::backups::state::run::VerifyLevel;
 use cluster_core::features::sites::state::SurvivingWal;
-use cluster_core::legacy::stored_text::NOT_VERIFIED;
 use cluster_core::{BackupOutcome, RecoverySettings, WalEnd};
 use tokio::time::Instant;
 
@@ -28,7 +27,7 @@ pub enum ProtectionError {
     #[error("could not take a backup")]
     Backup(#[from] BackupError),
     /// The test restore failed.
-    #[error("{NOT_VERIFIED} backup {id}: {cause}")]
+    #[error("could not verify backup {id}: {cause}")]
     Verification {
         /// The backup.
         id: String,

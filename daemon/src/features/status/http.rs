@@ -386,7 +386,7 @@ fn history_line(local_status: &LocalStatus, entry: &LedgerEntry) -> Value {
             .state
             .history
             .iter()
-            .find(|event| event.epoch == entry.epoch && event.kind() == Some(kind))
+            .find(|event| event.epoch == entry.epoch && event.what == kind)
     };
     let reason = find_event(EventKind::Granted).map_or("", |event| event.reason.as_str());
     let at = find_event(EventKind::Promoted).or_else(|| find_event(EventKind::Granted));

@@ -70,7 +70,7 @@ pub fn history(entry: &HistoryEntry, changes: &[PrimaryChange]) -> v1::HistoryEn
         change
             .activation
             .is_some_and(|end| end.index == entry.index)
-            && entry.kind() == Some(EventKind::Activated)
+            && entry.what == EventKind::Activated
             && change.kind != ChangeKind::Bootstrap
     };
     v1::HistoryEntry {
@@ -79,7 +79,8 @@ pub fn history(entry: &HistoryEntry, changes: &[PrimaryChange]) -> v1::HistoryEn
         index: entry.index,
         at_unix_ms: entry.at_unix_ms,
         epoch: entry.epoch.0,
-        what: entry.what.clone(),
+        what: entry.what.to_string(),
+        detail: serde_json::json!(entry.detail()).to_string(),
         member: name_or_empty(entry.member.as_ref()),
         timeline: entry.timeline.map(|timeline| timeline.0),
         lsn: entry.lsn.map(|lsn| lsn.0),

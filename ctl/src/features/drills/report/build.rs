@@ -1,11 +1,9 @@
 //! Builds the report from a member's records. It does no I/O and reads no clock.
 
-use cluster_core::features::backups::restore_time;
 use cluster_core::features::drills::state::{DRILLS_KEPT, DrillKind};
 use cluster_core::features::history::entry::HISTORY_KEPT;
-use cluster_core::features::sites::state::HandoffStep;
-use cluster_core::legacy::stored_text;
-use cluster_core::{Estimate, EventKind};
+use cluster_core::features::sites::state::TestRestore;
+use cluster_core::{Detail, Estimate, EventKind};
 use cluster_proto::v1;
 
 use super::changes;
@@ -144,7 +142,7 @@ fn drill(drill: &v1::Drill) -> Entry {
     );
     let mut entry = what.judge(rto, rpo, objectives);
     // Like a skipped drill, a cancelled one says nothing about recovery.
-    if drill.detail.starts_with(stored_text::CANCELLED_BY) {
+    if drill.is_cancelled {
         entry.verdict = entry.rto.verdict.max(entry.rpo.verdict);
     }
     entry
@@ -201,20 +199,14 @@ fn from_run(run: &v1::BackupRun, objectives: Objectives) -> Option<Entry> {
 }
 
 fn from_event(event: &v1::Event, objectives: Objectives) -> Option<Entry> {
-    let text = &event.reason;
-    let (has_passed, by) = match event.what.parse::<EventKind>().ok()? {
-        EventKind::VerifyCompleted => (true, "schedule"),
-        EventKind::VerifyFailed => (false, "schedule"),
-        EventKind::HandoffStepCompleted
-            if stored_text::handoff_step(text) == Some(HandoffStep::Protection)
-                && stored_text::is_test_restore(text) =>
-        {
-            (true, "handoff")
-        }
-        EventKind::HandoffFailed if stored_text::is_failed_test_restore(text) => (false, "handoff"),
+    let entry = changes::history_entry(event);
+    let (has_passed, by, rto_ms) = match (&entry.what, entry.detail()) {
+        (_, Detail::RestoreTime(ms)) => (true, "schedule", Some(ms)),
+        (EventKind::VerifyFailed, _) => (false, "schedule", None),
+        (_, Detail::Step(_, TestRestore::Passed { rto_ms })) => (true, "handoff", rto_ms),
+        (_, Detail::Step(_, TestRestore::Failed)) => (false, "handoff", None),
         _ => return None,
     };
-    let rto = Estimate::measured(restore_time::parse(text).filter(|_| has_passed));
-    let what = restore_test(event.at_unix_ms, has_passed, by, text.clone());
-    Some(what.judge(rto, Estimate::Unknown, objectives))
+    let what = restore_test(event.at_unix_ms, has_passed, by, entry.reason);
+    Some(what.judge(Estimate::measured(rto_ms), Estimate::Unknown, objectives))
 }

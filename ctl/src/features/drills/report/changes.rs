@@ -3,6 +3,7 @@
 use cluster_core::features::history::entry::HistoryEntry;
 use cluster_core::features::history::reader::primary_changes;
 use cluster_core::{ChangeKind, Epoch, Estimate, PrimaryChange};
+use cluster_proto::json::embedded;
 use cluster_proto::v1;
 
 use super::model::{Entry, Objectives, Occurrence, Verdict};
@@ -62,18 +63,19 @@ pub(super) fn find(records: &Records, objectives: Objectives, now_unix_ms: u64) 
     found
 }
 
-fn history_entry(event: &v1::Event) -> HistoryEntry {
+pub(super) fn history_entry(event: &v1::Event) -> HistoryEntry {
     HistoryEntry {
         index: event.index,
         at_unix_ms: event.at_unix_ms,
         epoch: Epoch(event.epoch),
-        what: event.what.clone(),
+        what: event.what.as_str().into(),
         member: event.member.parse().ok(),
         timeline: None,
         lsn: None,
         reason: event.reason.clone(),
         by: (event.who != CLUSTER).then(|| event.who.clone()),
         outage_ms: event.outage_ms,
+        detail: embedded(&event.detail),
     }
 }
 

@@ -430,15 +430,25 @@ fn a_file_is_replaced_whole_and_anything_else_is_left_alone() {
 
 #[test]
 fn a_cancelled_drill_is_not_missed() {
-    for (detail, expected) in [
-        ("cancelled by ann", Verdict::Unknown),
-        ("no primary", Verdict::Missed),
-    ] {
+    for (is_cancelled, expected) in [(true, Verdict::Unknown), (false, Verdict::Missed)] {
         let mut records = records(&[]);
         records.drills = vec![v1::Drill {
-            detail: detail.to_owned(),
+            is_cancelled,
             ..drill(3, "failed", None)
         }];
         assert_eq!(report(&records).drills[0].verdict, expected);
+    }
+}
+
+#[test]
+fn the_loss_comes_from_the_detail_and_not_from_the_text() {
+    let bounded = r#"{"granted":["primary-silent",{"period_ms":1500,"description":"some"}]}"#;
+    for (detail, loss) in [
+        (bounded, Estimate::AtMost(1500)),
+        (r#""of-a-later-release""#, Estimate::Unknown),
+    ] {
+        let mut records = records(&failover(0, "primary-silent"));
+        records.events[1].detail = detail.to_owned();
+        assert_eq!(report(&records).failovers[0].rpo.value, loss);
     }
 }

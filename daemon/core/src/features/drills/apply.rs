@@ -243,18 +243,18 @@ pub(crate) fn attribute(state: &mut ClusterState, at: EntryContext) {
     let drills = &mut state.drills;
     let latest = state.history.iter_mut().rev();
     for entry in latest.take_while(|entry| entry.index == at.index) {
-        let into = match entry.kind() {
-            Some(EventKind::Revoked | EventKind::Released) => {
+        let into = match entry.what {
+            EventKind::Revoked | EventKind::Released => {
                 if let Some(drill) = &mut drills.running
                     && drill.request.kind == DrillKind::Failover
                     && drill.epoch == entry.epoch
-                    && !Cause::from_text(&entry.reason).is_requested()
+                    && !entry.detail().cause().is_some_and(Cause::is_requested)
                 {
                     drill.caused_epoch = Some(entry.epoch.next());
                 }
                 entry.epoch.next()
             }
-            Some(EventKind::Granted | EventKind::Promoted | EventKind::Activated) => entry.epoch,
+            EventKind::Granted | EventKind::Promoted | EventKind::Activated => entry.epoch,
             _ => continue,
         };
         if let Some(drill) = drills.that_caused(into) {

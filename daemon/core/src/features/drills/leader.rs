@@ -220,7 +220,7 @@ pub(crate) fn scheduled_since(
     let unchanged = revisions.take_while(|old| schedule(&old.settings) == current);
     let set_at = unchanged.last().map_or(0, |oldest| oldest.at_unix_ms);
     let events = state.history.iter();
-    let mut starts = events
-        .filter(|entry| matches!(entry.kind(), Some(EventKind::Formed | EventKind::Restored)));
+    let mut starts =
+        events.filter(|entry| matches!(entry.what, EventKind::Formed | EventKind::Restored));
     set_at.max(starts.next_back().map_or(0, |entry| entry.at_unix_ms))
 }

@@ -3,11 +3,10 @@
 //! The caller passes in the current time and the archive's progress.
 
 use crate::cluster::state::ClusterState;
-use crate::features::backups::restore_time;
 use crate::features::backups::state::run::{BackupOutcome, RunKind};
 use crate::features::history::entry::HISTORY_KEPT;
 use crate::features::history::primary_change::{Estimate, Progress};
-use crate::features::sites::state::{HandoffStep, StepState};
+use crate::features::sites::state::{HandoffStep, StepState, TestRestore};
 use crate::legacy::stored_text;
 
 /// How far the clocks of two hosts may differ before an age between them counts as unknown.
@@ -253,21 +252,32 @@ fn newest_backup(state: &ClusterState, is_protected: bool) -> Option<(u64, &str)
     scheduled.max(promoted)
 }
 
-/// The end time and result of the test restore that completed the latest handoff.
-fn handoff_test_restore(state: &ClusterState) -> Option<(u64, &str)> {
+/// The end time and the duration of the test restore that completed the latest handoff.
+fn handoff_test_restore(state: &ClusterState) -> Option<(u64, Option<u64>)> {
     let steps = &state.site.handoff.as_ref()?.steps;
     match steps.get(&HandoffStep::Protection)? {
-        StepState::Done { at_unix_ms, detail } => {
-            stored_text::is_test_restore(detail).then_some((*at_unix_ms, detail.as_str()))
+        StepState::Done {
+            at_unix_ms,
+            detail,
+            test_restore,
+        } => {
+            let decoded = || stored_text::test_restore(HandoffStep::Protection, true, detail);
+            match test_restore.unwrap_or_else(decoded) {
+                TestRestore::Passed { rto_ms } => Some((*at_unix_ms, rto_ms)),
+                TestRestore::NotRun | TestRestore::Failed => None,
+            }
         }
         StepState::Running { .. } | StepState::Failed { .. } => None,
     }
 }
 
 /// The duration and description of the latest test restore, scheduled or of a handoff.
-fn last_restore(state: &ClusterState, handoff: Option<(u64, &str)>) -> Option<(Measured, String)> {
-    let handoff = handoff.and_then(|(at_unix_ms, detail)| {
-        let ms = restore_time::parse(detail)?;
+fn last_restore(
+    state: &ClusterState,
+    handoff: Option<(u64, Option<u64>)>,
+) -> Option<(Measured, String)> {
+    let handoff = handoff.and_then(|(at_unix_ms, rto_ms)| {
+        let ms = rto_ms?;
         let description =
             "test restore after the promotion of this site, until the first answered query";
         Some((Measured::Took { ms, at_unix_ms }, description.to_owned()))

@@ -34,6 +34,9 @@ pub struct Grant {
     pub reason: Cause,
     /// A description of the possible data loss, if any.
     pub loss: Option<String>,
+    /// The last period whose commits may be lost, if the loss is known to be limited to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_period_ms: Option<u64>,
     /// In a site promotion or quorum recovery: the time of the last write that survives, in Unix
     /// milliseconds on the former primary's clock. Display only.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,23 +1,25 @@
-//! The kind, actor, outcome and message of a history entry.
+//! The facts, actor, outcome and message of a history entry.
 
+use super::detail::Detail;
 use super::entry::{DRILL_ACTOR, EventKind, HistoryEntry, Outcome};
-use crate::base::Cause;
-use crate::base::sync_quorum::describe_standbys;
+use crate::base::sync_quorum::{describe_standbys, describe_tolerance};
+use crate::base::text::shortened;
+use crate::base::{Cause, MemberName};
 use crate::cluster::state::ClusterState;
-use crate::features::planned_work::state::maintenance::Maintenance;
 use crate::features::settings::secrets;
 use crate::legacy::stored_text;
 
 impl HistoryEntry {
-    /// The kind, or `None` if this version does not know it.
-    pub fn kind(&self) -> Option<EventKind> {
-        self.what.parse().ok()
+    /// The facts of the event.
+    pub fn detail(&self) -> Detail {
+        let stored = self.detail.clone();
+        stored.unwrap_or_else(|| stored_text::detail(&self.what, &self.reason))
     }
 
-    /// A copy for display, in which the values of settings that may be secrets are masked.
+    /// A copy for clients, with its facts and its actor. Values that may be secrets are masked.
     pub fn without_secrets(&self, state: &ClusterState) -> HistoryEntry {
         let mut entry = self.clone();
-        if self.kind() == Some(EventKind::Settings) {
+        if self.what == EventKind::Settings {
             let mut revisions = state.settings_log.iter();
             let revision = revisions.find(|revision| revision.revision == self.index);
             // Only a retained revision shows where each value ends.
@@ -30,6 +32,15 @@ impl HistoryEntry {
             entry.reason = exact.unwrap_or_else(|| secrets::mask_joined_changes(&self.reason));
         }
         entry.reason = secrets::mask_message(&entry.reason);
+        let mask = |text: &str| shortened(&secrets::mask_message(text));
+        entry.by = self.actor(state).map(mask);
+        let detail = entry.detail.insert(self.detail());
+        if let Detail::Ended(Cause::Other(text)) | Detail::Granted(Cause::Other(text), _) = detail {
+            *text = mask(text);
+        }
+        if let Detail::Granted(_, Some(loss)) = detail {
+            loss.description = mask(&loss.description);
+        }
         entry
     }
 
@@ -43,7 +54,7 @@ impl HistoryEntry {
             .parse()
             .ok()?;
         matches!(
-            self.kind()?,
+            self.what,
             Revoked | Released | Granted | Promoted | Activated
         )
         .then_some(id)
@@ -52,8 +63,10 @@ impl HistoryEntry {
     /// The outcome, or `None` for an event that reports a finding instead of an operation.
     pub fn outcome(&self) -> Option<Outcome> {
         use EventKind::*;
-        match self.kind()? {
-            RequestEnded if stored_text::is_success(&self.reason) => Some(Outcome::Succeeded),
+        match self.what {
+            RequestEnded if matches!(self.detail(), Detail::RequestSucceeded(_)) => {
+                Some(Outcome::Succeeded)
+            }
             Initialize | Revoked | Released | FastForward | Granted | Promoted | RuleProposed
             | Request | Scheduled | ScrubRequested | MemberAdded | Replace | Backup | Verify
             | Prune | Snapshot | Restore | RestoreCopied | RestoreTurned | RestoreUndo => {
@@ -73,7 +86,7 @@ impl HistoryEntry {
             | HandoffStepCompleted => Some(Outcome::Succeeded),
             QuorumRecovered => Some(Outcome::Succeeded),
             SiteDemotionFailed | HandoffFailed => Some(Outcome::Failed),
-            SiteSuperseded | SiteRejoined | ProblemStarted | ProblemEnded => None,
+            SiteSuperseded | SiteRejoined | ProblemStarted | ProblemEnded | Other(_) => None,
             Upgrade | UpgradeUndo => Some(Outcome::Pending),
             UpgradeConfirmed => Some(Outcome::Succeeded),
             UpgradeFailed => Some(Outcome::Failed),
@@ -87,62 +100,66 @@ impl HistoryEntry {
         }
     }
 
-    /// The operator who caused the event, or `None` for an automatic action. The name comes from
-    /// the operation's record while the state retains it, and from the entry's text after that.
+    /// The operator who caused the event, or `None` for an automatic action.
     pub fn actor<'a>(&'a self, state: &'a ClusterState) -> Option<&'a str> {
-        let kind = self.kind()?;
-        let recorded = match kind {
-            EventKind::Request => {
-                let mut requests = state.requests.values();
-                let request = requests.find(|request| request.index == self.index);
-                request.map(|request| request.by.as_str())
-            }
-            EventKind::Settings => {
-                let mut revisions = state.settings_log.iter();
-                let revision = revisions.find(|revision| revision.revision == self.index);
-                revision.map(|revision| revision.by.as_str())
-            }
-            EventKind::Restore => {
-                let restore = state.restore.as_ref();
-                let restore = restore.filter(|restore| restore.index == self.index);
-                restore.map(|restore| restore.spec.by.as_str())
-            }
-            _ => self.by.as_deref(),
-        };
-        recorded.or_else(|| stored_text::actor(kind, &self.reason))
+        match self.detail {
+            Some(_) => self.by.as_deref(),
+            None => stored_text::actor(self, state),
+        }
     }
 }
 
-/// The text to show for an event. It explains the reasons that are codes or have a fixed stored
-/// form. Takes strings so that clients can use it on the replies of any version.
-pub fn message(what: &str, reason: &str) -> String {
-    match what.parse::<EventKind>() {
-        Ok(EventKind::Revoked) => match Cause::from_text(reason) {
-            Cause::ManualFailover => "manual failover started".to_owned(),
-            cause if cause.is_requested() => format!("{cause} started"),
-            cause => format!("automatic failover started: {}", cause.describe()),
-        },
-        Ok(EventKind::Released) => Cause::from_text(reason).describe().to_owned(),
-        Ok(EventKind::Granted) => {
-            let (cause, loss) = stored_text::grant(reason);
-            let loss = loss.map_or_else(String::new, |loss| format!("; may be lost: {loss}"));
-            format!("selected as primary: {}{loss}", cause.describe())
-        }
-        Ok(EventKind::Activated | EventKind::RuleProposed | EventKind::RuleActivated) => {
-            match stored_text::sync_quorum(reason) {
-                Some((count @ 1.., "", _)) => describe_standbys(count, ""),
-                Some((count, names, rest)) => describe_standbys(count, names) + rest,
-                None => reason.to_owned(),
+/// What an event says, as a client receives it.
+#[derive(Clone, Debug)]
+pub struct Content<'a> {
+    /// The kind of event.
+    pub kind: EventKind,
+    /// Its facts.
+    pub detail: Detail,
+    text: &'a str,
+}
+
+impl<'a> Content<'a> {
+    /// Takes the fields of a reply.
+    pub fn new(what: &str, detail: Option<Detail>, text: &'a str) -> Self {
+        let kind = EventKind::from(what);
+        let detail = detail.unwrap_or_else(|| stored_text::detail(&kind, text));
+        Content { kind, detail, text }
+    }
+
+    /// The text to show.
+    pub fn message(&self) -> String {
+        match (&self.kind, &self.detail) {
+            (EventKind::Revoked, Detail::Ended(cause)) => match cause {
+                Cause::ManualFailover => "manual failover started".to_owned(),
+                cause if cause.is_requested() => format!("{cause} started"),
+                cause => format!("automatic failover started: {}", cause.describe()),
+            },
+            (_, Detail::Ended(cause)) => cause.describe().to_owned(),
+            (_, Detail::Granted(cause, loss)) => {
+                let mut text = format!("selected as primary: {}", cause.describe());
+                text.extend(
+                    loss.iter()
+                        .map(|it| format!("; may be lost: {}", it.description)),
+                );
+                text
             }
+            (kind, Detail::Quorum { count, standbys }) => {
+                let names: Vec<&str> = standbys.iter().map(MemberName::as_str).collect();
+                let text = describe_standbys(*count, &names.join(", "));
+                if *kind == EventKind::RuleProposed || names.is_empty() {
+                    return text;
+                }
+                format!("{text}; {}", describe_tolerance(*count, names.len()))
+            }
+            (EventKind::QuorumWithdrawn, _) => {
+                "change of synchronous standbys withdrawn".to_owned()
+            }
+            (EventKind::Initialize, _) => "bootstrapping the cluster".to_owned(),
+            (_, Detail::Expired) => "the maintenance period expired".to_owned(),
+            (_, Detail::Problem(code)) => self.text.replacen(&format!("{code}: "), "", 1),
+            _ => self.text.to_owned(),
         }
-        Ok(EventKind::QuorumWithdrawn) => "change of synchronous standbys withdrawn".to_owned(),
-        Ok(EventKind::Initialize) => "bootstrapping the cluster".to_owned(),
-        Ok(EventKind::MaintenanceEnded) if reason == Maintenance::BY_EXPIRY => {
-            "the maintenance period expired".to_owned()
-        }
-        _ => stored_text::problem(what, reason)
-            .map_or(reason, |(_, text)| text)
-            .to_owned(),
     }
 }
 
@@ -150,19 +167,25 @@ pub fn message(what: &str, reason: &str) -> String {
 mod tests {
     use super::*;
     use crate::base::Epoch;
+    use crate::features::planned_work::state::maintenance::Maintenance;
+
+    fn message(what: &str, reason: &str) -> String {
+        Content::new(what, None, reason).message()
+    }
 
     fn entry(what: &str, reason: &str) -> HistoryEntry {
         HistoryEntry {
             index: 7,
             at_unix_ms: 0,
             epoch: Epoch::NONE,
-            what: what.to_owned(),
+            what: what.into(),
             member: None,
             timeline: None,
             lsn: None,
             reason: reason.to_owned(),
             by: None,
             outage_ms: None,
+            detail: None,
         }
     }
 
@@ -231,7 +254,8 @@ mod tests {
             (
                 "activated",
                 "rule 3: 1 of [a, b]; more",
-                "synchronous standbys: 1 of a, b; more",
+                "synchronous standbys: 1 of a, b; commits continue if 1 of them fails; \
+                 no data loss if only the primary fails",
             ),
             ("activated", "another form", "another form"),
         ] {

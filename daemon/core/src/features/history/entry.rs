@@ -1,11 +1,9 @@
-//! History entries, and their kind, actor, outcome and message.
-//!
-//! Release 0.1.0 rejects a snapshot with unknown fields, so its events store only a kind and a text.
-//! Everything else is derived here, and only [`stored_text`] interprets the text.
+//! History entries, and the kinds and outcomes of events.
 
 use serde::{Deserialize, Serialize};
-use strum::{EnumString, IntoStaticStr};
+use strum::{Display, EnumString, IntoStaticStr};
 
+use super::detail::Detail;
 use crate::base::{Epoch, Lsn, MemberName, TimelineId};
 
 /// The actor of a change of primary that a drill caused is this prefix and the drill's id.
@@ -21,17 +19,17 @@ pub struct HistoryEntry {
     pub at_unix_ms: u64,
     /// The epoch that the event belongs to.
     pub epoch: Epoch,
-    /// The name of an [`EventKind`]. A string, because a later version may add kinds.
-    pub what: String,
+    /// The kind of event.
+    pub what: EventKind,
     /// The affected member.
     pub member: Option<MemberName>,
     /// The epoch's timeline, if any.
     pub timeline: Option<TimelineId>,
     /// The LSN at which that timeline starts, if any.
     pub lsn: Option<Lsn>,
-    /// The reason's code and text.
+    /// The text for people. Facts are read from it only if `detail` is absent.
     pub reason: String,
-    /// The operator who caused the event. Only events of feature version 4 and later store it.
+    /// The operator who caused the event. Without `detail`, only some kinds store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// For an activation: the milliseconds since the previous primary was last known to accept
@@ -39,10 +37,31 @@ pub struct HistoryEntry {
     /// of a site promotion or quorum recovery, and for the demotion of a paired site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage_ms: Option<u64>,
+    /// Absent until the cluster has recorded feature version 17. Read it with [`Self::detail()`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<Detail>,
+}
+
+impl HistoryEntry {
+    /// Adds the facts to a new entry, if every member can read them.
+    pub(crate) fn with(&mut self, detail: Detail) -> &mut Self {
+        if self.detail.is_some() {
+            self.detail = Some(detail);
+        }
+        self
+    }
+
+    /// Adds the actor to a new entry of a kind that earlier feature versions store without one.
+    pub(crate) fn by(&mut self, actor: &str) {
+        if self.detail.is_some() {
+            self.by = Some(actor.to_owned());
+        }
+    }
 }
 
 /// The kind of an event. The kebab-case names are stored and released.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display, EnumString)]
+#[serde(from = "String", into = "String")]
 #[strum(serialize_all = "kebab-case")]
 #[allow(missing_docs)]
 pub enum EventKind {
@@ -162,6 +181,22 @@ pub enum EventKind {
     // Lasting problems, in a cluster that has a webhook.
     ProblemStarted,
     ProblemEnded,
+
+    /// A kind of a later version.
+    #[strum(default)]
+    Other(String),
+}
+
+impl From<String> for EventKind {
+    fn from(name: String) -> EventKind {
+        name.as_str().into()
+    }
+}
+
+impl From<EventKind> for String {
+    fn from(kind: EventKind) -> String {
+        kind.to_string()
+    }
 }
 
 /// The state in which an event leaves the operation that it belongs to.

@@ -1,14 +1,14 @@
 //! Derives the changes of primary from the history.
 //!
-//! A text that is not recognized makes a value unknown, never zero.
+//! A fact that is absent makes a value unknown, never zero.
 
+use super::detail::Detail;
 use super::entry::{EventKind, HistoryEntry};
 use super::primary_change::{Activation, ChangeKind, Estimate, PrimaryChange, Progress};
 use crate::base::{Cause, MemberName};
 use crate::cluster::state::ClusterState;
 use crate::features::sites::state::HandoffStep;
 use crate::features::upgrade::state::UpgradeStage;
-use crate::legacy::stored_text;
 
 const NO_LOSS: Estimate = Estimate::Measured(0);
 
@@ -52,10 +52,10 @@ pub fn primary_changes(
     is_standby_cluster: bool,
 ) -> Vec<PrimaryChange> {
     let mut entries = history.iter();
-    let first = entries.find(|entry| entry.kind() == Some(EventKind::CommitsOverridden));
+    let first = entries.find(|entry| entry.what == EventKind::CommitsOverridden);
     let mut reader = Reader {
         has_overrides: first.map_or(has_overrides, |first| {
-            !stored_text::has_overrides(&first.reason)
+            first.detail() == Detail::OverridesEnded
         }),
         ..Reader::default()
     };
@@ -90,22 +90,19 @@ struct Reader {
 
 impl Reader {
     fn read(&mut self, entry: &HistoryEntry) {
-        let Some(kind) = entry.kind() else {
-            return;
-        };
-        let text = entry.reason.as_str();
+        let detail = entry.detail();
         let is_handoff = self.is_open(ChangeKind::Handoff);
-        match kind {
+        match entry.what {
             EventKind::Revoked | EventKind::Released if !self.has_ended => self.ended(entry),
             EventKind::Granted => self.granted(entry),
             EventKind::UnloggedReset => {
                 if let Some(change) = self.open.as_mut().filter(|it| !it.resets_unlogged) {
                     change.resets_unlogged = true;
-                    change.notes.push(text.to_owned());
+                    change.notes.push(entry.reason.clone());
                 }
             }
             EventKind::Activated => self.activated(entry),
-            EventKind::CommitsOverridden => self.has_overrides = stored_text::has_overrides(text),
+            EventKind::CommitsOverridden => self.has_overrides = detail != Detail::OverridesEnded,
             EventKind::WaitsCancelled | EventKind::StrangersEnded => self.had_bypass = true,
             // A restore discards commits, also when it ends an outage that a failure began.
             EventKind::RestoreTurned | EventKind::RestoreUndo => {
@@ -126,9 +123,9 @@ impl Reader {
                 }
             }
             EventKind::RestoreUndone => self.set_undo(ChangeKind::Restore, true),
-            EventKind::Upgrade => match stored_text::upgrade_stage(text) {
-                Some(UpgradeStage::Reverting) => self.set_undo(ChangeKind::Upgrade, true),
-                Some(UpgradeStage::Starting) => self.set_undo(ChangeKind::Upgrade, false),
+            EventKind::Upgrade => match detail {
+                Detail::Stage(UpgradeStage::Reverting) => self.set_undo(ChangeKind::Upgrade, true),
+                Detail::Stage(UpgradeStage::Starting) => self.set_undo(ChangeKind::Upgrade, false),
                 _ => {}
             },
             EventKind::UpgradeUndo => self.discards_commits = true,
@@ -139,8 +136,7 @@ impl Reader {
                 self.replace(self.site_change(Cause::PromoteCluster, entry))
             }
             EventKind::HandoffStepCompleted
-                if !is_handoff
-                    && stored_text::handoff_step(text) == Some(HandoffStep::Confirmation) =>
+                if !is_handoff && matches!(detail, Detail::Step(HandoffStep::Confirmation, _)) =>
             {
                 self.replace(PrimaryChange {
                     kind: ChangeKind::Handoff,
@@ -152,7 +148,7 @@ impl Reader {
                     change.by.clone_from(&entry.by);
                 }
             }
-            EventKind::HandoffFailed if is_handoff && stored_text::handoff_step(text).is_none() => {
+            EventKind::HandoffFailed if is_handoff && !matches!(detail, Detail::Step(..)) => {
                 self.close(Progress::Aborted);
             }
             EventKind::SiteDemotion => {
@@ -202,7 +198,7 @@ impl Reader {
         let mut change = self.begin(cause, entry);
         change.notes.push(entry.reason.clone());
         change.loss = recorded_loss(entry);
-        if stored_text::is_site_switchover(&entry.reason) {
+        if entry.detail() == Detail::SiteSwitchover {
             (change.kind, change.loss) = (ChangeKind::SiteSwitchover, NO_LOSS);
         }
         change
@@ -210,7 +206,7 @@ impl Reader {
 
     fn ended(&mut self, entry: &HistoryEntry) {
         self.has_ended = true;
-        let cause = Cause::from_text(&entry.reason);
+        let cause = cause_of(entry);
         let mut change = self.open.take().unwrap_or_else(|| PrimaryChange {
             from: entry.member.clone(),
             // A grant records any loss that it cannot rule out.
@@ -236,7 +232,7 @@ impl Reader {
 
     fn granted(&mut self, entry: &HistoryEntry) {
         self.has_ended = false;
-        let (cause, loss) = stored_text::grant(&entry.reason);
+        let cause = cause_of(entry);
         // An unpaired site records no promotion, and the history may begin within a change.
         if cause == Cause::PromoteCluster
             && self.open.as_ref().is_some_and(|open| open.cause != cause)
@@ -248,12 +244,18 @@ impl Reader {
             change.kind = ChangeKind::Restart;
         }
         change.drill = change.drill.or(entry.drill());
-        if let Some(text) = loss {
-            change.notes.push(format!("may be lost: {text}"));
-            change.loss = match (change.loss.ms(), stored_text::loss_period_ms(text)) {
-                (Some(earlier), Some(ms)) => Estimate::AtMost(earlier.max(ms)),
-                _ => Estimate::Unknown,
-            };
+        match entry.detail() {
+            Detail::Granted(_, None) => {}
+            Detail::Granted(_, Some(loss)) => {
+                change
+                    .notes
+                    .push(format!("may be lost: {}", loss.description));
+                change.loss = match (change.loss.ms(), loss.period_ms) {
+                    (Some(earlier), Some(ms)) => Estimate::AtMost(earlier.max(ms)),
+                    _ => Estimate::Unknown,
+                };
+            }
+            _ => change.loss = Estimate::Unknown,
         }
         if let Some(ms) = entry.outage_ms {
             self.last_write_unix_ms
@@ -322,7 +324,7 @@ impl Reader {
         let began = self.demotion.take();
         // `promote-cluster` at the other site has ended the outage that `demote-cluster` began.
         let continued = self.found.pop_if(|last| {
-            entry.kind() == Some(EventKind::SiteSuperseded)
+            entry.what == EventKind::SiteSuperseded
                 && began.is_none()
                 && (last.kind, last.outage) == (ChangeKind::Demotion, Estimate::Unknown)
                 && last.loss == NO_LOSS
@@ -358,5 +360,11 @@ impl Reader {
 }
 
 fn recorded_loss(entry: &HistoryEntry) -> Estimate {
-    Estimate::measured(stored_text::is_lossless(&entry.reason).then_some(0))
+    Estimate::measured((entry.detail() == Detail::Lossless).then_some(0))
+}
+
+/// An unknown cause counts as a failure.
+fn cause_of(entry: &HistoryEntry) -> Cause {
+    let known = entry.detail().cause().cloned();
+    known.unwrap_or_else(|| Cause::Other(entry.reason.clone()))
 }

@@ -7,8 +7,8 @@ use crate::base::delivery::{MAX_OPEN_PROBLEMS, OpenProblem};
 use crate::base::{MemberName, Rejected};
 use crate::cluster::context::{Applied, EntryContext, changed, record_history};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
-use crate::legacy::stored_text::encode_problem;
 
 pub(crate) fn apply(
     state: &mut ClusterState,
@@ -36,13 +36,9 @@ fn record_problems(
     };
     let mut record = |kind, problem: &OpenProblem, text: String| {
         let member = problem.member.parse::<MemberName>().ok();
-        record_history(
-            state,
-            at,
-            kind,
-            member.as_ref(),
-            encode_problem(&problem.code, &text),
-        );
+        let text = format!("{}: {text}", problem.code);
+        record_history(state, at, kind, member.as_ref(), text)
+            .with(Detail::Problem(problem.code.clone()));
     };
     for problem in open.extract_if(.., |it| ended.iter().any(|other| is_same(it, other))) {
         record(

@@ -14,13 +14,13 @@ use crate::base::{
 };
 use crate::cluster::context::{EntryContext, record_action};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::planned_work::apply::{requests, schedule};
 use crate::features::planned_work::state::request::RequestOutcome;
 use crate::features::replication::cascade;
 use crate::features::restore::state::RestoreStage;
 use crate::features::{restore, settings};
-use crate::legacy::stored_text;
 
 const CAUSE: &str = "the Raft majority was lost";
 
@@ -81,13 +81,13 @@ pub fn recover(old: &ClusterState, spec: &RecoverySpec) -> Result<ClusterState, 
         identity.generation = Generation(identity.generation.0 + 1);
     }
     let lost: Vec<&str> = spec.record.lost.iter().map(MemberName::as_str).collect();
-    let loss = if spec.record.is_lossless {
-        stored_text::LOSSLESS
+    let (loss, detail) = if spec.record.is_lossless {
+        ("none", Detail::Lossless)
     } else {
-        "; data loss: unknown"
+        ("unknown", Detail::Plain)
     };
     let text = format!(
-        "Raft generation {} continues without {}{loss}",
+        "Raft generation {} continues without {}; data loss: {loss}",
         spec.record.generation,
         lost.join(", ")
     );
@@ -97,7 +97,8 @@ pub fn recover(old: &ClusterState, spec: &RecoverySpec) -> Result<ClusterState, 
         EventKind::QuorumRecovered,
         Some(&spec.by),
         text,
-    );
+    )
+    .with(detail);
     state.quorum_recovery = Some(spec.record.clone());
     Ok(state)
 }
@@ -138,7 +139,7 @@ fn cancel_operations(
     }
     // A paused cluster would not choose a primary.
     if state.pause.take().is_some() {
-        record_action(state, at, EventKind::Resumed, None, spec.by.clone());
+        record_action(state, at, EventKind::Resumed, None, spec.by.clone()).by(&spec.by);
     }
     Ok(())
 }

@@ -53,6 +53,7 @@ pub(crate) fn review(view: &ClusterView, verdict: Verdict) -> Verdict {
             return Verdict::Wait(Reason::NoCandidate(vec![(grant.member.clone(), cause)]));
         }
         let archived = format!("the archived WAL from {} to {end}", grant.start);
+        grant.loss_period_ms = None;
         grant.loss = Some(match grant.loss.take() {
             Some(other) => format!("{other}, and {archived}"),
             None => archived,

@@ -7,7 +7,7 @@ use crate::features::history::entry::EventKind;
 
 pub(crate) fn request_scrub(state: &mut ClusterState, at: EntryContext, by: &str) -> Applied {
     state.integrity.requested = Some(at.index);
-    record_history(state, at, EventKind::ScrubRequested, None, by.to_owned());
+    record_history(state, at, EventKind::ScrubRequested, None, by.to_owned()).by(by);
     Applied::Changed
 }
 

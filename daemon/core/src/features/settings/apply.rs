@@ -128,7 +128,7 @@ pub(crate) fn store_revision(
     }
     state.settings = next;
     let text = format!("{}, by {by}", summary(&differences));
-    record_history(state, at, EventKind::Settings, None, text);
+    record_history(state, at, EventKind::Settings, None, text).by(by);
     state.settings_log.push(SettingsRevision {
         revision: at.index,
         at_unix_ms: at.unix_ms,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::state::{
     Confirmation, HandoffStep, Offer, Pairing, RecordedDatabase, RecordedSettings, SiteTerm,
+    TestRestore,
 };
 use crate::base::remote_primary::RemotePrimary;
 use crate::base::{RequestId, TimelineId, WalEnd};
@@ -107,6 +108,9 @@ pub enum SiteCommand {
         attempt: u64,
         is_success: bool,
         detail: String,
+        /// Feature versions below 17 have it only in `detail`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        test_restore: Option<TestRestore>,
     },
     /// A participant has failed before the promotion: discards the confirmation.
     RestartHandoff { revision: u64, cause: String },

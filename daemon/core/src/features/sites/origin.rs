@@ -7,7 +7,6 @@ use crate::cluster::state::ClusterState;
 use crate::features::history::entry::EventKind;
 use crate::features::restore::state::RestoreStage;
 use crate::features::upgrade::state::UpgradeStage;
-use crate::legacy::stored_text;
 
 /// From this feature version on, paired sites keep each other current, and every promotion of a site
 /// ends with the same steps.
@@ -39,8 +38,8 @@ impl ClusterState {
         // During an upgrade, only the history has it.
         let mut grants = self.history.iter().rev();
         let grant = grants.find(|entry| {
-            entry.kind() == Some(EventKind::Granted)
-                && stored_text::grant(&entry.reason).0 == Cause::PromoteCluster
+            entry.what == EventKind::Granted
+                && entry.detail().cause() == Some(&Cause::PromoteCluster)
         });
         grant.map(|entry| entry.epoch)
     }

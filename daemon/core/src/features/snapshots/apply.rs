@@ -78,7 +78,8 @@ pub(crate) fn begin(
         EventKind::Snapshot,
         Some(backup_member),
         format!("{id}, by {by}"),
-    );
+    )
+    .by(by);
     Ok(Applied::Changed)
 }
 

@@ -13,7 +13,7 @@ use crate::features::drills::leader::{scheduled_since, window_of};
 use crate::features::drills::state::{DrillKind, DrillOutcome};
 use crate::features::settings::values::Settings;
 use crate::features::snapshots::state::Stage;
-use crate::legacy::stored_text::CANCELLED_BY;
+use crate::legacy::stored_text::is_cancellation;
 
 /// How late a scheduled job may start. This covers a failover.
 const START_GRACE_MS: u64 = 300_000;
@@ -321,7 +321,7 @@ fn snapshots(state: &ClusterState) -> Option<Job> {
     let ended = state.snapshots.values().filter_map(|snapshot| {
         let failure = match &snapshot.stage {
             Stage::Completed(_) | Stage::Gone { .. } => None,
-            Stage::Failed { why } if !why.starts_with(CANCELLED_BY) => {
+            Stage::Failed { why } if !is_cancellation(why) => {
                 Some(JobFailure::on(&snapshot.backup_member, why))
             }
             Stage::Failed { .. } | Stage::Processing => return None,
@@ -343,7 +343,7 @@ fn drills(state: &ClusterState, kind: DrillKind, now: u64) -> Option<Job> {
         let (result, runner) = (drill.result.as_ref()?, drill.runner.as_ref()?);
         let failure = match result.outcome {
             DrillOutcome::Passed => None,
-            DrillOutcome::Failed if !result.detail.starts_with(CANCELLED_BY) => {
+            DrillOutcome::Failed if !is_cancellation(&result.detail) => {
                 Some(JobFailure::on(&runner.member, &result.detail))
             }
             DrillOutcome::Failed | DrillOutcome::Skipped => return None,

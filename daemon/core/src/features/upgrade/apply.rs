@@ -14,6 +14,7 @@ use crate::base::{
 };
 use crate::cluster::context::{Applied, EntryContext, record_action, require_database};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::restore::apply::begin_generation;
 
@@ -371,7 +372,7 @@ fn record_stage(
     let cause = upgrade.cause.iter().map(|cause| format!(" ({cause})"));
     let cause: String = cause.collect();
     let text = format!("PostgreSQL {} to {}: {stage}{cause}", spec.from, spec.to);
-    record_action(state, at, kind, by, text);
+    record_action(state, at, kind, by, text).with(Detail::Stage(upgrade.stage));
 }
 
 /// Rejects a grant or a first activation while an upgrade needs the database stopped.

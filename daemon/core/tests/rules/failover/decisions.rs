@@ -491,6 +491,34 @@ fn async_failover_reports_start_of_possible_data_loss() {
 }
 
 #[test]
+fn a_grant_has_the_period_of_its_loss_only_if_all_can_read_it_and_it_is_the_whole_loss() {
+    for (version, end, period_ms) in [
+        (16, 1 << 30, Some(5500)),
+        (17, 100, None),
+        (17, 1 << 30, Some(5500)),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.settings(Mode::Async, 1, 1, &[]);
+        crate::typed_events::record_version(&mut fixture.state, version);
+        revoke(&mut fixture.state);
+        fixture.silent("a");
+        fixture.sealed("b", end);
+        fixture.sealed("c", 90);
+        let (Verdict::Propose(command, _), _) = fixture.verdict() else {
+            panic!("{:?}", fixture.verdict())
+        };
+        assert!(command.feature_version() <= version);
+        must_apply(&mut fixture.state, *command);
+        let detail = fixture.state.history.last().expect("a grant").detail();
+        let cluster_core::Detail::Granted(_, Some(loss)) = detail else {
+            panic!("{detail:?}")
+        };
+
+        assert_eq!(loss.period_ms, period_ms, "{loss:?}");
+    }
+}
+
+#[test]
 fn tags_and_zones_select_synchronous_standbys() {
     let mut fixture = Fixture::new();
     let nosync = Tags {
@@ -637,7 +665,7 @@ fn blocked_promotion_is_reported_after_one_lease() {
     };
     must_apply(&mut fixture.state, (*command).clone());
     let recorded = fixture.state.history.last().expect("history entry");
-    assert_eq!(recorded.what, "members-missing");
+    assert_eq!(recorded.what.to_string(), "members-missing");
     assert!(
         recorded
             .reason

@@ -3,11 +3,11 @@
 use cluster_core::cluster::command::COMMAND_VERSION;
 use cluster_core::{
     Applied, Cause, Command, Reason, Rejected, RequestId, RequestKind, StampedCommand, Verdict,
-    apply,
 };
 
 use crate::cluster::name;
 use crate::failover::decisions::Fixture;
+use crate::typed_events::apply;
 
 fn commit(fixture: &mut Fixture, command: Command) -> Result<Applied, Rejected> {
     let stamp = StampedCommand {

@@ -5,11 +5,12 @@ use cluster_core::cluster::invariants;
 use cluster_core::features::membership::leader::change;
 use cluster_core::{
     Applied, ClusterState, ClusterView, Command, MemberKind, NodeId, Rejected, StampedCommand,
-    Verdict, VoterChange, apply,
+    Verdict, VoterChange,
 };
 
 use crate::cluster::{name, rule};
 use crate::failover::decisions::Fixture;
+use crate::typed_events::apply;
 
 /// Commits at a given log index, from which node IDs are derived.
 fn commit(state: &mut ClusterState, index: u64, command: Command) -> Result<Applied, Rejected> {
@@ -100,14 +101,14 @@ fn new_host_catches_up_then_becomes_a_voter() {
     let joined = Command::Replaced { member: name("d") };
     assert_eq!(commit(&mut fixture.state, 72, joined), Ok(Applied::Changed));
     assert_eq!(nodes(&fixture, &[0, 1, 2, 70], &[]), (None, String::new()));
-    let events: Vec<&str> = fixture
+    let events: Vec<String> = fixture
         .state
         .history
         .iter()
-        .map(|entry| entry.what.as_str())
+        .map(|entry| entry.what.to_string())
         .collect();
     assert!(
-        events.ends_with(&["member-added", "member-joined"]),
+        events.ends_with(&["member-added", "member-joined"].map(String::from)),
         "{events:?}"
     );
 }

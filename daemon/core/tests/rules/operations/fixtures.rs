@@ -26,10 +26,11 @@ use cluster_core::features::upgrade::commands::UpgradeCommand;
 use cluster_core::features::upgrade::state::{UpgradeSpec, UpgradeStage};
 use cluster_core::{
     Applied, ClusterState, Command, Epoch, Incarnation, Lsn, MemberKind, Recurrence, Rejected,
-    RequestId, RequestKind, RunKind, SnapshotId, StampedCommand, TimelineId, WalEnd, apply,
+    RequestId, RequestKind, RunKind, SnapshotId, StampedCommand, TimelineId, WalEnd,
 };
 
 use crate::cluster::{name, revoke, serving, set};
+use crate::typed_events::apply;
 
 /// The number of the open operation's id, and of the one that starts.
 pub const OPEN: u8 = 1;
@@ -303,6 +304,7 @@ pub fn with_open(idle: &ClusterState, kind: Kind) -> ClusterState {
             let done = StepState::Done {
                 at_unix_ms: 0,
                 detail: String::new(),
+                test_restore: None,
             };
             match phase {
                 HandoffPhase::Unconfirmed => {

@@ -55,14 +55,14 @@ fn member_leaves_sync_quorum_for_maintenance_and_rejoins() {
     assert!(fixture.passes(), "the sync quorum is complete");
     must_apply(&mut fixture.state, end("b"));
     assert!(!fixture.passes(), "b should rejoin the sync quorum");
-    let events: Vec<&str> = fixture
+    let events: Vec<String> = fixture
         .state
         .history
         .iter()
-        .map(|entry| entry.what.as_str())
+        .map(|entry| entry.what.to_string())
         .collect();
     assert!(
-        events.ends_with(&["maintenance", "maintenance-ended"]),
+        events.ends_with(&["maintenance", "maintenance-ended"].map(String::from)),
         "{events:?}"
     );
 }

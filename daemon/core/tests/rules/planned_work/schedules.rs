@@ -81,7 +81,7 @@ fn dropped(fixture: &mut Fixture, ms: i64) -> String {
     match commit_due(fixture, ms) {
         Command::DropScheduled { why, .. } => {
             let last = fixture.state.history.last().expect("history entry");
-            assert_eq!(last.what, "schedule-dropped");
+            assert_eq!(last.what.to_string(), "schedule-dropped");
             assert!(last.reason.ends_with(&why), "{}", last.reason);
             assert!(fixture.state.schedules.is_empty());
             assert!(fixture.state.requests.is_empty(), "no request is created");
@@ -97,9 +97,9 @@ fn with_schedule(work: ScheduledAction) -> Fixture {
     fixture
 }
 
-fn last_event(state: &ClusterState) -> (&str, &str) {
+fn last_event(state: &ClusterState) -> (String, &str) {
     let last = state.history.last().expect("history entry");
-    (&last.what, &last.reason)
+    (last.what.to_string(), &last.reason)
 }
 
 #[test]

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use cluster_core::features::replication::leader::bypass::{MIN_RECORD_INTERVAL, record};
 use cluster_core::{
-    Applied, ClusterView, Command, Health, NodeId, RULES, Reason, StampedCommand, Verdict, apply,
+    Applied, ClusterView, Command, Health, NodeId, RULES, Reason, StampedCommand, Verdict,
 };
 
 use crate::cluster::name;
 use crate::failover::decisions::Fixture;
+use crate::typed_events::apply;
 
 /// 2026-11-23 06:00:00 UTC.
 const NOW: u64 = 1_795_413_600_000;
@@ -60,7 +61,7 @@ impl BypassFixture {
         let new = &self.fixture.state.history[before..];
         let line = |entry: &cluster_core::features::history::entry::HistoryEntry| {
             assert_eq!(entry.member, Some(name("a")));
-            (entry.what.clone(), entry.reason.clone())
+            (entry.what.to_string(), entry.reason.clone())
         };
         new.iter().map(line).collect()
     }

@@ -57,7 +57,7 @@ fn only_named_settings_change_and_history_records_who_and_why() {
     let reasons: Vec<&str> = state
         .history
         .iter()
-        .filter(|line| line.what == "settings")
+        .filter(|line| line.what == cluster_core::EventKind::Settings)
         .map(|line| line.reason.as_str())
         .collect();
     assert_eq!(

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_core::Detail;
 use cluster_core::base::durability::Mode;
+use cluster_core::cluster::feature_version::TYPED_EVENTS;
 use cluster_core::features::drills::objectives::objectives;
 use cluster_core::features::failover::commands::Grant;
 use cluster_core::features::settings::role::Role;
 use cluster_core::features::sites::commands::SiteCommand;
 use cluster_core::features::sites::origin::{RoleSetup, SITE_CONTINUITY};
+use cluster_core::features::sites::state::TestRestore;
 use cluster_core::features::sites::state::{Confirmation, HandoffStep, Side, StepState};
 use cluster_core::features::slots::member::SlotStep;
 use cluster_core::features::snapshots::state::Origin;
@@ -295,9 +298,35 @@ fn the_first_backup_of_a_promoted_site_counts_for_the_backup_age() {
         (HandoffStep::Protection, 4000),
     ] {
         let detail = String::new();
-        handoff
-            .steps
-            .insert(step, StepState::Done { at_unix_ms, detail });
+        handoff.steps.insert(
+            step,
+            StepState::Done {
+                at_unix_ms,
+                detail,
+                test_restore: None,
+            },
+        );
     }
     assert_eq!(age(site.state()), Some(4000));
+
+    // The typed result counts, whatever the text says.
+    let handoff = site.state().site.handoff.as_mut().expect("a handoff");
+    let running = StepState::Running {
+        at_unix_ms: 1000,
+        attempt: 7,
+    };
+    handoff.steps.insert(HandoffStep::Protection, running);
+    site.state().security.peers.feature_version = Some(TYPED_EVENTS);
+    let passed = TestRestore::Passed { rto_ms: Some(900) };
+    site.must(SiteCommand::EndStep {
+        step: HandoffStep::Protection,
+        attempt: 7,
+        is_success: true,
+        detail: "no test restore has failed".to_owned(),
+        test_restore: Some(passed),
+    });
+    let mut events = site.state().history.iter();
+    assert!(events.any(|it| it.detail() == Detail::Step(HandoffStep::Protection, passed)));
+    let all = objectives(site.state(), None, None, 5000);
+    assert!(all.iter().any(|it| it.measured_ms == Some(900)), "{all:?}");
 }

@@ -15,11 +15,12 @@ use cluster_core::features::slots::member::{
 };
 use cluster_core::features::slots::state::{ObservedSlot, SlotRecords};
 use cluster_core::{
-    Applied, Assignment, ClusterState, Command, Epoch, Lsn, SettingsChange, StampedCommand, apply,
+    Applied, Assignment, ClusterState, Command, Epoch, Lsn, SettingsChange, StampedCommand,
 };
 
 use crate::cluster::{name, serving};
 use crate::replication::clone::without_b;
+use crate::typed_events::apply;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::EventKind;
 use cluster_core::base::delivery::{END_AFTER, START_AFTER};
 use cluster_core::base::finding::Code;
-use cluster_core::legacy::stored_text::encode_problem;
+use cluster_core::{Detail, EventKind};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
 use tokio::sync::watch;
@@ -66,13 +65,15 @@ async fn send(endpoint: &Endpoint, local: &LocalStatus, has_ended: bool) -> bool
             ),
         )
     };
+    let code = Code::Quorum.name();
     let event = v1::Event {
         index: local.applied_index,
         at_unix_ms: now_unix_ms(),
         epoch: local.state.epoch().0,
-        what: <&str>::from(kind).to_owned(),
+        what: kind.to_string(),
         member: me.to_string(),
-        reason: encode_problem(Code::Quorum.name(), &text),
+        reason: format!("{code}: {text}"),
+        detail: serde_json::json!(Detail::Problem(code.to_owned())).to_string(),
         who: "cluster".to_owned(),
         ..v1::Event::default()
     };

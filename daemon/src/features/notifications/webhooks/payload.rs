@@ -1,16 +1,14 @@
 //! The severity of an event, and the request body for each webhook format.
 
 use cluster_core::base::finding::Code;
-use cluster_core::features::history::display::message;
 use cluster_core::features::history::entry::Outcome;
-use cluster_core::legacy::stored_text;
-use cluster_core::{ChangeKind, EventKind, PrimaryChange};
+use cluster_core::{ChangeKind, Detail, EventKind, PrimaryChange};
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
 pub use crate::config::Severity;
 use crate::config::WebhookFormat;
-use crate::features::history::events::{json as event_json, time as event_time};
+use crate::features::history::events::{content, json as event_json, time as event_time};
 
 // Field limits. The services count characters; counting bytes is safe for any definition of one.
 // Sources: PagerDuty's "Events API v2 Overview" and Opsgenie's "Alerts and Alert Fields".
@@ -29,8 +27,8 @@ const CHAT_TEXT: usize = 1500;
 
 /// Returns the severity of an event, given the changes of primary in its history.
 pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
-    if let Some((code, _)) = problem(event) {
-        return if Code::of(code).is_critical() {
+    if let Some(code) = problem(event) {
+        return if Code::of(&code).is_critical() {
             Severity::Critical
         } else {
             Severity::Warning
@@ -38,18 +36,16 @@ pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
     }
     let mut changes = changes.iter();
     let is_failure = changes.any(|change| change.failure_index == Some(event.index));
-    match event.what.parse::<EventKind>() {
-        Ok(EventKind::Revoked | EventKind::Released) if is_failure => Severity::Critical,
-        Ok(EventKind::MembersMissing) => Severity::Critical,
-        Ok(
-            EventKind::CommitsOverridden
-            | EventKind::WaitsCancelled
-            | EventKind::StrangersEnded
-            | EventKind::SnapshotMissing
-            | EventKind::CorruptionFound,
-        ) => Severity::Warning,
+    match content(event).kind {
+        EventKind::Revoked | EventKind::Released if is_failure => Severity::Critical,
+        EventKind::MembersMissing => Severity::Critical,
+        EventKind::CommitsOverridden
+        | EventKind::WaitsCancelled
+        | EventKind::StrangersEnded
+        | EventKind::SnapshotMissing
+        | EventKind::CorruptionFound => Severity::Warning,
         // The leader withdraws a proposed sync quorum routinely, when a standby disconnects.
-        Ok(EventKind::QuorumWithdrawn) => Severity::Info,
+        EventKind::QuorumWithdrawn => Severity::Info,
         _ if event.outcome.parse::<Outcome>() == Ok(Outcome::Failed) => Severity::Warning,
         _ => Severity::Info,
     }
@@ -57,17 +53,20 @@ pub fn severity(event: &v1::Event, changes: &[PrimaryChange]) -> Severity {
 
 /// Whether the event resolves the outage that a critical event reported.
 pub fn resolves_outage(event: &v1::Event) -> bool {
-    event.what.parse::<EventKind>() == Ok(EventKind::Activated)
+    content(event).kind == EventKind::Activated
 }
 
-/// The code and the description, if the event starts or ends a lasting problem.
-fn problem(event: &v1::Event) -> Option<(&str, &str)> {
-    stored_text::problem(&event.what, &event.reason)
+/// The code, if the event starts or ends a lasting problem.
+fn problem(event: &v1::Event) -> Option<String> {
+    match content(event).detail {
+        Detail::Problem(code) => Some(code),
+        _ => None,
+    }
 }
 
 /// Whether the event closes an incident.
 fn resolves(event: &v1::Event) -> bool {
-    resolves_outage(event) || event.what.parse::<EventKind>() == Ok(EventKind::ProblemEnded)
+    resolves_outage(event) || content(event).kind == EventKind::ProblemEnded
 }
 
 /// Whether the event completes a planned change of primary in which nothing failed.
@@ -112,19 +111,19 @@ fn event_id(source: Source<'_>, event: &v1::Event) -> String {
 }
 
 fn summary(source: Source<'_>, event: &v1::Event) -> String {
-    let (member, message) = (&event.member, message(&event.what, &event.reason));
-    let subject = match event.what.parse::<EventKind>() {
-        Ok(EventKind::ProblemStarted | EventKind::ProblemEnded) => {
+    let (member, message) = (&event.member, content(event).message());
+    let subject = match content(event).kind {
+        EventKind::ProblemStarted | EventKind::ProblemEnded => {
             return format!("{}: {message}", source.cluster);
         }
-        Ok(EventKind::Revoked | EventKind::Released) if source.severity == Severity::Critical => {
+        EventKind::Revoked | EventKind::Released if source.severity == Severity::Critical => {
             format!("primary {member} is lost")
         }
-        Ok(EventKind::Revoked | EventKind::Released) => {
+        EventKind::Revoked | EventKind::Released => {
             format!("{member} is no longer the primary")
         }
-        Ok(EventKind::Activated) => format!("primary {member} accepts writes"),
-        Ok(EventKind::MembersMissing) => "failover is blocked".to_owned(),
+        EventKind::Activated => format!("primary {member} accepts writes"),
+        EventKind::MembersMissing => "failover is blocked".to_owned(),
         _ => format!("{} {member}", event.what),
     };
     let detail = if message.is_empty() {
@@ -138,9 +137,9 @@ fn summary(source: Source<'_>, event: &v1::Event) -> String {
 /// Returns the deduplication key, which is the same for a resent event and for the start and end of
 /// an outage.
 fn dedup_key(source: Source<'_>, event: &v1::Event) -> String {
-    if let Some((code, _)) = problem(event) {
+    if let Some(code) = problem(event) {
         // A missing primary is one incident, whichever event reports it first.
-        if !matches!(Code::of(code), Code::Primary | Code::FailoverBlocked) {
+        if !matches!(Code::of(&code), Code::Primary | Code::FailoverBlocked) {
             return format!("{}-{code}-{}", source.id, event.member);
         }
     }
@@ -184,7 +183,7 @@ pub fn body(
             body["cluster_id"] = json!(source.id);
             body["severity"] = json!(severity);
             body["summary"] = json!(summary);
-            if let Some((code, _)) = problem(event) {
+            if let Some(code) = problem(event) {
                 body["code"] = json!(code);
             }
             (String::new(), body)
@@ -304,13 +303,14 @@ mod tests {
             index: 17,
             at_unix_ms: 0,
             epoch: Epoch(4),
-            what: what.to_owned(),
+            what: what.into(),
             member: None,
             timeline: None,
             lsn: None,
             reason: reason.to_owned(),
             by: None,
             outage_ms: None,
+            detail: None,
         }
     }
 

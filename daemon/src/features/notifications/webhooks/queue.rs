@@ -123,13 +123,14 @@ mod tests {
             index,
             at_unix_ms: 0,
             epoch: Epoch(1),
-            what: "paused".to_owned(),
+            what: cluster_core::EventKind::Paused,
             member: None,
             timeline: None,
             lsn: None,
             reason: String::new(),
             by: None,
             outage_ms: None,
+            detail: None,
         };
         ClusterState {
             history: indexes.into_iter().map(entry).collect(),

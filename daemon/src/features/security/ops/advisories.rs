@@ -150,8 +150,9 @@ fn removed_member(state: &ClusterState, now_ms: u64) -> Option<v1::Advisory> {
         .history
         .iter()
         .filter(|entry| entry.at_unix_ms > since);
-    let is_removal = |kind| matches!(kind, EventKind::MemberRemoved | EventKind::Replaced);
-    let has_removal = recent.any(|entry| entry.kind().is_some_and(is_removal));
+
+    let has_removal =
+        recent.any(|entry| matches!(entry.what, EventKind::MemberRemoved | EventKind::Replaced));
     has_removal.then(|| {
         advisory(
             "removed-member",

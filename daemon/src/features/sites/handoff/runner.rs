@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use cluster_core::features::backups::restore_time;
 use cluster_core::features::sites::commands::SiteCommand;
-use cluster_core::features::sites::state::{Handoff, HandoffStep};
-use cluster_core::legacy::stored_text::NOT_TESTED;
+use cluster_core::features::sites::state::{Handoff, HandoffStep, TestRestore};
 use cluster_core::{
     Assignment, ClusterState, Command, Epoch, RunKind, Settings, SettingsChange, TimelineId,
 };
@@ -120,11 +119,21 @@ impl StepRunner {
     /// attempt has ended or the primary has changed.
     async fn complete(&self, step: HandoffStep, job: Job, state: &ClusterState) {
         let result = match step {
-            HandoffStep::Migration => self.migrate(job).await,
+            HandoffStep::Migration => self
+                .migrate(job)
+                .await
+                .map(|text| (text, TestRestore::NotRun)),
             _ => self.protect(state).await,
         };
         let is_success = result.is_ok();
-        let detail = result.unwrap_or_else(|error| error_chain(&error));
+        let (detail, test_restore) = result.unwrap_or_else(|error| {
+            let test_restore = match error {
+                StepError::Protection(ProtectionError::Verification { .. }) => TestRestore::Failed,
+                _ => TestRestore::NotRun,
+            };
+            (error_chain(&error), test_restore)
+        });
+        let is_typed = self.cluster.local_status().state.has_typed_events();
         if !is_success {
             tracing::warn!(%step, cause = detail, "a step after the promotion of this site failed");
         }
@@ -133,6 +142,7 @@ impl StepRunner {
             attempt: job.attempt,
             is_success,
             detail: detail.chars().take(DETAIL_LIMIT).collect(),
+            test_restore: is_typed.then_some(test_restore),
         }));
         loop {
             if let Err(error) = self.cluster.propose(end.clone()).await {
@@ -177,12 +187,13 @@ impl StepRunner {
         Ok(format!("copied {}", keys.join(", ")))
     }
 
-    async fn protect(&self, state: &ClusterState) -> Result<String, StepError> {
+    async fn protect(&self, state: &ClusterState) -> Result<(String, TestRestore), StepError> {
         let Some(protector) = &self.protector else {
             if expects_backups(state) {
                 return Err(StepError::NoRepository);
             }
-            return Ok(format!("{NOT_TESTED}, because backups are not enabled"));
+            let text = "no test restore, because backups are not enabled";
+            return Ok((text.to_owned(), TestRestore::NotRun));
         };
         let stored = protector.full_backup().await?;
         let id = stored.entry.id.clone();
@@ -194,14 +205,15 @@ impl StepRunner {
             .backups
             .reads_repository
         {
-            return Ok(format!(
-                "took backup {id}; {NOT_TESTED}, because the primary has no private key"
-            ));
+            let text = format!(
+                "took backup {id}; no test restore, because the primary has no private key"
+            );
+            return Ok((text, TestRestore::NotRun));
         }
         let rto_ms = protector.verify(stored, &state.settings.recovery).await?;
-        // `dr status` reads the restore time from this text.
         let restore_time = restore_time::suffix(rto_ms);
-        Ok(format!("backup {id} passed a test restore{restore_time}"))
+        let text = format!("backup {id} passed a test restore{restore_time}");
+        Ok((text, TestRestore::Passed { rto_ms }))
     }
 }
 

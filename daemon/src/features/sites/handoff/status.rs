@@ -24,9 +24,9 @@ impl HandoffContext {
                     let detail = waiting.map(|line| line.text.clone());
                     ("running", Some(*at_unix_ms), detail)
                 }
-                Some(StepState::Done { at_unix_ms, detail }) => {
-                    ("done", Some(*at_unix_ms), Some(detail.clone()))
-                }
+                Some(StepState::Done {
+                    at_unix_ms, detail, ..
+                }) => ("done", Some(*at_unix_ms), Some(detail.clone())),
                 Some(StepState::Failed { at_unix_ms, cause }) => {
                     ("failed", Some(*at_unix_ms), Some(cause.clone()))
                 }
@@ -90,6 +90,7 @@ mod tests {
         let state = StepState::Done {
             at_unix_ms: 0,
             detail: String::new(),
+            test_restore: None,
         };
         let handoff = Handoff {
             id: RequestId("id".to_owned()),

@@ -12,6 +12,7 @@ use super::state::run::{
 use crate::base::{MemberKind, MemberName, Rejected};
 use crate::cluster::context::{Applied, EntryContext, record_history};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 
 /// Starts a run. If two leaders propose the same run, the second proposal is rejected.
@@ -168,12 +169,17 @@ pub(crate) fn end(
         }
         (BackupOutcome::Failed { why: error }, None) => (failed, error.clone()),
     };
+    let rto_ms = match &outcome {
+        BackupOutcome::Verified(it) if event == EventKind::VerifyCompleted => it.rto_ms,
+        _ => None,
+    };
     let backup_member = backup_run.backup_member.clone();
     backup_run.stage = BackupStage::Ended {
         at_unix_ms: at.unix_ms,
         outcome,
     };
-    record_history(state, at, event, Some(&backup_member), text);
+    record_history(state, at, event, Some(&backup_member), text)
+        .with(rto_ms.map_or(Detail::Plain, Detail::RestoreTime));
     Ok(Applied::Changed)
 }
 

@@ -8,10 +8,10 @@ use crate::base::{
 };
 use crate::cluster::context::{Applied, EntryContext, epoch_state_mut, member_mut, record_history};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::{Detail, PossibleLoss};
 use crate::features::history::entry::EventKind;
 use crate::features::replication::apply::sync_quorum;
 use crate::features::sites::{self, standby_cluster};
-use crate::legacy::stored_text;
 
 /// Starts a new epoch, provided that the epoch, phase, incarnation and live sync quorums are
 /// unchanged since the leader decided (compare-and-set).
@@ -98,17 +98,22 @@ pub(crate) fn grant(
         ended_because: None,
     });
 
-    record_history(
-        state,
-        at,
-        EventKind::Granted,
-        Some(&grant.member),
-        stored_text::encode_grant(&grant.reason, grant.loss.as_deref()),
-    );
-    if let Some((entry, last_write)) = state.history.last_mut().zip(grant.last_write_unix_ms) {
-        entry.outage_ms = at.unix_ms.checked_sub(last_write);
-    }
+    record_grant(state, at, grant);
     Ok(Applied::Changed)
+}
+
+fn record_grant(state: &mut ClusterState, at: EntryContext, grant: &Grant) {
+    let mut text = grant.reason.to_string();
+    text.extend(grant.loss.iter().map(|it| format!("; may be lost: {it}")));
+    let loss = grant.loss.clone().map(|description| PossibleLoss {
+        period_ms: grant.loss_period_ms,
+        description,
+    });
+    let entry = record_history(state, at, EventKind::Granted, Some(&grant.member), text);
+    entry.with(Detail::Granted(grant.reason.clone(), loss));
+    entry.outage_ms = grant
+        .last_write_unix_ms
+        .and_then(|ms| at.unix_ms.checked_sub(ms));
 }
 
 /// Whether the grant continues a timeline that ends with its member's WAL, in every mode.
@@ -132,7 +137,7 @@ pub(crate) fn record_unlogged_reset(
 ) -> Result<Applied, Rejected> {
     let is_late = held_by(state, epoch, member)?.is_activated;
     let mut entries = state.history.iter().filter(|entry| entry.epoch == epoch);
-    if is_late || entries.any(|entry| entry.kind() == Some(EventKind::UnloggedReset)) {
+    if is_late || entries.any(|entry| entry.what == EventKind::UnloggedReset) {
         return Ok(Applied::Unchanged);
     }
     let text = "unlogged tables were emptied".to_owned();
@@ -159,7 +164,8 @@ pub(crate) fn revoke(
         EventKind::Revoked,
         Some(&holder),
         reason.to_string(),
-    );
+    )
+    .with(Detail::Ended(reason.clone()));
     Ok(Applied::Changed)
 }
 
@@ -189,14 +195,15 @@ pub(crate) fn release(
         EventKind::Released,
         Some(member),
         reason.to_string(),
-    );
+    )
+    .with(Detail::Ended(reason.clone()));
     Ok(Applied::Changed)
 }
 
 /// The first measurement is kept. Nothing changes if the history no longer has the activation.
 pub(crate) fn record_outage(state: &mut ClusterState, epoch: Epoch, outage_ms: u64) -> Applied {
     let mut newest = state.history.iter_mut().rev();
-    match newest.find(|entry| entry.epoch == epoch && entry.kind() == Some(EventKind::Activated)) {
+    match newest.find(|entry| entry.epoch == epoch && entry.what == EventKind::Activated) {
         Some(entry) if entry.outage_ms.is_none() => {
             entry.outage_ms = Some(outage_ms);
             Applied::Changed

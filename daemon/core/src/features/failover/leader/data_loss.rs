@@ -11,8 +11,8 @@ use crate::features::failover::candidates::candidate::{Assessment, Candidate};
 use crate::features::failover::candidates::lag::known_lag;
 use crate::features::failover::member::archived_wal;
 use crate::features::failover::seals;
+use crate::features::history::detail::PossibleLoss;
 use crate::features::planned_work::state::request::{RequestKind, Step};
-use crate::legacy::stored_text;
 
 /// A forced failover in progress, for which the operator has accepted data loss.
 pub(super) struct ForcedFailover<'a> {
@@ -58,7 +58,7 @@ pub(super) fn force(
     view: &ClusterView,
     assessment: &Assessment,
     request: &ForcedFailover<'_>,
-) -> Option<(Candidate, String)> {
+) -> Option<(Candidate, PossibleLoss)> {
     let seal = assessment
         .sealed
         .iter()
@@ -100,7 +100,11 @@ pub(super) fn force(
         was_primary: false,
         is_replay_blocked: false,
     };
-    Some((candidate, format!("forced by {}: {loss}", request.by)))
+    let loss = PossibleLoss {
+        period_ms: None,
+        description: format!("forced by {}: {loss}", request.by),
+    };
+    Some((candidate, loss))
 }
 
 /// The maximum age of the data in a primary's report when it arrives, on hosts that are not
@@ -114,7 +118,7 @@ pub(super) fn expected_loss(
     view: &ClusterView,
     assessment: &Assessment,
     chosen: &Candidate,
-) -> Option<String> {
+) -> Option<PossibleLoss> {
     let epoch_state = view.state.own_epoch_state();
     let epoch_state = epoch_state.filter(|_| view.state.settings.mode == Mode::Async)?;
     let has = |end: Option<Position>| end.is_some_and(|end| chosen.position >= end);
@@ -122,10 +126,21 @@ pub(super) fn expected_loss(
         return None;
     }
     let seen = view.reports.get(&epoch_state.holder);
-    let period = seen.map(|seen| seen.age + MAX_REPORT_DELAY);
-    let unreported = stored_text::encode_loss_period(&epoch_state.holder, period);
+    // Rounded up to the tenth of a second that the text shows.
+    let tenths = seen.map(|seen| (seen.age + MAX_REPORT_DELAY).as_millis().div_ceil(100));
+    let period = match tenths {
+        Some(tenths) => format!("in the last {}.{} s", tenths / 10, tenths % 10),
+        None => "since its last report".to_owned(),
+    };
+    let unreported = format!("commits that {} acknowledged {period}", epoch_state.holder);
     Some(match known_lag(view, &chosen.seal, assessment.best?) {
-        0 => unreported,
-        behind => format!("at least {behind} bytes of reported WAL, and {unreported}"),
+        0 => PossibleLoss {
+            period_ms: tenths.and_then(|tenths| u64::try_from(tenths * 100).ok()),
+            description: unreported,
+        },
+        behind => PossibleLoss {
+            period_ms: None,
+            description: format!("at least {behind} bytes of reported WAL, and {unreported}"),
+        },
     })
 }

@@ -12,6 +12,7 @@ use crate::cluster::view::ClusterView;
 use crate::features::failover::candidates::candidate::{Assessment, Candidate};
 use crate::features::failover::candidates::continuation::continues;
 use crate::features::failover::commands::Grant;
+use crate::features::history::detail::PossibleLoss;
 
 /// Reported timelines further than this above the ledger's highest are ignored, because the
 /// candidate must write a history file for every timeline id that is skipped.
@@ -27,7 +28,7 @@ pub(super) fn grant_when_lease_allows(
     view: &ClusterView,
     chosen: Candidate,
     assessment: &Assessment,
-    loss: Option<String>,
+    loss: Option<PossibleLoss>,
 ) -> Verdict {
     let is_same = chosen.was_primary;
     if !(is_released(view) || view.lease_waited_out || is_same) {
@@ -63,7 +64,7 @@ fn make_grant(
     view: &ClusterView,
     chosen: Candidate,
     assessment: &Assessment,
-    loss: Option<String>,
+    loss: Option<PossibleLoss>,
 ) -> Grant {
     let state = view.state;
     let epoch = state.epoch().next();
@@ -92,7 +93,11 @@ fn make_grant(
         sealed: known_seals(view, assessment),
         live: state.live_quorums.iter().map(|rule| rule.id).collect(),
         reason,
-        loss,
+        loss_period_ms: loss
+            .as_ref()
+            .and_then(|loss| loss.period_ms)
+            .filter(|_| state.has_typed_events()),
+        loss: loss.map(|loss| loss.description),
         last_write_unix_ms: last_write(view, &chosen.seal),
         continues,
     }

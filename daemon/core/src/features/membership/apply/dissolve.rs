@@ -39,7 +39,7 @@ pub(crate) fn dissolve(
         at_unix_ms: at.unix_ms,
     });
     let text = format!("{by}: the cluster is dissolved");
-    record_history(state, at, EventKind::Paused, Some(member), text);
+    record_history(state, at, EventKind::Paused, Some(member), text).by(by);
     Ok(Applied::Changed)
 }
 

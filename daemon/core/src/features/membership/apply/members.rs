@@ -46,7 +46,7 @@ pub(crate) fn add(
     };
     state.members.insert(name.clone(), member);
     let text = format!("id {node} by {by}");
-    record_history(state, at, EventKind::MemberAdded, Some(name), text);
+    record_history(state, at, EventKind::MemberAdded, Some(name), text).by(by);
     Ok(Applied::Changed)
 }
 
@@ -90,7 +90,8 @@ pub(crate) fn remove(
         EventKind::MemberRemoved,
         Some(name),
         by.to_owned(),
-    );
+    )
+    .by(by);
     Ok(Applied::Changed)
 }
 
@@ -169,7 +170,7 @@ pub(crate) fn replace(
     // Its data, seals and acknowledgements were lost with its disk.
     member.incarnation = None;
     let text = format!("new id {node} by {by}");
-    record_history(state, at, EventKind::Replace, Some(name), text);
+    record_history(state, at, EventKind::Replace, Some(name), text).by(by);
     Ok(Applied::Changed)
 }
 

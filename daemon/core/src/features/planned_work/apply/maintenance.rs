@@ -3,6 +3,7 @@
 use crate::base::{MemberName, Rejected};
 use crate::cluster::context::{Applied, EntryContext, record_history, require_database};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::planned_work::commands::MaintenanceSpec;
 use crate::features::planned_work::state::maintenance::Maintenance;
@@ -52,7 +53,7 @@ pub(crate) fn begin(
         );
     }
     let text = format!("until {until}, by {by}");
-    record_history(state, at, EventKind::Maintenance, Some(member), text);
+    record_history(state, at, EventKind::Maintenance, Some(member), text).by(by);
     Ok(Applied::Changed)
 }
 
@@ -97,12 +98,12 @@ pub(crate) fn end(
     if state.maintenance.remove(member).is_none() {
         return Err(Rejected::Refused(format!("{member} is not in maintenance")));
     }
-    record_history(
-        state,
-        at,
-        EventKind::MaintenanceEnded,
-        Some(member),
-        by.to_owned(),
-    );
+    let kind = EventKind::MaintenanceEnded;
+    let entry = record_history(state, at, kind, Some(member), by.to_owned());
+    if by == Maintenance::BY_EXPIRY {
+        entry.with(Detail::Expired);
+    } else {
+        entry.by(by);
+    }
     Ok(Applied::Changed)
 }

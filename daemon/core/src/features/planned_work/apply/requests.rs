@@ -3,9 +3,12 @@
 use crate::base::{MemberName, Rejected, RequestId};
 use crate::cluster::context::{Applied, EntryContext, changed, record_history, require_database};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::planned_work::state::REQUESTS_KEPT;
-use crate::features::planned_work::state::request::{Request, RequestKind, RequestOutcome, Step};
+use crate::features::planned_work::state::request::{
+    Request, RequestKind, RequestOutcome, RequestType, Step,
+};
 use crate::features::restore;
 use crate::features::sites::standby_cluster;
 
@@ -54,7 +57,8 @@ fn cancel_reinits(state: &mut ClusterState, at: EntryContext, member: &MemberNam
     }
     if ended > 0 {
         let text = format!("reinit of {member} {reason}");
-        record_history(state, at, EventKind::RequestEnded, None, text);
+        record_history(state, at, EventKind::RequestEnded, None, text)
+            .with(Detail::RequestFailed(RequestType::Reinit));
     }
 }
 
@@ -84,7 +88,9 @@ pub(super) fn record_request(
         EventKind::Request,
         None,
         format!("{} by {by}", kind.verb()),
-    );
+    )
+    .with(Detail::Request(kind.into()))
+    .by(by);
 }
 
 pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<(), Rejected> {
@@ -193,12 +199,15 @@ pub(crate) fn end(
 ) -> Result<Applied, Rejected> {
     let request = open_request(state, id)?;
     request.step = Step::Ended(outcome.clone());
-    let text = match outcome {
-        RequestOutcome::Done { text } => format!("{}: {text}", request.kind.verb()),
-        RequestOutcome::Failed { why: reason } => {
-            format!("{} failed: {reason}", request.kind.verb())
+    let (verb, kind) = (request.kind.verb(), RequestType::from(&request.kind));
+    let (text, detail) = match outcome {
+        RequestOutcome::Done { text } => {
+            (format!("{verb}: {text}"), Detail::RequestSucceeded(kind))
+        }
+        RequestOutcome::Failed { why } => {
+            (format!("{verb} failed: {why}"), Detail::RequestFailed(kind))
         }
     };
-    record_history(state, at, EventKind::RequestEnded, None, text);
+    record_history(state, at, EventKind::RequestEnded, None, text).with(detail);
     Ok(Applied::Changed)
 }

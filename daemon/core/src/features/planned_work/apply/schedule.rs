@@ -86,7 +86,7 @@ pub(crate) fn schedule(
         .schedules
         .sort_by_key(|schedule| (schedule.due.unix_ms, schedule.index));
     let text = format!("{work} at {}{instead}, by {by}", due.text);
-    record_history(state, at, EventKind::Scheduled, member_of(work), text);
+    record_history(state, at, EventKind::Scheduled, member_of(work), text).by(by);
     Ok(Applied::Changed)
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn unschedule(
     };
     let Schedule { work, due, .. } = state.schedules.remove(index);
     let text = format!("{work} at {}, by {by}", due.text);
-    record_history(state, at, EventKind::Unscheduled, member_of(&work), text);
+    record_history(state, at, EventKind::Unscheduled, member_of(&work), text).by(by);
     Ok(Applied::Changed)
 }
 

@@ -7,6 +7,10 @@ use crate::base::{MemberName, RequestId};
 /// The requested operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[derive(strum::EnumDiscriminants)]
+#[strum_discriminants(name(RequestType), derive(Serialize, Deserialize, strum::EnumString))]
+#[strum_discriminants(serde(rename_all = "kebab-case"), strum(serialize_all = "kebab-case"))]
+#[strum_discriminants(doc = "A [`RequestKind`] without its arguments.")]
 pub enum RequestKind {
     /// A planned switchover to the named standby, or to the best one.
     Switchover {

@@ -3,9 +3,9 @@
 use crate::base::Rejected;
 use crate::cluster::context::{Applied, EntryContext, record_history};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::replication::state::sync_bypass::SyncBypass;
-use crate::legacy::stored_text::OVERRIDES_ENDED;
 
 /// Records the primary's bypasses, as relayed by the leader.
 pub(crate) fn record(
@@ -32,34 +32,33 @@ pub(crate) fn record(
     let overrides = before
         .as_ref()
         .map_or(&[][..], |previous| &previous.overrides);
-    let mut lines = Vec::new();
+    let member = Some(&report.member);
     if overrides != report.overrides {
-        let text = if report.overrides.is_empty() {
-            format!("{OVERRIDES_ENDED} is detected any longer")
+        let (text, detail) = if report.overrides.is_empty() {
+            let text = "no synchronous_commit override is detected any longer";
+            (text.to_owned(), Detail::OverridesEnded)
         } else {
-            format!(
-                "commits bypass synchronous replication: {}",
-                report.overrides.join("; ")
+            let all = report.overrides.join("; ");
+            (
+                format!("commits bypass synchronous replication: {all}"),
+                Detail::Plain,
             )
         };
-        lines.push((EventKind::CommitsOverridden, text));
+        record_history(state, at, EventKind::CommitsOverridden, member, text).with(detail);
     }
     if report.cancelled_waits > waits {
         let added = report.cancelled_waits - waits;
         let text = format!(
             "{added} commits had their wait for a synchronous standby cancelled and may not be replicated"
         );
-        lines.push((EventKind::WaitsCancelled, text));
+        record_history(state, at, EventKind::WaitsCancelled, member, text);
     }
     if report.strangers_ended > foreign_standbys {
         let added = report.strangers_ended - foreign_standbys;
         let text = format!(
             "{added} connections were terminated: they acknowledged commits but are not cluster members"
         );
-        lines.push((EventKind::StrangersEnded, text));
-    }
-    for (kind, text) in lines {
-        record_history(state, at, kind, Some(&report.member), text);
+        record_history(state, at, EventKind::StrangersEnded, member, text);
     }
     state.bypass = Some(report.clone());
     Ok(Applied::Changed)

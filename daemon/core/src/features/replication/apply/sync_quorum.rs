@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::durability::Mode;
+use crate::base::sync_quorum::describe_tolerance;
 use crate::base::sync_quorum::is_wal_prefix;
 use crate::base::{
     Epoch, Incarnation, Lsn, MemberName, Rejected, SealReport, SyncQuorum, SyncQuorumId,
@@ -18,6 +19,7 @@ use crate::cluster::state::ClusterState;
 use crate::features::failover::commands::Grant;
 use crate::features::failover::seals::missing_seals;
 use crate::features::failover::state::FastForward;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::planned_work::state::request::{RequestKind, Step};
 use crate::features::restore;
@@ -205,7 +207,8 @@ pub(crate) fn propose(
         EventKind::RuleProposed,
         Some(&holder),
         quorum.to_string(),
-    );
+    )
+    .with(detail_of(quorum));
     Ok(Applied::Changed)
 }
 
@@ -260,18 +263,26 @@ pub(crate) fn activate(
     let before = state.live_quorums.len();
     state.live_quorums.retain(|live| live.id >= quorum_id);
     let is_changed = !was_activated || state.live_quorums.len() != before;
+    let text = format!("{live}; {}", describe_tolerance(live.k, live.set.len()));
     if !was_activated {
         // For k = 0, keep the text that older versions produced from the same log entries.
         let text = match live.k {
             0 => format!("rule {quorum_id}"),
-            _ => format!("{live}; {}", live.describe_tolerance()),
+            _ => text,
         };
-        record_history(state, at, EventKind::Activated, Some(&holder), text);
+        record_history(state, at, EventKind::Activated, Some(&holder), text).with(detail_of(&live));
     } else if is_changed {
-        let text = format!("{live}; {}", live.describe_tolerance());
-        record_history(state, at, EventKind::RuleActivated, Some(&holder), text);
+        record_history(state, at, EventKind::RuleActivated, Some(&holder), text)
+            .with(detail_of(&live));
     }
     Ok(changed(is_changed))
+}
+
+fn detail_of(quorum: &SyncQuorum) -> Detail {
+    Detail::Quorum {
+        count: quorum.k,
+        standbys: quorum.set.keys().cloned().collect(),
+    }
 }
 
 fn check_acknowledged(

@@ -68,7 +68,7 @@ pub(crate) fn begin(
         stage: RestoreStage::Copying,
     });
     let text = format!("to {}, by {}", spec.target, spec.by);
-    record_history(state, at, EventKind::Restore, Some(&spec.member), text);
+    record_history(state, at, EventKind::Restore, Some(&spec.member), text).by(&spec.by);
     Ok(Applied::Changed)
 }
 
@@ -179,11 +179,11 @@ fn switch_to_copy(
     let (Some(restore), Some(epoch_state)) = (&mut state.restore, &state.latest_epoch) else {
         return Err(Rejected::InvalidState("there is no restore".to_owned()));
     };
-    let member = restore.spec.member.clone();
+    let (member, by) = (restore.spec.member.clone(), restore.spec.by.clone());
     let text = format!(
         "switched to the data restored to {} on timeline {}; the previous data is kept until \
-         `clusterctl restore confirm`; by {}",
-        copy.end, copy.timeline, restore.spec.by
+         `clusterctl restore confirm`; by {by}",
+        copy.end, copy.timeline
     );
     let (epoch, incarnation) = (epoch_state.epoch, copy.incarnation);
     // This quorum makes every failover depend on the copy until the new primary is activated.
@@ -209,7 +209,7 @@ fn switch_to_copy(
     };
     restore.stage = RestoreStage::Turned { copy, before };
     begin_generation(state, lineage);
-    record_history(state, at, EventKind::RestoreTurned, Some(&member), text);
+    record_history(state, at, EventKind::RestoreTurned, Some(&member), text).by(&by);
     Ok(Applied::Changed)
 }
 
@@ -271,7 +271,7 @@ pub(crate) fn confirm(
     }
     restore.stage = RestoreStage::Confirmed;
     let text = format!("the pre-restore data is discarded, by {by}");
-    record_history(state, at, EventKind::RestoreConfirmed, None, text);
+    record_history(state, at, EventKind::RestoreConfirmed, None, text).by(by);
     Ok(Applied::Changed)
 }
 
@@ -315,7 +315,7 @@ pub(crate) fn undo(
         }
     };
     restore.stage = stage;
-    record_history(state, at, kind, None, text);
+    record_history(state, at, kind, None, text).by(by);
     Ok(Applied::Changed)
 }
 

@@ -6,6 +6,7 @@ use crate::base::{Member, NodeId, Rejected};
 use crate::cluster::context::{Applied, EntryContext, changed};
 use crate::cluster::state::ClusterState;
 use crate::features::security::commands::peers::PeersCommand;
+use crate::legacy::stored_text;
 
 fn require_checked(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<(), Rejected> {
     let is_checked = |member: &Member| member.joining.is_none() && nodes.contains(&member.node);
@@ -32,7 +33,11 @@ pub(super) fn apply(
             require_checked(state, nodes)?;
             let before = state.security.peers.feature_version;
             state.security.peers.feature_version = before.max(Some(*version));
-            Ok(changed(before < Some(*version)))
+            let is_new = before < Some(*version);
+            if is_new && state.has_typed_events() {
+                stored_text::migrate(state);
+            }
+            Ok(changed(is_new))
         }
         PeersCommand::ReplaceSiteKey { old, new } => match &mut state.site.pairing {
             Some(pairing) if pairing.other_key == *old => {

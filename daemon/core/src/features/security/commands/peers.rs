@@ -15,7 +15,7 @@ pub enum PeersCommand {
         /// The nodes that support it. They must still be all the members.
         nodes: BTreeSet<NodeId>,
     },
-    /// Records that every member supports a feature version.
+    /// Records that every member supports a feature version. Version 17 migrates the history.
     RecordFeatureVersion {
         /// The version.
         version: u32,

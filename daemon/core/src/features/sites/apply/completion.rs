@@ -86,7 +86,14 @@ fn completion(id: RequestId, at: EntryContext, by: &str) -> Handoff {
             _ => "not needed",
         };
         let (at_unix_ms, detail) = (at.unix_ms, detail.to_owned());
-        (step, StepState::Done { at_unix_ms, detail })
+        (
+            step,
+            StepState::Done {
+                at_unix_ms,
+                detail,
+                test_restore: None,
+            },
+        )
     };
     let steps = HandoffStep::ALL.into_iter();
     let steps = steps.filter(|step| *step <= HandoffStep::Promotion);
@@ -111,9 +118,9 @@ pub(super) fn record_outage(
         return stale();
     }
     state.site.outage_ms = Some(outage_ms);
-    let kinds = [EventKind::SiteDemoted, EventKind::SiteSuperseded].map(Some);
+    let kinds = [EventKind::SiteDemoted, EventKind::SiteSuperseded];
     let mut newest = state.history.iter_mut().rev();
-    if let Some(entry) = newest.find(|entry| kinds.contains(&entry.kind())) {
+    if let Some(entry) = newest.find(|entry| kinds.contains(&entry.what)) {
         entry.outage_ms.get_or_insert(outage_ms);
     }
     Ok(Applied::Changed)

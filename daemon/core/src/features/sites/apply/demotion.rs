@@ -5,10 +5,10 @@ use crate::base::remote_primary::RemotePrimary;
 use crate::base::{Rejected, RequestId, WalEnd};
 use crate::cluster::context::{Applied, EntryContext, record_action};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::restore::state::Restore;
 use crate::features::sites::state::{Demotion, DemotionStage, Promotion};
-use crate::legacy::stored_text::{ALL_WAL_SENT, SITE_SWITCHOVER};
 
 pub(super) fn begin(
     state: &mut ClusterState,
@@ -45,12 +45,15 @@ pub(super) fn begin(
         is_switchover,
         stage: DemotionStage::Preparing,
     });
-    let text = if is_switchover {
-        format!("{SITE_SWITCHOVER} to {to}")
+    let (text, detail) = if is_switchover {
+        (format!("site switchover to {to}"), Detail::SiteSwitchover)
     } else {
-        format!("demotion to a standby cluster of {to}")
+        (
+            format!("demotion to a standby cluster of {to}"),
+            Detail::Plain,
+        )
     };
-    record_action(state, at, EventKind::SiteDemotion, Some(by), text);
+    record_action(state, at, EventKind::SiteDemotion, Some(by), text).with(detail);
     Ok(Applied::Changed)
 }
 
@@ -137,10 +140,11 @@ pub(super) fn force(
 pub(super) fn complete(state: &mut ClusterState, at: EntryContext, end: Option<WalEnd>) {
     set_stage(state, DemotionStage::Completed { end });
     let text = match end {
-        Some(end) => format!("{ALL_WAL_SENT} up to the final position, {end}"),
+        Some(end) => format!("the other site has all WAL up to the final position, {end}"),
         None => "the other site is already active; diverged data is kept".to_owned(),
     };
-    record_action(state, at, EventKind::SiteDemoted, None, text);
+    record_action(state, at, EventKind::SiteDemoted, None, text)
+        .with(end.map_or(Detail::Plain, |_| Detail::Lossless));
 }
 
 /// Ends the open demotion, if there is one, without changing the site's role.

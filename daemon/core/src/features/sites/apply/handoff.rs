@@ -9,8 +9,12 @@ use super::role::{
 use crate::base::{Rejected, RequestId};
 use crate::cluster::context::{Applied, EntryContext, record_action, require_database};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
-use crate::features::sites::state::{Confirmation, Handoff, HandoffStep, Promotion, StepState};
+use crate::features::sites::state::{
+    Confirmation, Handoff, HandoffStep, Promotion, StepState, TestRestore,
+};
+use crate::legacy::stored_text;
 
 /// The handoff that has not promoted a primary yet, or a new one.
 fn pending_or_new<'a>(
@@ -53,20 +57,40 @@ pub(super) fn start(
     record_action(state, at, EventKind::Handoff, by, format!("{step} started"));
 }
 
-fn succeed(state: &mut ClusterState, at: EntryContext, step: HandoffStep, detail: String) {
+fn succeed(
+    state: &mut ClusterState,
+    at: EntryContext,
+    step: HandoffStep,
+    detail: String,
+    test_restore: Option<TestRestore>,
+) {
     let (text, at_unix_ms) = (format!("{step}: {detail}"), at.unix_ms);
-    set_step(state, step, StepState::Done { at_unix_ms, detail });
-    record_action(state, at, EventKind::HandoffStepCompleted, None, text);
+    let test = test_restore.unwrap_or_else(|| stored_text::test_restore(step, true, &detail));
+    let done = StepState::Done {
+        at_unix_ms,
+        detail,
+        test_restore,
+    };
+    set_step(state, step, done);
+    record_action(state, at, EventKind::HandoffStepCompleted, None, text)
+        .with(Detail::Step(step, test));
 }
 
-fn fail(state: &mut ClusterState, at: EntryContext, step: HandoffStep, cause: &str) {
+fn fail(
+    state: &mut ClusterState,
+    at: EntryContext,
+    step: HandoffStep,
+    cause: &str,
+    test_restore: Option<TestRestore>,
+) {
     if step.restarts_on_failure() {
         discard_confirmation(state, at);
     }
     let (text, at_unix_ms) = (format!("{step}: {cause}"), at.unix_ms);
+    let test = test_restore.unwrap_or_else(|| stored_text::test_restore(step, false, cause));
     let cause = cause.to_owned();
     set_step(state, step, StepState::Failed { at_unix_ms, cause });
-    record_action(state, at, EventKind::HandoffFailed, None, text);
+    record_action(state, at, EventKind::HandoffFailed, None, text).with(Detail::Step(step, test));
 }
 
 /// Makes the site follow its source again. No epoch may have been granted since the confirmation.
@@ -120,7 +144,7 @@ pub(super) fn resolve(
     handoff.confirmation = Some(confirmation.clone());
     handoff.promote_by = promotes.then(|| by.to_owned());
     let detail = format!("all WAL up to {} survives", confirmation.end);
-    succeed(state, at, HandoffStep::Confirmation, detail);
+    succeed(state, at, HandoffStep::Confirmation, detail, None);
     start(state, at, HandoffStep::Resolution, Some(by));
     Ok(Applied::Changed)
 }
@@ -220,7 +244,7 @@ pub(super) fn promoted(state: &mut ClusterState, at: EntryContext) {
         return;
     };
     let detail = format!("{} is primary on timeline {}", epoch.holder, epoch.timeline);
-    succeed(state, at, HandoffStep::Promotion, detail);
+    succeed(state, at, HandoffStep::Promotion, detail, None);
     start(state, at, HandoffStep::Reprovisioning, None);
 }
 
@@ -230,6 +254,7 @@ pub(super) fn end_step(
     (step, attempt): (HandoffStep, u64),
     is_success: bool,
     detail: &str,
+    test_restore: Option<TestRestore>,
 ) -> Result<Applied, Rejected> {
     let handoff = state.site.handoff.as_ref();
     let running = handoff.and_then(|handoff| handoff.attempt(step));
@@ -238,9 +263,9 @@ pub(super) fn end_step(
         return stale();
     }
     if is_success {
-        succeed(state, at, step, detail.to_owned());
+        succeed(state, at, step, detail.to_owned(), test_restore);
     } else {
-        fail(state, at, step, detail);
+        fail(state, at, step, detail, test_restore);
     }
     Ok(Applied::Changed)
 }
@@ -260,7 +285,7 @@ pub(super) fn restart(
         Some(_) => HandoffStep::Promotion,
         None => HandoffStep::Resolution,
     };
-    fail(state, at, step, cause);
+    fail(state, at, step, cause, None);
     Ok(Applied::Changed)
 }
 

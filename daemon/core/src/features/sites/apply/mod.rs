@@ -104,7 +104,15 @@ fn dispatch(
             attempt,
             is_success,
             detail,
-        } => handoff::end_step(state, at, (*step, *attempt), *is_success, detail),
+            test_restore,
+        } => handoff::end_step(
+            state,
+            at,
+            (*step, *attempt),
+            *is_success,
+            detail,
+            *test_restore,
+        ),
         SiteCommand::RestartHandoff { revision, cause } => {
             handoff::restart(state, at, *revision, cause)
         }

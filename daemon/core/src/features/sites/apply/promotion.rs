@@ -8,9 +8,9 @@ use super::role::{
 use crate::base::{Rejected, RequestId, WalEnd};
 use crate::cluster::context::{Applied, EntryContext, changed, record_action};
 use crate::cluster::state::ClusterState;
+use crate::features::history::detail::Detail;
 use crate::features::history::entry::EventKind;
 use crate::features::sites::state::{DemotionStage, Offer, Promotion, SiteTerm};
-use crate::legacy::stored_text::{LOSSLESS, SITE_SWITCHOVER};
 
 /// Checks that the offer is the other site's, for the current term, and not yet refused.
 fn require_open_offer(state: &ClusterState, offer: &Offer) -> Result<(), Rejected> {
@@ -44,10 +44,11 @@ pub(super) fn accept(
     };
     become_active(state, at, promotion, true, &offer.by);
     let text = format!(
-        "{SITE_SWITCHOVER} from {}, which stopped at {}",
+        "site switchover from {}, which stopped at {}",
         pairing.other_name, offer.end
     );
-    record_action(state, at, EventKind::SitePromotion, Some(&offer.by), text);
+    record_action(state, at, EventKind::SitePromotion, Some(&offer.by), text)
+        .with(Detail::SiteSwitchover);
     Ok(Applied::Changed)
 }
 
@@ -83,10 +84,12 @@ pub(super) fn force(
     };
     become_active(state, at, promotion, true, by);
     let mut text = format!("promoted in place of {}", pairing.other_name);
+    let mut detail = Detail::Plain;
     if required.is_some() && state.tracks_promotions() {
-        text += LOSSLESS;
+        text += "; data loss: none";
+        detail = Detail::Lossless;
     }
-    record_action(state, at, EventKind::SitePromotion, Some(by), text);
+    record_action(state, at, EventKind::SitePromotion, Some(by), text).with(detail);
     Ok(Applied::Changed)
 }
 

@@ -71,6 +71,7 @@ pub fn advance_handoff(view: &ClusterView) -> Verdict {
             attempt,
             is_success,
             detail,
+            test_restore: None,
         };
         return propose_site(end, reason);
     }

@@ -77,8 +77,11 @@ pub enum StepState {
     Done {
         /// When it ended.
         at_unix_ms: u64,
-        /// The result.
+        /// The result, for people.
         detail: String,
+        /// The test restore of the protection. Feature versions below 17 have it only in `detail`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        test_restore: Option<TestRestore>,
     },
     /// The last attempt failed.
     Failed {
@@ -87,6 +90,21 @@ pub enum StepState {
         /// The cause.
         cause: String,
     },
+}
+
+/// The test restore in a step. Only the protection runs one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub enum TestRestore {
+    /// The step ended without one.
+    NotRun,
+    /// The backup was restored.
+    Passed {
+        /// The time until it accepted queries, if a server was started.
+        rto_ms: Option<u64>,
+    },
+    /// The backup could not be restored.
+    Failed,
 }
 
 /// The state that an operator has accepted for the handoff.

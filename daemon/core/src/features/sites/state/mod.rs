@@ -22,7 +22,7 @@ use crate::base::{ClusterName, Epoch, RequestId, TimelineId, WalEnd};
 
 pub use database::{RecordedDatabase, SiteDatabase};
 pub use demotion::{Demotion, DemotionStage, Offer};
-pub use handoff::{Confirmation, Handoff, HandoffStep, StepState};
+pub use handoff::{Confirmation, Handoff, HandoffStep, StepState, TestRestore};
 pub use location::{AddressList, Location, Tracking};
 pub use report::{Contact, DivergedCopy, Lag, RemoteProbe, RemoteServer, SiteReport, SiteView};
 pub use settings::{FileSettings, RecordedSettings, SiteSettings};

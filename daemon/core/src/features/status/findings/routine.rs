@@ -123,8 +123,8 @@ impl Routine {
             let is_recent = |limit| is_within(entry.at_unix_ms, now, limit);
             let lacks_data =
                 member.incarnation.is_none() && state.databases().any(|(it, _)| it == name);
-            match entry.kind() {
-                Some(EventKind::MemberAdded | EventKind::Replace)
+            match entry.what {
+                EventKind::MemberAdded | EventKind::Replace
                     if lacks_data || is_recent(ROLLOUT_MS) =>
                 {
                     self.add(Work::Clone, [name]);
@@ -132,7 +132,7 @@ impl Routine {
                         self.expected.push((Code::Daemon, name.to_string()));
                     }
                 }
-                Some(EventKind::MaintenanceEnded) if is_recent(SETTLING_MS) => {
+                EventKind::MaintenanceEnded if is_recent(SETTLING_MS) => {
                     self.add(Work::Restart, [name])
                 }
                 _ => {}
@@ -182,8 +182,8 @@ impl Routine {
                     .any(|it| it.kind == OperationKind::Backup)
                     && !history.any(|it| {
                         matches!(
-                            it.kind(),
-                            Some(EventKind::BackupCompleted | EventKind::BackupFailed)
+                            it.what,
+                            EventKind::BackupCompleted | EventKind::BackupFailed
                         )
                     })
             };
@@ -229,7 +229,7 @@ fn has_just_completed(state: &ClusterState, now: u64) -> bool {
     let first = state
         .history
         .iter()
-        .find(|it| it.kind() == Some(EventKind::BackupCompleted));
+        .find(|it| it.what == EventKind::BackupCompleted);
     first.is_some_and(|it| is_within(it.at_unix_ms, now, RELOAD_SETTLING_MS))
 }
 
@@ -247,12 +247,9 @@ fn is_under_way(state: &ClusterState, request: &Request, now: u64) -> bool {
             let start = state
                 .history
                 .partition_point(|entry| entry.index <= request.index);
-            let end = state.history[start..].iter().find(|entry| {
-                matches!(
-                    entry.kind(),
-                    Some(EventKind::RequestEnded | EventKind::Activated)
-                )
-            });
+            let end = state.history[start..]
+                .iter()
+                .find(|entry| matches!(entry.what, EventKind::RequestEnded | EventKind::Activated));
             start > 0 && end.is_some_and(|entry| is_within(entry.at_unix_ms, now, settling))
         }
         _ => is_within(request.at_unix_ms, now, open_limit),
