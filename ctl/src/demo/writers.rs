@@ -4,10 +4,11 @@
 //! would therefore both be written to.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::{Client, Config, NoTls};
@@ -45,7 +46,7 @@ struct SharedHistory(Arc<Mutex<History>>);
 
 impl SharedHistory {
     fn with<T>(&self, access: impl FnOnce(&mut History) -> T) -> T {
-        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.0.lock())
     }
 }
 

@@ -1,7 +1,9 @@
 //! Measures the progress of work that runs on several threads.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 pub use cluster_core::base::progress::Progress;
 use cluster_host::clock::millis;
@@ -20,32 +22,28 @@ struct Counts {
 }
 
 impl Meter {
-    fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the expected number of bytes.
     pub fn set_total(&self, bytes: u64) {
-        let mut counts = self.counts();
+        let mut counts = self.0.lock();
         counts.began.get_or_insert_with(Instant::now);
         counts.total = Some(bytes);
     }
 
     /// Counts bytes that were just processed.
     pub fn add(&self, bytes: u64) {
-        let mut counts = self.counts();
+        let mut counts = self.0.lock();
         counts.began.get_or_insert_with(Instant::now);
         counts.added += bytes;
     }
 
     /// Counts bytes that needed no work, and so say nothing about the rate.
     pub fn skip(&self, bytes: u64) {
-        self.counts().skipped += bytes;
+        self.0.lock().skipped += bytes;
     }
 
     /// The current state.
     pub fn progress(&self) -> Progress {
-        let counts = self.counts();
+        let counts = self.0.lock();
         let elapsed_ms = counts.began.map_or(0, |began| millis(began.elapsed()));
         Progress {
             bytes: counts.added + counts.skipped,

@@ -1,12 +1,13 @@
 //! The PostgreSQL binaries in use, which a major upgrade changes while the daemon runs.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use cluster_host::installation;
 use cluster_host::user::Owner;
+use parking_lot::Mutex;
 
-use crate::{Error, Major, lock, tool, version};
+use crate::{Error, Major, tool, version};
 
 /// A binary directory and its major version. Clones share them.
 #[derive(Clone)]
@@ -32,16 +33,16 @@ impl Binaries {
     }
 
     pub(crate) fn dir(&self) -> PathBuf {
-        lock(&self.0).0.clone()
+        self.0.lock().0.clone()
     }
 
     pub(crate) fn major(&self) -> Major {
-        lock(&self.0).1
+        self.0.lock().1
     }
 
     pub(crate) fn replace(&self, other: &Binaries) {
-        let new = lock(&other.0).clone();
-        *lock(&self.0) = new;
+        let new = other.0.lock().clone();
+        *self.0.lock() = new;
     }
 }
 

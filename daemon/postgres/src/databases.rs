@@ -4,9 +4,10 @@
 //! Other databases are used only temporarily, because a session prevents copying or dropping its
 //! database.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
@@ -14,7 +15,7 @@ use crate::conf::conninfo;
 use crate::options::Upstream;
 use crate::server::processes;
 use crate::session::{Session, Text};
-use crate::{ConfigFiles, Error, Postgres, Sessions, limits, lock};
+use crate::{ConfigFiles, Error, Postgres, Sessions, limits};
 
 const DEFAULT: &str = "postgres";
 const FALLBACK: &str = "clusterd";
@@ -83,7 +84,7 @@ impl Choice {
 impl Sessions {
     /// Opens a superuser session in the first database that accepts it.
     pub(crate) async fn connect_with(&self, statement_limit: Duration) -> Result<Session, Error> {
-        let mut candidates = lock(&self.databases.choice).candidates();
+        let mut candidates = self.databases.choice.lock().candidates();
         // A blocked login keeps its connection slot even after we disconnect.
         let blocked = self.databases_with_blocked_login();
         candidates.retain(|name| !blocked.contains(name));
@@ -100,7 +101,7 @@ impl Sessions {
     }
 
     fn databases_with_blocked_login(&self) -> Vec<String> {
-        let mut databases = lock(&self.databases.choice);
+        let mut databases = self.databases.choice.lock();
         let Some(postmaster) = databases.blocked_postmaster else {
             return Vec::new();
         };
@@ -117,16 +118,16 @@ impl Sessions {
     /// # Errors
     /// The server could not create it.
     pub async fn ensure_maintenance_database(&self) -> Result<(), Error> {
-        let missing_since = lock(&self.databases.choice).missing_since;
+        let missing_since = self.databases.choice.lock().missing_since;
         if missing_since.is_none_or(|since| since.elapsed() < CREATE_AFTER) {
             return Ok(());
         }
-        lock(&self.databases.choice).missing_since = None;
+        self.databases.choice.lock().missing_since = None;
         let session = self.connect_with(CREATE_LIMIT).await?;
         let create = format!("CREATE DATABASE {FALLBACK} TEMPLATE template0");
         session.batch(CREATE_LIMIT, &create).await?;
         tracing::warn!("database {DEFAULT} is unavailable; created database {FALLBACK}");
-        lock(&self.databases.choice).missing_since = None;
+        self.databases.choice.lock().missing_since = None;
         // In one transaction: a slot synchronization worker that is refused waits a minute.
         let replication = conninfo::quote_identifier(&self.options.replication.name);
         let restrict = format!(
@@ -146,7 +147,7 @@ pub(crate) struct Databases {
 impl Databases {
     /// Whether a long-lived session should reconnect to a better database.
     pub(crate) fn should_move(&self, session: &Session) -> bool {
-        let databases = lock(&self.choice);
+        let databases = self.choice.lock();
         let best = databases
             .usable
             .iter()
@@ -155,7 +156,7 @@ impl Databases {
     }
 
     pub(crate) fn maintenance(&self) -> &'static str {
-        lock(&self.choice).maintenance().unwrap_or(DEFAULT)
+        self.choice.lock().maintenance().unwrap_or(DEFAULT)
     }
 }
 
@@ -171,7 +172,7 @@ impl Postgres {
         let is_wanted: bool = session.query_one(limit, IS_WANTED, &[]).await?.get(0);
         let before = self.databases().maintenance();
         {
-            let mut databases = lock(&self.databases().choice);
+            let mut databases = self.databases().choice.lock();
             databases.usable = rows.iter().map(|row| row.get::<_, Text>(0).0).collect();
             if is_wanted {
                 databases.vacated = Some((session.database().to_owned(), Instant::now()));

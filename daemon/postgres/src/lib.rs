@@ -46,10 +46,11 @@ mod wal;
 mod yielding;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use cluster_host::user::Owner;
+use parking_lot::Mutex;
 
 pub use analyze::{AnalyzePass, InheritedCounts, analyze_tables, stop_analyze};
 pub use backup::{BaseBackup, mode::BackupMode};
@@ -351,13 +352,6 @@ pub async fn binaries_major(bin_dir: &Path, os_user: &str) -> Result<Major, Erro
     Ok(Binaries::open(bin_dir, Owner::look_up(os_user)?)
         .await?
         .major())
-}
-
-/// Ignores poisoning: no critical section here can panic halfway through an update.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::base::address::Address;
@@ -18,6 +18,7 @@ use cluster_core::features::replication::state::sync_standbys::SyncName;
 use cluster_core::features::restore::configuration::Reach;
 use cluster_core::{Epoch, Incarnation, MemberName, SyncQuorumId};
 use cluster_host::Secret;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// A role with a password.
@@ -40,7 +41,7 @@ pub struct RotatedPasswords {
 impl RotatedPasswords {
     /// The current password of `role`.
     pub fn of(&self, role: &Role) -> Secret {
-        let by_role = crate::lock(&self.by_role);
+        let by_role = self.by_role.lock();
         by_role.get(&role.name).unwrap_or(&role.password).clone()
     }
 }
@@ -95,7 +96,7 @@ pub struct BuiltInUse {
 
 impl BuiltInUse {
     pub(crate) fn set(&self, serves: bool, verifies: bool, paired: Option<SourceAuthority>) {
-        *crate::lock(&self.paired) = paired;
+        *self.paired.lock() = paired;
         self.serves.store(serves, Ordering::Release);
         self.verifies.store(verifies, Ordering::Release);
     }

@@ -4,11 +4,12 @@
 //! forever while `synchronous_standby_names` names no real standby. Every call has a timeout.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::TimelineId;
 use cluster_core::features::planned_work::state::schedule::version_number;
+use parking_lot::Mutex;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tokio_postgres::types::{FromSql, ToSql, Type};
@@ -16,7 +17,7 @@ use tokio_postgres::{CancelToken, Client, Config, NoTls, Row, Statement};
 
 use crate::Binaries;
 use crate::sql::{OWN_PID, SWITCHOVER_STATEMENTS};
-use crate::{Databases, Error, Major, PostgresOptions, Supervisor, limits, lock};
+use crate::{Databases, Error, Major, PostgresOptions, Supervisor, limits};
 
 /// Settings that any role may choose, in every supported version. Options in the startup packet
 /// take precedence over configuration files, `ALTER DATABASE` and `ALTER ROLE`.
@@ -160,12 +161,14 @@ impl Session {
     }
 
     async fn prepared(&self, text: &str) -> Result<Statement, tokio_postgres::Error> {
-        let cached = lock(&self.prepared).get(text).cloned();
+        let cached = self.prepared.lock().get(text).cloned();
         if let Some(statement) = cached {
             return Ok(statement);
         }
         let statement = self.client.prepare(text).await?;
-        lock(&self.prepared).insert(text.to_owned(), statement.clone());
+        self.prepared
+            .lock()
+            .insert(text.to_owned(), statement.clone());
         Ok(statement)
     }
 
@@ -278,19 +281,19 @@ impl Sessions {
             session = Session::open(&config, limit) => session?,
             () = self.login_blocked.notified() => return Err(Error::LoginBlocked),
         };
-        *lock(&self.login_time) = began.elapsed();
-        *lock(&self.server_version) = session.server_version;
+        *self.login_time.lock() = began.elapsed();
+        *self.server_version.lock() = session.server_version;
         Ok(session)
     }
 
     /// How long the last successful login took.
     pub(crate) fn login_time(&self) -> Duration {
-        *lock(&self.login_time)
+        *self.login_time.lock()
     }
 
     /// The `server_version_num` of the server that last accepted a session.
     pub fn server_version(&self) -> Option<u32> {
-        *lock(&self.server_version)
+        *self.server_version.lock()
     }
 
     /// The shared session, reconnected if it was lost. The login continues if the caller stops waiting,
@@ -311,7 +314,7 @@ impl Sessions {
                 limit: limits::LOGIN,
             })) {
                 Ok(session) if is_inherited && session.is_closed() => {}
-                Ok(session) => return Ok(Arc::clone(lock(&self.shared).insert(session))),
+                Ok(session) => return Ok(Arc::clone(self.shared.lock().insert(session))),
                 Err(error) if is_inherited && !error.is_refusal() => {}
                 Err(error) => return Err(error),
             }
@@ -319,7 +322,8 @@ impl Sessions {
     }
 
     fn open_shared(&self) -> Option<Arc<Session>> {
-        lock(&self.shared)
+        self.shared
+            .lock()
             .clone()
             .filter(|session| !session.is_closed())
     }
@@ -327,7 +331,7 @@ impl Sessions {
     /// Replaces the shared session. The old one stays if no connection slot is free.
     pub(crate) async fn replace_shared(&self) -> Result<(), Error> {
         let session = self.clone().log_in().await?;
-        *lock(&self.shared) = Some(session);
+        *self.shared.lock() = Some(session);
         Ok(())
     }
 
@@ -354,7 +358,7 @@ impl Sessions {
 
     /// Closes the shared session.
     pub(crate) fn close_shared(&self) {
-        *lock(&self.shared) = None;
+        *self.shared.lock() = None;
     }
 
     /// Whether the next use of the shared session has to connect.

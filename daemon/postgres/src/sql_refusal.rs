@@ -6,7 +6,7 @@
 use tokio_postgres::error::SqlState;
 
 use crate::server::processes;
-use crate::{Error, Postgres, Sessions, lock};
+use crate::{Error, Postgres, Sessions};
 
 /// Whether an SQLSTATE points at this host's storage, memory or processes.
 /// Source: the manual's appendix on error codes.
@@ -65,7 +65,7 @@ impl Error {
 impl Postgres {
     /// Why the latest observation had to be made without SQL; `None` if it was not.
     pub fn sql_refusal(&self) -> Option<String> {
-        lock(&self.inner.sql_refusal).clone()
+        self.inner.sql_refusal.lock().clone()
     }
 }
 
@@ -77,7 +77,7 @@ impl Sessions {
         if !is_blocked {
             return error;
         }
-        lock(&self.databases.choice).blocked_postmaster = Some(postmaster);
+        self.databases.choice.lock().blocked_postmaster = Some(postmaster);
         self.login_blocked.notify_waiters();
         Error::LoginBlocked
     }

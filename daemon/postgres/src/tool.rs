@@ -7,16 +7,17 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cluster_backup::format::restore_messages::RestoreMessage;
 use cluster_host::user::Owner;
+use parking_lot::Mutex;
 use tokio::process::Command;
 
 use crate::supervisor::{Program, ToolExit};
 use crate::{
-    Binaries, Error, PostgresOptions, StateDir, Supervisor, durable_file, limits, lock, version,
+    Binaries, Error, PostgresOptions, StateDir, Supervisor, durable_file, limits, version,
 };
 
 /// The programs that run the user's SQL. Their output can quote rows and passwords.
@@ -226,14 +227,14 @@ impl Tools {
         let program = self.program("postgres");
         let modified = tokio::task::spawn_blocking(move || program.metadata()?.modified());
         let modified = modified.await.ok()?.ok()?;
-        if let Some((cached_at, version)) = &*lock(&self.installed)
+        if let Some((cached_at, version)) = &*self.installed.lock()
             && *cached_at == modified
         {
             return Some(version.clone());
         }
         let output = self.read("postgres", &["-V"]).await.ok()?;
         let version = version::from_version_output(&output.stdout)?;
-        *lock(&self.installed) = Some((modified, version.clone()));
+        *self.installed.lock() = Some((modified, version.clone()));
         Some(version)
     }
 

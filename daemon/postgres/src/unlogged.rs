@@ -8,7 +8,7 @@ use cluster_host::files::if_exists;
 use walkdir::{DirEntry, WalkDir};
 
 use crate::session::Text;
-use crate::{ControlData, Error, Postgres, durable_file, limits, lock};
+use crate::{ControlData, Error, Postgres, durable_file, limits};
 
 const DATABASES: &str =
     "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1";
@@ -40,11 +40,11 @@ impl Postgres {
             return None;
         }
         let key = (control.system_identifier, control.checkpoint);
-        let known = lock(&self.inner.unlogged).filter(|(of, _)| *of == key);
+        let known = self.inner.unlogged.lock().filter(|(of, _)| *of == key);
         // Without an answer, assume that recovery would lose something.
         let has_unlogged =
             known.map_or_else(|| self.find_init_fork().unwrap_or(true), |(_, found)| found);
-        *lock(&self.inner.unlogged) = Some((key, has_unlogged));
+        *self.inner.unlogged.lock() = Some((key, has_unlogged));
         Some(Restartable { has_unlogged })
     }
 

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use cluster_host::Secret;
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::shared_secrets::{FILE, Kind, Override, Stored, WebhookSecret, digest};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -279,7 +280,7 @@ impl SharedSecrets {
 
     fn edit(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
         let inner = &self.0;
-        let _writing = inner.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = inner.writing.lock();
         let mut next = inner.state.borrow().clone();
         let before = next.stored.clone();
         change(&mut next);

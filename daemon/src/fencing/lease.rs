@@ -86,7 +86,7 @@ impl Drop for Suspension {
 struct Shared {
     holder: watch::Sender<Holder>,
     /// The epoch and incarnation last requested for renewal.
-    wanted: std::sync::Mutex<Option<(Epoch, Incarnation)>>,
+    wanted: parking_lot::Mutex<Option<(Epoch, Incarnation)>>,
     /// Number of calls to `request_renewal`; the member loop's heartbeat.
     request_count: std::sync::atomic::AtomicU64,
     priority_refused: std::sync::OnceLock<String>,
@@ -122,7 +122,7 @@ impl LeaseKeeper {
         let (orders, order_inbox) = mpsc::channel(RENEWAL_QUEUE);
         let shared = Arc::new(Shared {
             holder: watch::Sender::new(Holder::default()),
-            wanted: std::sync::Mutex::default(),
+            wanted: parking_lot::Mutex::default(),
             request_count: std::sync::atomic::AtomicU64::default(),
             priority_refused: std::sync::OnceLock::new(),
             first_renewal: std::sync::OnceLock::new(),
@@ -150,11 +150,7 @@ impl LeaseKeeper {
     /// expires.
     pub fn request_renewal(&self, wanted: Option<(Epoch, Incarnation)>) {
         self.shared.request_count.fetch_add(1, Ordering::Relaxed);
-        let mut current = self
-            .shared
-            .wanted
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut current = self.shared.wanted.lock();
         if *current != wanted {
             *current = wanted;
             let _ = self.messages.send(Message::SetWanted(wanted));
@@ -498,7 +494,8 @@ pub trait LeaseView: Send + Sync {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::fencing::deadline::DeadlineError;
@@ -520,21 +517,19 @@ mod tests {
         ) -> Result<(), DeadlineError> {
             self.0
                 .lock()
-                .expect("lock")
                 .armed
                 .push((epoch, until, until.before(times.stop_hard)));
             Ok(())
         }
 
         fn stop_now(&mut self) -> Result<(), DeadlineError> {
-            self.0.lock().expect("lock").stops += 1;
+            self.0.lock().stops += 1;
             Ok(())
         }
 
         fn armed(&mut self) -> Option<Armed> {
             self.0
                 .lock()
-                .expect("lock")
                 .armed
                 .last()
                 .map(|&(epoch, valid_until, _)| Armed {
@@ -584,7 +579,7 @@ mod tests {
             holder.valid_until <= posted.after(lease),
             "the lease must count from the request, not from the answer"
         );
-        let armed = calls.lock().expect("lock").armed.clone();
+        let armed = calls.lock().armed.clone();
         assert_eq!(armed[0].0, Epoch(3));
         assert_eq!(armed[0].2, armed[0].1.before(Duration::from_millis(100)));
         keeper.stop();
@@ -638,7 +633,7 @@ mod tests {
         let lease = Duration::from_millis(300);
         keeper.answer(order.attempt, confirmed(lease));
         let limit = now().after(Duration::from_secs(5));
-        while calls.lock().expect("lock").stops == 0 {
+        while calls.lock().stops == 0 {
             if let Ok(Some(order)) =
                 tokio::time::timeout(Duration::from_millis(50), orders.recv()).await
             {
@@ -675,7 +670,6 @@ mod tests {
         assert!(
             calls
                 .lock()
-                .expect("lock")
                 .armed
                 .iter()
                 .all(|(epoch, ..)| *epoch == Epoch(2))

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::base::wal::tail::WalTail;
@@ -13,6 +12,7 @@ use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
 use cluster_core::{Command, MemberName, MemberReport, Rejected, Settings};
 use cluster_proto::v1;
 use cluster_proto::v1::peer_client::PeerClient;
+use parking_lot::Mutex;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
@@ -351,7 +351,7 @@ impl Peers {
 
     /// The channel to this address; connects when first used.
     fn channel(&self, to: Target<'_>) -> Result<Channel, Error> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(to.address) {
             return Ok(channel.clone());
         }

@@ -1,10 +1,10 @@
 //! The gRPC channels to other members.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use cluster_core::base::lease::LeaseTimes;
 use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::sys::tls::{Connector, channel};
@@ -27,10 +27,7 @@ impl Channels {
         tls: Option<&Connector>,
         times: &LeaseTimes,
     ) -> Result<Channel, tonic::transport::Error> {
-        let mut channels = self
-            .by_address
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.by_address.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }

@@ -1,7 +1,9 @@
 //! Fatal Raft failures. After a failed write the state on disk is unknown, so the member must not
 //! write or answer again and the process must exit.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Called once with a message for the operator; must terminate the process.
 pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
@@ -25,7 +27,7 @@ impl Failure {
     /// Records a fatal failure. Only the first call has an effect.
     pub fn fail(&self, cause: &str) {
         {
-            let mut slot = self.cause.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = self.cause.lock();
             if slot.is_some() {
                 return;
             }
@@ -40,10 +42,7 @@ impl Failure {
 
     /// The cause of the failure, if there was one.
     pub fn cause(&self) -> Option<String> {
-        self.cause
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.cause.lock().clone()
     }
 }
 

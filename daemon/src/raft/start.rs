@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::base::lease::{LeaseTimes, Preset};
@@ -10,6 +10,7 @@ use cluster_core::{Command, MemberName, NodeId};
 use cluster_host::clock::millis;
 use openraft::error::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy, StorageHelper};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -286,10 +287,7 @@ async fn run(
         // Raft has stopped for a cause that a restart would not repair, and that this process reports.
         std::future::pending().await
     }));
-    *shared
-        .ticker
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(ticker);
+    *shared.ticker.lock() = Some(ticker);
     let store = ClusterStore { shared };
     if was_pristine && !identity.founders.is_empty() {
         store.initialize(&identity).await?;

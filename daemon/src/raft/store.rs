@@ -223,11 +223,7 @@ impl ClusterStore {
     /// The caller must ensure that the primary's lease outlasts two elections.
     pub async fn elect(&self) -> bool {
         {
-            let mut last = self
-                .shared
-                .last_elect
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut last = self.shared.last_elect.lock();
             let now = Instant::now();
             if last.is_some_and(|last| now.saturating_duration_since(last) < MIN_ELECTION_INTERVAL)
             {
@@ -355,12 +351,7 @@ impl ClusterStore {
     /// Shuts down Raft in this process and closes its files.
     pub async fn shutdown(&self) {
         self.shared.inbox.detach();
-        let ticker = self
-            .shared
-            .ticker
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .take();
+        let ticker = self.shared.ticker.lock().take();
         if let Some(ticker) = ticker {
             ticker.abort();
             // A tick that is still running would report the shutdown as a failure.

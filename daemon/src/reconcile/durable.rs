@@ -6,11 +6,12 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster_core::cluster::view::DurableState;
 use cluster_host::atomic_file;
 use clusterd_guard::mutants::{self, Mutant};
+use parking_lot::Mutex;
 
 /// File name in the state directory. The guard also reads it.
 pub const FILE: &str = DurableState::FILE;
@@ -78,10 +79,7 @@ impl DurableRecord {
 
     /// The record as stored on disk.
     pub fn get(&self) -> DurableState {
-        self.cached
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.cached.lock().clone()
     }
 
     /// Changes the record and returns once it is on disk. `min_epoch` and `used` never decrease.
@@ -94,7 +92,7 @@ impl DurableRecord {
     ) -> Result<DurableState, Error> {
         let record = self.clone();
         let written = tokio::task::spawn_blocking(move || {
-            let mut current = record.cached.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = record.cached.lock();
             let mut new = current.clone();
             change(&mut new);
             new.min_epoch = new.min_epoch.max(current.min_epoch);

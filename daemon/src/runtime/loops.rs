@@ -1,9 +1,10 @@
 //! Starts the control loops and background tasks once the Raft group has formed.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::PostgresStatus;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

@@ -1,10 +1,10 @@
 //! Hands evidence from a daemon that ends in an orderly way to the one that follows at once.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, thread};
 
 use cluster_host::clock::now_unix_ms;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -24,9 +24,7 @@ pub fn exchange<T: Serialize + DeserializeOwned>(
 ) -> Option<T> {
     let path = state_dir.join(format!("carried-{name}.json"));
     let encode: Encode = Box::new(move || serde_json::to_vec(&(now_unix_ms(), current())));
-    KEPT.lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .push((path.clone(), encode));
+    KEPT.lock().push((path.clone(), encode));
     let (at, value): (u64, T) = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
     (now_unix_ms().checked_sub(at)? <= MAX_AGE_MS).then_some(value)
 }
@@ -36,7 +34,7 @@ pub(super) async fn save() {
     let (done, finished) = oneshot::channel::<()>();
     // A hung volume must not keep the runtime from ending.
     let _ = thread::Builder::new().spawn(move || {
-        for (path, encode) in KEPT.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (path, encode) in KEPT.lock().iter() {
             let _ = fs::write(path, encode().unwrap_or_default());
         }
         drop(done);

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 /// The most sessions, and the most recipients, that are remembered.
 const MAX_PEERS: usize = 64;
@@ -90,10 +91,6 @@ impl Default for ReplayGuard {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl ReplayGuard {
     /// Sets the Raft node id that this process states in its calls.
     pub fn set_node(&self, node: u64) {
@@ -108,7 +105,7 @@ impl ReplayGuard {
     /// The nonce for the next call to `address`.
     pub fn nonce_for(&self, address: &str) -> Nonce {
         Nonce {
-            challenge: lock(&self.challenges).get(address).copied(),
+            challenge: self.challenges.lock().get(address).copied(),
             session: self.session,
             counter: self.next_counter.fetch_add(1, Ordering::Relaxed),
         }
@@ -116,7 +113,7 @@ impl ReplayGuard {
 
     /// Records the challenge of the process at `address`.
     pub fn learn(&self, address: &str, challenge: u128) {
-        let mut challenges = lock(&self.challenges);
+        let mut challenges = self.challenges.lock();
         if challenges.len() >= MAX_PEERS {
             challenges.clear();
         }
@@ -128,7 +125,7 @@ impl ReplayGuard {
     /// # Errors
     /// [`NotFresh`].
     pub fn check(&self, nonce: Nonce) -> Result<(), NotFresh> {
-        lock(&self.received).check(nonce)
+        self.received.lock().check(nonce)
     }
 
     /// Accepts an authenticated nonce at most once.
@@ -136,7 +133,7 @@ impl ReplayGuard {
     /// # Errors
     /// [`NotFresh`].
     pub fn accept(&self, nonce: Nonce) -> Result<(), NotFresh> {
-        let mut received = lock(&self.received);
+        let mut received = self.received.lock();
         received.check(nonce)?;
         if received.sessions.len() >= MAX_PEERS && !received.sessions.contains_key(&nonce.session) {
             *received = Received::new();
@@ -159,7 +156,7 @@ mod tests {
 
     fn nonce(guard: &ReplayGuard, session: u64, counter: u64) -> Nonce {
         Nonce {
-            challenge: Some(lock(&guard.received).challenge),
+            challenge: Some(guard.received.lock().challenge),
             session,
             counter,
         }
@@ -184,14 +181,14 @@ mod tests {
         for counter in 1..1000 {
             assert_eq!(guard.accept(nonce(&guard, 0, counter)), Ok(()));
         }
-        assert_eq!(lock(&guard.received).sessions[&0].seen.len(), WINDOW);
+        assert_eq!(guard.received.lock().sessions[&0].seen.len(), WINDOW);
         std::assert_matches!(guard.accept(first), Err(NotFresh::Expired(_)));
 
         for session in 1..1000 {
             let accept = || guard.accept(nonce(&guard, session, 1));
             assert_eq!(accept().or_else(|_| accept()), Ok(()));
         }
-        assert!(lock(&guard.received).sessions.len() <= MAX_PEERS);
+        assert!(guard.received.lock().sessions.len() <= MAX_PEERS);
         std::assert_matches!(guard.accept(first), Err(NotFresh::Expired(_)));
     }
 }

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// How long a connection waits for a new answer if it has an earlier one. The lookup continues.
@@ -32,7 +32,7 @@ pub fn remember(name: String, addresses: impl IntoIterator<Item = IpAddr>) {
         .into_iter()
         .map(|ip| SocketAddr::new(ip, 0))
         .collect();
-    let mut hosts = HOSTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut hosts = HOSTS.lock();
     hosts.entry(name).or_insert_with(|| {
         watch::Sender::new(Host {
             addresses,
@@ -55,7 +55,7 @@ impl tower::Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let mut hosts = HOSTS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = HOSTS.lock();
         let host = hosts.entry(name.to_string()).or_default().clone();
         let lookup = move || Ok((name.as_str(), 0).to_socket_addrs()?.collect());
         Box::pin(async { Ok(resolve(host, lookup).await?.into_iter()) })

@@ -4,9 +4,10 @@
 //! other keys are derived from it.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use cluster_host::shared_secrets::digest;
+use parking_lot::RwLock;
 use ring::{hkdf, hmac};
 
 use super::replay::ReplayGuard;
@@ -155,12 +156,12 @@ impl AdminToken {
 
     /// Accepts exactly the tokens with these digests from now on.
     pub fn replace(&self, digests: Vec<String>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = digests;
+        *self.0.write() = digests;
     }
 
     /// Whether `given` is the token.
     pub fn matches(&self, given: &str) -> bool {
-        let accepted = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let accepted = self.0.read();
         accepted.contains(&digest(given))
     }
 }

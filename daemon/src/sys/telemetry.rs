@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, TryLockError};
+use std::sync::{Arc, OnceLock};
 
 use cluster_core::base::terminal::escape;
 use cluster_core::features::settings::secrets::mask_message;
 use cluster_host::error_chain;
 use clusterd_guard::journal::{self, Priority};
+use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_appender::non_blocking::{NonBlocking, WorkerGuard};
@@ -105,11 +106,7 @@ struct LineBuffer {
 
 impl Recent {
     fn text(&self) -> Option<String> {
-        let buffer = match self.0.try_lock() {
-            Ok(buffer) => buffer,
-            Err(TryLockError::Poisoned(buffer)) => buffer.into_inner(),
-            Err(TryLockError::WouldBlock) => return None,
-        };
+        let buffer = self.0.try_lock()?;
         let all: Vec<u8> = buffer.lines.iter().flatten().copied().collect();
         Some(String::from_utf8_lossy(&all).into_owned())
     }
@@ -118,7 +115,7 @@ impl Recent {
 impl std::io::Write for Recent {
     /// One call is one line: the layer writes each event whole.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        if let Ok(mut buffer) = self.0.try_lock() {
+        if let Some(mut buffer) = self.0.try_lock() {
             buffer.lines.push_back(line.to_vec());
             buffer.bytes += line.len();
             while buffer.bytes > RECENT_BYTES {
@@ -466,7 +463,8 @@ fn is_word(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use std::io::Write;
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -475,10 +473,7 @@ mod tests {
 
     impl Write for Sink {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.0
-                .lock()
-                .expect("not poisoned")
-                .extend_from_slice(bytes);
+            self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
 
@@ -508,7 +503,7 @@ mod tests {
             files: Files::default(),
         };
         tracing::subscriber::with_default(subscriber, || write(&telemetry));
-        let bytes = sink.0.lock().expect("not poisoned").clone();
+        let bytes = sink.0.lock().clone();
         String::from_utf8(bytes).expect("text")
     }
 
@@ -596,7 +591,7 @@ mod tests {
                 .last()
                 .is_some_and(|last| last.starts_with("999 "))
         );
-        let held = recent.0.lock().expect("not poisoned");
+        let held = recent.0.lock();
         assert_eq!(recent.text(), None, "reading must not block");
         drop(held);
     }

@@ -8,9 +8,9 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -70,10 +70,7 @@ impl Bandwidth {
     /// Returns the time until the slice ends. The file is not locked: a race loses one slice, while
     /// a stopped process that held a lock would stop WAL archiving.
     fn reserve(&self, bytes: u64, now_ns: u64) -> Duration {
-        let mut end = self
-            .reserved_ns
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut end = self.reserved_ns.lock();
         let mut stored = [0; 8];
         if let Some(file) = &self.shared
             && file.read_exact_at(&mut stored, 0).is_ok()

@@ -8,8 +8,8 @@
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
@@ -147,10 +147,7 @@ pub async fn take(repository: &Repository, database: u64, lease: &Lease) -> Resu
             let folder = folder
                 .filter(|folder| folder.lock_shared().is_ok())
                 .ok_or(error)?;
-            LOCKS
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push((lease.id.clone(), folder));
+            LOCKS.lock().push((lease.id.clone(), folder));
         }
         stored => stored.map(drop)?,
     }
@@ -179,10 +176,7 @@ pub(crate) async fn add(
 
 /// Releases a lease. One that cannot be deleted is left to expire.
 pub async fn release(repository: &Repository, database: u64, id: &str) {
-    LOCKS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .retain(|(lease, _)| lease != id);
+    LOCKS.lock().retain(|(lease, _)| lease != id);
     if let Err(error) = repository.delete(&lease_name(database, id)).await {
         tracing::debug!(%error, id, "could not release the backup lease; it will expire");
     }

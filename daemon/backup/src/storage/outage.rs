@@ -1,12 +1,12 @@
 //! Tracks an outage of an object store across requests, and tells the operator about it.
 
 use std::io::Write as _;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::base::progress::format_duration;
 use cluster_core::base::terminal;
 use cluster_host::clock::millis;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,15 +35,12 @@ impl Outage {
 
     /// Records an answer from the store.
     pub fn end(&self) {
-        self.times
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .began = None;
+        self.times.lock().began = None;
     }
 
     /// Records a transient failure. Returns whether to try again.
     pub fn failed(&self, cause: &str) -> bool {
-        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.times.lock();
         let now = Instant::now();
         let Some(left) = self
             .limit

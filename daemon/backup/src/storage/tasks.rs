@@ -1,8 +1,9 @@
 //! Bounded concurrency for transfers: a queue of tasks, and a pool of workers.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
@@ -88,7 +89,7 @@ impl<S: Default + Send + 'static> Workers<S> {
             .await
             .map_err(|_| ABORTED)?;
         blocking(move || {
-            let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+            let idle = || self.idle.lock();
             let mut buffers = idle().pop().unwrap_or_default();
             let result = job(&mut buffers)?;
             idle().push(buffers);

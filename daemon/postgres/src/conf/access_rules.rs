@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::config_files::HBA;
 use super::hba_order::COPY_MARK;
 use crate::options::{AccessLines, ConfigInputs, Gate};
-use crate::{ConfigFiles, Error, Postgres, Sessions, durable_file, limits, lock, sql};
+use crate::{ConfigFiles, Error, Postgres, Sessions, durable_file, limits, sql};
 
 /// Stores [`AccessValidation`] in the state directory.
 pub(super) const FILE: &str = "access-trials.json";
@@ -29,7 +29,7 @@ pub(crate) struct AccessValidation {
 impl ConfigFiles {
     /// The rules to write for `inputs`: the last accepted ones if those of `inputs` were rejected.
     pub(crate) fn access_lines(&self, inputs: &ConfigInputs) -> AccessLines {
-        let access = lock(&self.access);
+        let access = self.access.lock();
         match &access.refused {
             Some((lines, _)) if *lines == inputs.access => {
                 access.accepted.clone().unwrap_or_default()
@@ -41,7 +41,7 @@ impl ConfigFiles {
     /// Why the configured rules are not in effect, if the server rejected them.
     pub(crate) fn access_refusal(&self) -> Option<ParameterRefusal> {
         let current = self.inputs().access;
-        let access = lock(&self.access);
+        let access = self.access.lock();
         let refused = access.refused.as_ref();
         refused
             .filter(|(lines, _)| *lines == current)
@@ -57,7 +57,7 @@ impl ConfigFiles {
     /// Does not wait for the write: a result lost in a crash is validated again.
     fn store_access(&self, access: AccessValidation) {
         let json = serde_json::to_vec(&access).unwrap_or_default();
-        *lock(&self.access) = access;
+        *self.access.lock() = access;
         let (path, owner) = (self.state_dir.join(FILE), self.owner);
         drop(tokio::task::spawn_blocking(move || {
             durable_file::replace(&path, &json, owner)
@@ -75,7 +75,7 @@ impl Postgres {
         // The untested lines are briefly on disk; the lock prevents a reload meanwhile.
         let _lock = self.inner.change_lock.lock().await;
         let current = self.config().inputs();
-        let is_accepted = lock(&self.config().access).accepted.as_ref() == Some(lines);
+        let is_accepted = self.config().access.lock().accepted.as_ref() == Some(lines);
         if current.gate == Gate::Closed || is_accepted {
             return Ok(Vec::new());
         }
@@ -102,7 +102,7 @@ impl Postgres {
         inputs: &ConfigInputs,
     ) -> Result<(), Error> {
         let is_settled = {
-            let access = lock(&self.config().access);
+            let access = self.config().access.lock();
             access.accepted.as_ref() == Some(&inputs.access)
                 || access
                     .refused
@@ -127,7 +127,7 @@ impl Postgres {
                 ),
             }
         }
-        let mut access = lock(&self.config().access).clone();
+        let mut access = self.config().access.lock().clone();
         if invalid.is_empty() {
             access.accepted = Some(inputs.access.clone());
             access.refused = None;

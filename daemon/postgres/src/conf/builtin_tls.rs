@@ -10,7 +10,7 @@ use super::conninfo::TRUSTED_FILE;
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{BuiltInUse, ConfigInputs, SourceAuthority};
 use crate::supervisor::ServerProcess;
-use crate::{ConfigFiles, Error, Postgres, Secret, durable_file, lock};
+use crate::{ConfigFiles, Error, Postgres, Secret, durable_file};
 
 /// The certificate and its key share a file, so that a renewal replaces both at once.
 const SERVER_FILE: &str = "builtin-server.pem";
@@ -56,7 +56,7 @@ impl ConfigFiles {
 
     /// Whether the paired site's CAs are installed.
     pub fn verifies_paired_site(&self) -> bool {
-        lock(&self.builtin_use().paired).is_some()
+        self.builtin_use().paired.lock().is_some()
     }
 
     /// Whether any file of the built-in CA is installed.
@@ -106,7 +106,7 @@ impl crate::PostgresOptions {
     /// they replace the configured ones.
     pub fn source_authority(&self) -> Option<SourceAuthority> {
         let tls = &self.replication_tls;
-        let paired = lock(&tls.builtin.paired).clone();
+        let paired = tls.builtin.paired.lock().clone();
         paired.or_else(|| tls.source.clone())
     }
 

@@ -25,7 +25,7 @@ use crate::datadir::control_data::RecoveryParameters;
 use crate::datadir::start_barrier::{HBA_BARRIER, is_hba_barrier};
 use crate::datadir::state::AUTO_CONF;
 use crate::options::{ConfigInputs, FENCE, Gate};
-use crate::{ConfigFiles, DataDir, Error, durable_file, lock, logging};
+use crate::{ConfigFiles, DataDir, Error, durable_file, logging};
 
 const CONFIG: &str = "postgresql.conf";
 pub(crate) const HBA: &str = "pg_hba.conf";
@@ -71,13 +71,13 @@ impl ConfigFiles {
         let options = &self.options;
         durable_file::make_directory(&options.state_dir, owner)?;
         durable_file::make_directory(&options.socket_dir, owner)?;
-        let _passfile = lock(&options.rotated.writing);
+        let _passfile = options.rotated.writing.lock();
         for (name, text) in self.generated_files(inputs) {
             self.state_dir.replace(name, text.as_bytes())?;
         }
         let json = self.state_dir.encode(INPUTS, inputs)?;
         self.state_dir.replace(INPUTS, &json)?;
-        *lock(&self.inputs) = inputs.clone();
+        *self.inputs.lock() = inputs.clone();
         Ok(())
     }
 

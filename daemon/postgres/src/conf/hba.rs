@@ -17,7 +17,7 @@ use super::config_files::HBA;
 use super::conninfo;
 use super::hba_order::{self, ShadowedLine};
 use crate::options::{AccessLines, ConfigInputs, Gate, MemberAddress};
-use crate::{ConfigFiles, ENDPOINT_GROUP, Error, Postgres, durable_file, limits, lock, sql};
+use crate::{ConfigFiles, ENDPOINT_GROUP, Error, Postgres, durable_file, limits, sql};
 
 const GATE_OPEN: &str = "# gate: open";
 const GATE_CLOSED: &str = "# gate: closed";
@@ -109,7 +109,7 @@ impl ConfigFiles {
             let clients =
                 self.client_hba_lines(self.operator_hba_lines(&self.access_lines(inputs)));
             let mut clients = clients.iter().filter_map(|line| Rule::parse(line));
-            *lock(&self.exposure) = Exposure {
+            *self.exposure.lock() = Exposure {
                 trusts_other_hosts: rules.iter().any(is_open),
                 admits_plain_text: clients.any(|it| it.admits_plain_text(&rules)),
             };
@@ -119,12 +119,12 @@ impl ConfigFiles {
 
     /// Whether a rule lets other hosts log in without a password. This reads no file.
     pub fn trusts_other_hosts(&self) -> bool {
-        lock(&self.exposure).trusts_other_hosts
+        self.exposure.lock().trusts_other_hosts
     }
 
     /// Whether a rule lets clients on other hosts connect without TLS. This reads no file.
     pub fn admits_plain_text(&self) -> bool {
-        lock(&self.exposure).admits_plain_text
+        self.exposure.lock().admits_plain_text
     }
 
     /// The text of `pg_hba.conf` with `lines` instead of the access rules in `inputs`. The daemon's

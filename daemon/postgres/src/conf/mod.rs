@@ -16,14 +16,15 @@ pub(crate) mod reload;
 pub(crate) mod start_trials;
 mod subscription_hold;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use cluster_core::cluster::view::ConfiguredUpstream;
+use parking_lot::Mutex;
 
 use crate::options::Gate;
 use crate::{
     Binaries, ConfigInputs, DataDir, Databases, Owner, PostgresOptions, ServerLog, StateDir,
-    Upstream, lock,
+    Upstream,
 };
 
 /// Generates the configuration files, and remembers what the server accepted.
@@ -72,18 +73,18 @@ impl ConfigFiles {
 
     /// The inputs from which the configuration files were last written.
     pub fn inputs(&self) -> ConfigInputs {
-        lock(&self.inputs).clone()
+        self.inputs.lock().clone()
     }
 
     /// The upstream in the configuration files, if any.
     pub fn configured_upstream(&self) -> Option<ConfiguredUpstream> {
-        let inputs = lock(&self.inputs);
+        let inputs = self.inputs.lock();
         inputs.upstream.as_ref().map(Upstream::configured)
     }
 
     /// Whether the configuration that was last written rejects clients.
     pub fn is_closed_to_clients(&self) -> bool {
-        lock(&self.inputs).gate == Gate::Closed
+        self.inputs.lock().gate == Gate::Closed
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use crate::options::{ConfigInputs, Gate};
 use crate::server::processes;
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, Sessions, durable_file, limits, lock, sql};
+use crate::{Error, Postgres, Sessions, durable_file, limits, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -56,7 +56,7 @@ impl Postgres {
             self.inner.is_opening.store(true, Ordering::Release);
         }
         if inputs.upstream != self.config().inputs().upstream {
-            *lock(&self.inner.upstream_loaded) = None;
+            *self.inner.upstream_loaded.lock() = None;
         }
         let (postgres, wanted) = (self.clone(), inputs.clone());
         let writing = durable_file::blocking(move || postgres.config().write(&wanted));
@@ -93,12 +93,12 @@ impl Postgres {
 
     /// Records that this postmaster uses the configured upstream, or lack of one.
     pub(crate) fn note_upstream_loaded(&self, postmaster: i32) {
-        *lock(&self.inner.upstream_loaded) = Some((postmaster, Instant::now()));
+        *self.inner.upstream_loaded.lock() = Some((postmaster, Instant::now()));
     }
 
     /// When that was recorded, unless the upstream has changed since.
     pub(crate) fn upstream_loaded_at(&self, postmaster: i32) -> Option<Instant> {
-        let (pid, at) = (*lock(&self.inner.upstream_loaded))?;
+        let (pid, at) = (*self.inner.upstream_loaded.lock())?;
         (pid == postmaster).then_some(at)
     }
 

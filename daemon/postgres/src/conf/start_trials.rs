@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::datadir::control_data::RecoveryParameters;
 use crate::options::ConfigInputs;
-use crate::{ConfigFiles, Error, ServerLog, lock};
+use crate::{ConfigFiles, Error, ServerLog};
 
 /// Stores [`StartTrials`] in the state directory.
 pub(super) const FILE: &str = "parameter-trials.json";
@@ -164,27 +164,27 @@ impl ConfigFiles {
     /// last successful start.
     pub(crate) fn user_parameters(&self, inputs: &ConfigInputs) -> Parameters {
         let wanted = self.wanted_parameters(inputs);
-        lock(&self.trials).effective(wanted)
+        self.trials.lock().effective(wanted)
     }
 
     /// The parameters or access rules that the server rejected and that are not in effect. `start`
     /// is the configuration for a start: every server starts with a standby's parameters, whatever
     /// its current role.
     pub fn refusal(&self, start: &ConfigInputs) -> Option<ParameterRefusal> {
-        let has_failed = lock(&self.trials).refused.is_some();
+        let has_failed = self.trials.lock().refused.is_some();
         let wanted = has_failed.then(|| self.wanted_parameters(start));
-        let refused = wanted.and_then(|wanted| lock(&self.trials).refusal(&wanted));
+        let refused = wanted.and_then(|wanted| self.trials.lock().refusal(&wanted));
         refused.or_else(|| self.access_refusal())
     }
 
     /// Makes the next start try the rejected parameters again, because the cause may be gone.
     pub fn retry_refused(&self) {
-        lock(&self.trials).refused = None;
+        self.trials.lock().refused = None;
     }
 
     /// The recovery parameters of the last server that responded.
     pub(crate) fn last_recovery_parameters(&self) -> BTreeMap<String, u32> {
-        lock(&self.trials).ran_with.clone()
+        self.trials.lock().ran_with.clone()
     }
 
     /// Records the recovery parameters of the running server.
@@ -196,7 +196,7 @@ impl ConfigFiles {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), *value));
         let values: BTreeMap<String, u32> = values.collect();
-        let mut trials = lock(&self.trials);
+        let mut trials = self.trials.lock();
         if trials.ran_with == values {
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl ConfigFiles {
     /// written.
     pub(crate) fn review_last_start(&self, inputs: &ConfigInputs) {
         let wanted = self.wanted_parameters(inputs);
-        let mut trials = lock(&self.trials);
+        let mut trials = self.trials.lock();
         trials.evaluate_last_start(&wanted, || self.log.last_startup_error());
         if let Some(refused) = &trials.refused {
             tracing::warn!(
@@ -223,21 +223,21 @@ impl ConfigFiles {
     pub(crate) fn note_start(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let wanted = self.wanted_parameters(inputs);
         self.log.prepare()?;
-        let mut trials = lock(&self.trials);
+        let mut trials = self.trials.lock();
         trials.begin(wanted);
         self.store_trials(&trials)
     }
 
     /// Whether the server has not responded since its start.
     pub(crate) fn is_on_trial(&self) -> bool {
-        let trials = lock(&self.trials);
+        let trials = self.trials.lock();
         trials.tried.is_some() || trials.good.is_none()
     }
 
     /// Records that the started server has responded.
     pub(crate) fn note_start_succeeded(&self) -> Result<(), Error> {
         let current = self.wanted_parameters(&self.inputs());
-        let mut trials = lock(&self.trials);
+        let mut trials = self.trials.lock();
         trials.record_success(current);
         self.store_trials(&trials)
     }
@@ -246,7 +246,7 @@ impl ConfigFiles {
     /// them.
     pub(crate) fn note_applied(&self, is_pending: impl Fn(&str) -> bool) -> Result<(), Error> {
         let wanted = self.wanted_parameters(&self.inputs());
-        let mut trials = lock(&self.trials);
+        let mut trials = self.trials.lock();
         let before = trials.good.clone();
         trials.record_applied(&wanted, is_pending);
         if trials.good == before {

@@ -2,11 +2,13 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
+
 use crate::datadir::control_data::ControlData;
-use crate::{DataDir, Error, PostgresOptions, Tools, lock};
+use crate::{DataDir, Error, PostgresOptions, Tools};
 
 /// Identifies one version of a file's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,14 +68,14 @@ impl ControlFile {
         };
         let control = self.tools.control_data_in(&self.options.data_dir).await;
         let settled = version.filter(FileVersion::is_stable);
-        *lock(&self.cached) = settled.zip(control.as_ref().ok().cloned());
+        *self.cached.lock() = settled.zip(control.as_ref().ok().cloned());
         control
     }
 
     /// The cached control data if the file is unchanged, otherwise the file's current version.
     pub(crate) fn cached(&self) -> Result<ControlData, Option<FileVersion>> {
         let version = FileVersion::of(&self.data.join("global/pg_control"));
-        match &*lock(&self.cached) {
+        match &*self.cached.lock() {
             Some((read, cached)) if Some(read) == version.as_ref() => Ok(cached.clone()),
             Some(_) | None => Err(version),
         }
@@ -105,7 +107,9 @@ impl ControlFile {
     /// # Errors
     /// The control file cannot be read.
     pub async fn segment_bytes(&self) -> Result<u64, Error> {
-        let known = lock(&self.cached)
+        let known = self
+            .cached
+            .lock()
             .as_ref()
             .map(|(_, control)| control.wal_segment_bytes);
         match known {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use cluster_backup::local::layout::{Layout, Obstacle, link_target, nested_path};
 
 use super::slot::DataDirSlot;
-use crate::{DataDir, Error, Volumes, durable_file, lock};
+use crate::{DataDir, Error, Volumes, durable_file};
 
 impl DataDir {
     /// Where the database's files are now. Blocks.
@@ -39,7 +39,7 @@ impl Volumes {
         let data = self.options.data_dir.clone();
         let found = durable_file::blocking(move || Layout::read(&data)?.obstacles()).await?;
         let found = found.map_err(Error::file("read the layout of", &self.options.data_dir))?;
-        lock(&self.obstacles).clone_from(&found);
+        self.obstacles.lock().clone_from(&found);
         Ok(found)
     }
 

@@ -7,19 +7,19 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cluster_backup::local::layout::{Layout, Location, Obstacle, Part};
 use cluster_backup::local::mounts::{is_mount_point, mount_point_of};
 use cluster_core::base::volumes::{MissingVolume, REPORTED_WITHIN};
 use cluster_host::formats::Control;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use crate::{
     DataDir, Error, Owner, PostgresOptions, Postmaster, StateDir, WalDir, durable_file, limits,
-    lock,
 };
 
 const FILE: &str = "volumes.json";
@@ -134,7 +134,7 @@ impl Volumes {
                 tracing::debug!(%error, "could not inspect the volumes");
             }
         }
-        lock(&self.latest).clone()
+        self.latest.lock().clone()
     }
 
     /// The file that records the mounts. Removing it accepts the current ones.
@@ -194,7 +194,7 @@ impl Volumes {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Some(0),
             read => read.ok().map(|it| it.checkpoint),
         };
-        let obstacles = lock(&self.obstacles).clone();
+        let obstacles = self.obstacles.lock().clone();
         let layout = self.data.layout()?.including(obstacles);
         let locations = layout.locations().iter();
         let mounts = locations
@@ -236,7 +236,7 @@ impl Volumes {
             }
             None => history.missing_since = None,
         }
-        lock(&self.latest).clone_from(&missing);
+        self.latest.lock().clone_from(&missing);
         // A full state volume has its own check, and must not prevent a start.
         if record != stored
             && let Err(error) = self.write_record(&record)

@@ -128,8 +128,11 @@ impl Roles {
     /// The passfile cannot be written.
     pub fn use_password(&self, role: &str, password: &Secret) -> Result<(), Error> {
         let rotated = &self.options.rotated;
-        let _passfile = crate::lock(&rotated.writing);
-        crate::lock(&rotated.by_role).insert(role.to_owned(), password.clone());
+        let _passfile = rotated.writing.lock();
+        rotated
+            .by_role
+            .lock()
+            .insert(role.to_owned(), password.clone());
         self.state_dir
             .replace(PASSFILE, passfile(&self.options).as_bytes())
     }

@@ -3,7 +3,7 @@
 use cluster_core::features::scrubs::state::IntegrityReport;
 
 use super::is_corruption;
-use crate::{Error, Scrubber, StateDir, durable_file, limits, lock};
+use crate::{Error, Scrubber, StateDir, durable_file, limits};
 
 const FILE: &str = "integrity.json";
 
@@ -33,12 +33,12 @@ impl Scrubber {
 
     /// Notes that a backup found an invalid page, or could not read one.
     pub fn report_unreadable_data(&self, cause: &str) {
-        *lock(&self.backup_read_error) = Some(format!("a backup failed: {cause}"));
+        *self.backup_read_error.lock() = Some(format!("a backup failed: {cause}"));
     }
 
     /// Returns that error once.
     pub fn take_backup_read_error(&self) -> Option<String> {
-        lock(&self.backup_read_error).take()
+        self.backup_read_error.lock().take()
     }
 
     /// Describes the latest checksum failure of the running server, if it came after `unix_ms`.

@@ -6,14 +6,15 @@ mod files;
 mod pages;
 mod relations;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_core::features::scrubs::state::Coverage;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_postgres::error::SqlState;
 
-use crate::{Binaries, Error, PostgresOptions, Sessions, lock};
+use crate::{Binaries, Error, PostgresOptions, Sessions};
 use compare::Comparison;
 pub use compare::OtherMembers;
 use files::Files;
@@ -183,7 +184,7 @@ impl Scrubber {
             result = Box::pin(catalog.check_files()).await;
         }
         if let Err(ScrubError::Corrupt(detail)) = &result {
-            *lock(&self.backup_read_error) = Some(detail.clone());
+            *self.backup_read_error.lock() = Some(detail.clone());
         }
         result
     }

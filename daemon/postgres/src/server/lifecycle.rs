@@ -11,7 +11,7 @@ use super::processes;
 use crate::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
 use crate::session::unsigned;
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, Sessions, limits, lock, sql};
+use crate::{Error, Postgres, Sessions, limits, sql};
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -58,7 +58,7 @@ impl Postgres {
         match self.postmaster().process().await? {
             ServerProcess::None => return Ok(()),
             ServerProcess::Running { pid, .. } => {
-                *lock(&self.inner.stopping) = Some(pid);
+                *self.inner.stopping.lock() = Some(pid);
                 self.supervisor().stop(mode).await?;
             }
             ServerProcess::Ending { .. } => {}

@@ -14,7 +14,7 @@ use cluster_host::installation::VERSION_FILE;
 use tokio::time::{Instant, timeout};
 
 use crate::session::Session;
-use crate::{Error, Sessions, Volumes, durable_file, limits, lock, sql};
+use crate::{Error, Sessions, Volumes, durable_file, limits, sql};
 
 /// The volumes that one probe writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,14 +137,14 @@ impl Sessions {
             Some(session) => session,
             // A slow login must not count as a slow commit.
             None => match timeout(limits::PROMPT, self.connect_with(Duration::ZERO)).await {
-                Ok(Ok(session)) => Arc::clone(lock(&self.commits).insert(Arc::new(session))),
+                Ok(Ok(session)) => Arc::clone(self.commits.lock().insert(Arc::new(session))),
                 Ok(Err(error)) if !error.is_refusal() => return Err(error),
                 Ok(Err(_)) | Err(_) => self.shared().await?,
             },
         };
         let committed = session.query(limit, sql::COMMIT_PROBE, &[]).await;
         if committed.is_err() {
-            *lock(&self.commits) = None;
+            *self.commits.lock() = None;
         }
         committed.map(|_| begin.elapsed())
     }
@@ -160,7 +160,7 @@ impl Sessions {
 
     /// The session of the commit probe, if it is open and in a suitable database.
     pub(crate) fn commit_session(&self) -> Option<Arc<Session>> {
-        let mut session = lock(&self.commits);
+        let mut session = self.commits.lock();
         session.take_if(|session| session.is_closed() || self.databases.should_move(session));
         session.clone()
     }

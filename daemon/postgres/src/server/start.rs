@@ -11,7 +11,7 @@ use crate::datadir::state::DataDirKind;
 use crate::options::{ConfigInputs, Gate};
 use crate::supervisor::{Program, ServerProcess};
 use crate::tool::environment;
-use crate::{Error, Postgres, durable_file, lock};
+use crate::{Error, Postgres, durable_file};
 
 /// How often a starting primary is checked. Clients are waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -152,7 +152,7 @@ impl Postgres {
         if *stays_stopped {
             return Err(Error::StaysStopped);
         }
-        *lock(&self.inner.stopping) = None;
+        *self.inner.stopping.lock() = None;
         let data_dir = self.options().data_dir.clone();
         let started = self.supervisor().start_postmaster(command, data_dir, lease);
         let pid = started.await?;

@@ -8,7 +8,7 @@ use cluster_core::features::slots::member::slot_report;
 use cluster_core::features::slots::state::SlotStatus;
 
 use crate::session::unsigned;
-use crate::{Error, Slots, limits, lock};
+use crate::{Error, Slots, limits};
 
 /// A switch needs WAL in the current segment. The commit of the statement leaves some in the next.
 const SKIP_SEGMENT: &str = "SELECT pg_current_xact_id()::text, (pg_switch_wal() - '0/0')::int8, \
@@ -21,7 +21,7 @@ impl Slots {
     pub fn status(&self) -> SlotStatus {
         SlotStatus {
             listing: None,
-            final_slots: lock(&self.final_slots).clone(),
+            final_slots: self.final_slots.lock().clone(),
             has_staged: self.has_staged.load(Ordering::Acquire),
         }
     }
@@ -37,13 +37,13 @@ impl Slots {
             state: None,
             ..slot_report(&slot.name, Some(slot))
         });
-        *lock(&self.final_slots) = Some(reports.collect());
+        *self.final_slots.lock() = Some(reports.collect());
         Ok(())
     }
 
     /// Forgets them once the switchover has ended.
     pub fn forget_final_slots(&self) {
-        *lock(&self.final_slots) = None;
+        *self.final_slots.lock() = None;
     }
 
     /// Moves a new primary's WAL position from `fork` to at least one segment beyond `lost`.

@@ -15,14 +15,15 @@ mod state_file;
 pub use staged::{Staging, StagingInputs};
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::Lsn;
 use cluster_core::base::slot::{MEMBER_SLOT_PREFIX, SlotReport};
 use cluster_core::features::slots::member::SlotStep;
 use cluster_core::features::slots::state::{ObservedSlot, PermanentSlot, ReplicationCapacity};
+use parking_lot::Mutex;
 use tokio_postgres::error::SqlState;
 
 use crate::options::ConfigInputs;

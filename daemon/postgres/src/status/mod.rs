@@ -22,7 +22,7 @@ use self::without_sql::Evidence;
 use crate::datadir::state::DataDirKind;
 use crate::server::processes;
 use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, limits, lock, sql};
+use crate::{Error, Postgres, limits, sql};
 
 /// The timeout for reading files, including the control file.
 const FILES_LIMIT: Duration = Duration::from_secs(1);
@@ -178,7 +178,7 @@ impl Postgres {
                 }
             }
         };
-        lock(&self.inner.sql_refusal).clone_from(&refusal);
+        self.inner.sql_refusal.lock().clone_from(&refusal);
         (status, refusal)
     }
 
@@ -381,7 +381,7 @@ impl Postgres {
         for_ms: u64,
         error: &Error,
     ) -> PostgresStatus {
-        if *lock(&self.inner.stopping) == Some(pid) {
+        if *self.inner.stopping.lock() == Some(pid) {
             return PostgresStatus::Stopping;
         }
         let has_answered = observer

@@ -16,7 +16,7 @@ use cluster_host::wal::SegmentName;
 
 use crate::datadir::slot::DataDirSlot;
 use crate::datadir::tree::{is_fixed, remove_tree};
-use crate::{DataDir, Error, Postgres, WalDir, durable_file, lock, tool};
+use crate::{DataDir, Error, Postgres, WalDir, durable_file, tool};
 
 /// The file in the state directory with the start of the primary's backlog, as last seen by this standby.
 const BACKLOG_FILE: &str = "archive-backlog.json";
@@ -134,7 +134,7 @@ impl Postgres {
         let redo = self.control().read().await.map_or(Lsn::ZERO, |it| it.redo);
         let (postgres, in_use_from) = (self.clone(), redo.min(coverage.oldest_wal));
         durable_file::blocking(move || {
-            let _lock = lock(&postgres.inner.stranded_lock);
+            let _lock = postgres.inner.stranded_lock.lock();
             let (wal, root) = (postgres.wal(), postgres.data().stranded_dir()?);
             let mut unarchived = wal.segments_marked(".ready")?;
             if backlog.is_some() {
@@ -175,7 +175,7 @@ impl Postgres {
     pub async fn stranded_segments(&self) -> Result<Vec<StrandedSegment>, Error> {
         let postgres = self.clone();
         durable_file::blocking(move || {
-            let _lock = lock(&postgres.inner.stranded_lock);
+            let _lock = postgres.inner.stranded_lock.lock();
             postgres.data().stranded_segments()
         })
         .await?
@@ -185,7 +185,7 @@ impl Postgres {
     pub async fn remove_stranded(&self, segment: &StrandedSegment) -> Result<(), Error> {
         let (postgres, path) = (self.clone(), segment.path.clone());
         durable_file::blocking(move || {
-            let _lock = lock(&postgres.inner.stranded_lock);
+            let _lock = postgres.inner.stranded_lock.lock();
             remove_tree(&path.with_file_name(STATUS_DIR))?;
             durable_file::remove(&path)?;
             for directory in path.ancestors().skip(1).take(2) {

@@ -1,9 +1,10 @@
 //! The open connections of one listener: their limit, and which one to close at the limit.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -167,16 +168,12 @@ impl Pool {
         })
     }
 
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_full(&self) -> bool {
-        self.entries().by_id.len() >= self.limit
+        self.entries.lock().by_id.len() >= self.limit
     }
 
     fn has_eviction_backlog(&self) -> bool {
-        self.entries().closing >= MAX_CLOSING
+        self.entries.lock().closing >= MAX_CLOSING
     }
 
     /// Waits until few evicted connections are still open. Their own tasks close them, and on a busy
@@ -189,7 +186,7 @@ impl Pool {
 
     /// Registers a new connection, evicting another at the limit. `None` if all are members'.
     pub(super) fn admit(self: &Arc<Self>) -> Option<Slot> {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         if entries.by_id.len() >= self.limit {
             let Some(victim) = entries.victim(self.limit) else {
                 self.counts.record(DropReason::Refused);
@@ -217,7 +214,7 @@ impl Pool {
 
     /// Frees a descriptor, if a connection is idle.
     pub(super) fn evict_idle(&self) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let oldest = entries.candidates(Entry::is_idle).min();
         if let Some((_, id)) = oldest {
             self.evict(&mut entries, id);
@@ -249,7 +246,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let Usage { pool, id } = &self.usage;
-        let mut entries = pool.entries();
+        let mut entries = pool.entries.lock();
         if entries.by_id.remove(id).is_none() {
             entries.closing -= 1;
             pool.closed.notify_one();
@@ -267,7 +264,7 @@ pub(super) struct Usage {
 
 impl Usage {
     fn update(&self, change: impl FnOnce(&mut Entry)) {
-        if let Some(entry) = self.pool.entries().by_id.get_mut(&self.id) {
+        if let Some(entry) = self.pool.entries.lock().by_id.get_mut(&self.id) {
             change(entry);
         }
     }
@@ -278,7 +275,7 @@ impl Usage {
     }
 
     pub(super) fn has_unanswered_request(&self) -> bool {
-        let entries = self.pool.entries();
+        let entries = self.pool.entries.lock();
         let entry = entries.by_id.get(&self.id);
         entry.is_some_and(|entry| entry.waiting > 0)
     }

@@ -3,10 +3,10 @@
 //! Credentials may be short-lived, so their file is read again whenever it changes.
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use cluster_backup::{Options, Repository};
+use parking_lot::Mutex;
 
 use super::error::BackupError;
 
@@ -54,7 +54,7 @@ impl LazyRepository {
     /// # Errors
     /// The repository cannot be opened; the next call tries again.
     pub(crate) async fn repository(&self) -> Result<Repository, BackupError> {
-        let cached = || self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = || self.opened.lock();
         let before = cached().clone();
         let written = self.credentials_written();
         // A credentials file that is briefly missing does not count as changed.

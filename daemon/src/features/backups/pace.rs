@@ -1,9 +1,9 @@
 //! How often a repository is tested. Object stores charge for each request, so there real work
 //! counts as a test, and tests are frequent only while something is wrong.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Longer than the minute after which even an idle cluster archives a segment and copies it.
@@ -32,24 +32,20 @@ pub(super) fn validity(location: &str, is_writer: bool, is_suspect: bool) -> Opt
 pub(super) struct LastSuccess(Mutex<Option<Instant>>);
 
 impl LastSuccess {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the outcome of a test.
     pub(crate) fn record(&self, has_passed: bool) {
-        *self.lock() = has_passed.then(Instant::now);
+        *self.0.lock() = has_passed.then(Instant::now);
     }
 
     /// Records real work. Only a test ends the failure of a test.
     pub(super) fn renew(&self) {
-        if let Some(at) = self.lock().as_mut() {
+        if let Some(at) = self.0.lock().as_mut() {
             *at = Instant::now();
         }
     }
 
     pub(super) fn is_within(&self, validity: Duration) -> bool {
-        self.lock().is_some_and(|at| at.elapsed() < validity)
+        self.0.lock().is_some_and(|at| at.elapsed() < validity)
     }
 }
 

@@ -5,7 +5,7 @@
 //! repository delays neither the member loop nor startup.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -13,6 +13,7 @@ use cluster_core::MemberName;
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::backups::state::archive_report::ArchiveReport;
 use cluster_postgres::{FlushWatch, Postgres};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::archiving::archiver::Archiver;

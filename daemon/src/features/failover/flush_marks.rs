@@ -3,12 +3,13 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::features::failover::state::flush_marks::FlushMarks;
 use cluster_core::{Incarnation, Lsn};
 use cluster_host::atomic_file::{self, Options};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -54,7 +55,7 @@ impl FlushMarkStore {
     }
 
     pub(crate) fn marks(&self) -> MutexGuard<'_, FlushMarks> {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.marks.lock()
     }
 
     /// Writes the marks whenever they have changed, until the runtime ends.

@@ -1,13 +1,14 @@
 //! Background work for a site that has diverged: tracks the kept copies, removes discarded ones, and
 //! lets the other members rewind from the standby leader.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::features::sites::state::DivergedCopy;
 use cluster_core::{MemberName, PostgresStatus};
 use cluster_host::error_chain;
 use cluster_postgres::Postgres;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -31,7 +32,7 @@ pub(crate) struct DivergedCopies {
 impl DivergedCopies {
     /// The result of the latest successful listing.
     pub(crate) fn get(&self) -> Vec<DivergedCopy> {
-        let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        let listed = self.listed.lock();
         listed.clone()
     }
 
@@ -76,7 +77,7 @@ impl DivergedCopies {
     fn update(&self, postgres: &Postgres, before: u64) -> Result<(), cluster_postgres::Error> {
         let removed = postgres.discard_diverged(before);
         let listed = postgres.data().diverged_copies()?;
-        *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = listed;
+        *self.listed.lock() = listed;
         for path in removed? {
             tracing::info!(path, "removed a discarded copy of diverged data");
         }

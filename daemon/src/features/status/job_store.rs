@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cluster_core::MemberName;
@@ -13,6 +13,7 @@ use cluster_core::features::backups::state::job::{
 };
 use cluster_host::atomic_file::{self, Options};
 use cluster_host::clock::now_unix_ms;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::reconcile::local_status::LocalStatus;
@@ -36,10 +37,6 @@ struct Inner {
 pub struct JobStore(Arc<Mutex<Inner>>);
 
 impl JobStore {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reports the job as configured on this member, until the recorder is dropped.
     pub fn declare(&self, kind: JobKind, target: &str) -> JobRecorder {
         let job = JobRecorder {
@@ -47,7 +44,8 @@ impl JobStore {
             id: Arc::new(kind.id(target)),
         };
         job.set_obstacle(None);
-        self.lock()
+        self.0
+            .lock()
             .declared
             .insert(kind.id(target), Arc::downgrade(&job.id));
         job
@@ -55,7 +53,7 @@ impl JobStore {
 
     /// The records for this member's report.
     pub fn report(&self) -> JobRecords {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let reported = inner.stored.iter().filter(|(id, record)| {
             if SHARED.iter().any(|kind| id.target(*kind).is_some()) {
                 return record.at > 0;
@@ -78,7 +76,7 @@ impl JobStore {
     ) -> impl Future<Output = ()> + use<> {
         let path = state_dir.join(FILE);
         match std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-            Ok(stored) => self.lock().stored = stored,
+            Ok(stored) => self.0.lock().stored = stored,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             // The other members report them again.
             Err(error) => {
@@ -116,7 +114,7 @@ impl JobStore {
     }
 
     fn merge(&self, status: &LocalStatus) -> JobRecords {
-        let stored = &mut self.lock().stored;
+        let stored = &mut self.0.lock().stored;
         for kind in SHARED {
             stored.entry(kind.id("")).or_default();
         }
@@ -143,7 +141,7 @@ pub struct JobRecorder {
 
 impl JobRecorder {
     fn with_record<T>(&self, access: impl FnOnce(&mut JobRecord) -> T) -> T {
-        let records = &mut self.store.lock().stored;
+        let records = &mut self.store.0.lock().stored;
         access(records.entry(JobId::clone(&self.id)).or_default())
     }
 

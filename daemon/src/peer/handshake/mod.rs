@@ -10,11 +10,11 @@ mod content;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::NodeId;
 use cluster_core::cluster::feature_version::TooOld;
+use parking_lot::Mutex;
 use ring::digest;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -295,7 +295,7 @@ impl LogLimit {
     }
 
     fn is_due(&self) -> bool {
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
         if is_due {
             *logged = Some(Instant::now());

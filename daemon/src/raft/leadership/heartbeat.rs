@@ -8,9 +8,9 @@
 //! openraft heartbeat is still triggered after each commit and once a second, because only that
 //! carries the commit index.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum interval between full heartbeats.
@@ -33,19 +33,16 @@ struct Rounds {
 impl HeartbeatSchedule {
     /// Records that a round of messages to all voters starts now.
     pub fn record_round(&self, now: Instant) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).newest = Some(now);
+        self.0.lock().newest = Some(now);
     }
 
     pub fn record_full_round(&self, now: Instant) {
-        let mut rounds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rounds = self.0.lock();
         (rounds.newest, rounds.last_full) = (Some(now), Some(now));
     }
 
     pub fn record_announced(&self, committed: Option<u64>) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .announced_commit = committed;
+        self.0.lock().announced_commit = committed;
     }
 
     /// The time until the next heartbeat is due.
@@ -69,7 +66,7 @@ impl HeartbeatSchedule {
     }
 
     fn rounds(&self) -> Rounds {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

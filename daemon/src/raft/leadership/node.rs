@@ -38,15 +38,15 @@ pub(crate) struct Shared {
     pub role: watch::Sender<Role>,
     pub last_leader_contact: Arc<watch::Sender<Option<Instant>>>,
     pub failure: Failure,
-    pub ticker: std::sync::Mutex<Option<JoinHandle<()>>>,
+    pub ticker: parking_lot::Mutex<Option<JoinHandle<()>>>,
     /// Wakes the ticker immediately.
     pub wake: Notify,
     pub heartbeats: HeartbeatSchedule,
     /// Whether this member is sending reports, which show the leader that it can be called.
     pub is_reporting: AtomicBool,
-    pub last_elect: std::sync::Mutex<Option<Instant>>,
+    pub last_elect: parking_lot::Mutex<Option<Instant>>,
     /// The start of the last check that found no later Raft generation.
-    pub generation_checked_at: std::sync::Mutex<Option<Instant>>,
+    pub generation_checked_at: parking_lot::Mutex<Option<Instant>>,
     pub join_handler: JoinHandler,
     pub join_client: JoinClient,
 }

@@ -8,9 +8,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster_core::MemberName;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -220,11 +221,7 @@ impl JoinHandler {
             return Ok("the Raft group is being formed".to_owned());
         }
         let name = joiner.name.clone();
-        let mut joiners = self
-            .shared
-            .joiners
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut joiners = self.shared.joiners.lock();
         // The map is bounded and has one entry per name; only authenticated callers get here.
         if joiners.len() < 64 || joiners.contains_key(&name) {
             joiners.insert(name.clone(), joiner);
@@ -239,11 +236,7 @@ impl JoinHandler {
     /// Members that asked to join during the last `within`.
     pub fn joiners(&self, within: std::time::Duration) -> Vec<Joiner> {
         let now = Instant::now();
-        let joiners = self
-            .shared
-            .joiners
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let joiners = self.shared.joiners.lock();
         joiners
             .values()
             .filter(|joiner| now.saturating_duration_since(joiner.last_request) <= within)

@@ -10,8 +10,8 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use cluster_core::Command;
 use cluster_host::atomic_file;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::codec;
@@ -199,13 +200,7 @@ impl LogStore {
 
     /// Stops the writer thread and waits until the files are closed.
     pub async fn close(&self) {
-        drop(
-            self.shared
-                .jobs
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take(),
-        );
+        drop(self.shared.jobs.lock().take());
         let mut finished = self.shared.finished.clone();
         // An error also means that the thread has exited.
         let _ = finished.wait_for(|is_finished| *is_finished).await;
@@ -216,35 +211,18 @@ impl LogStore {
     }
 
     fn read<T>(&self, work: impl FnOnce(&Contents) -> T) -> T {
-        work(
-            &self
-                .shared
-                .contents
-                .read()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        work(&self.shared.contents.read())
     }
 
     fn change<T>(&self, work: impl FnOnce(&mut Contents) -> T) -> T {
-        work(
-            &mut self
-                .shared
-                .contents
-                .write()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        work(&mut self.shared.contents.write())
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {
         if let Some(cause) = self.shared.failure.cause() {
             return Err(io::Error::other(cause));
         }
-        let jobs = self
-            .shared
-            .jobs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let jobs = self.shared.jobs.lock().clone();
         let closed = || io::Error::other("the Raft store is closed");
         jobs.ok_or_else(closed)?
             .send(job)

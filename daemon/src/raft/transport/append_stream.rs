@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -63,7 +63,7 @@ impl AppendStreams {
         address: &str,
         opening: impl FnOnce() -> StreamTarget,
     ) -> AppendStream {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known
             .entry((target, address.to_owned()))
             .or_insert_with(|| AppendStream::start(opening()))

@@ -10,11 +10,11 @@
 //! the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::base::lease::LeaseTimes;
 use cluster_core::features::failover::callers::Callers;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::latency::Latency;
@@ -73,13 +73,9 @@ impl QuorumMonitor {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, MonitorState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The calls that this process has received.
-    pub fn callers(&self) -> std::sync::MutexGuard<'_, Callers> {
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn callers(&self) -> MutexGuard<'_, Callers> {
+        self.callers.lock()
     }
 
     /// Records an authenticated call from `node`.
@@ -94,7 +90,7 @@ impl QuorumMonitor {
 
     /// Suspends heartbeats although a quorum acknowledges them, so that another leader is elected.
     pub fn suspend(&self, now: Instant) {
-        self.lock().suspension = Some(self.suspension_from(now));
+        self.inner.lock().suspension = Some(self.suspension_from(now));
     }
 
     fn suspension_from(&self, now: Instant) -> Suspension {
@@ -108,20 +104,21 @@ impl QuorumMonitor {
 
     /// Whether entries and heartbeats may be sent at `now`.
     pub fn may_send(&self, now: Instant) -> bool {
-        self.lock()
+        self.inner
+            .lock()
             .suspension
             .is_none_or(|silent| now < silent.window_until)
     }
 
     /// Whether this leader has suspended its heartbeats.
     pub fn is_suspended(&self) -> bool {
-        self.lock().suspension.is_some()
+        self.inner.lock().suspension.is_some()
     }
 
     /// Records that `node` acknowledged a message sent under `vote` at time `sent`.
     pub fn acknowledged(&self, vote: Vote, node: u64, sent: Instant) {
         self.callers().acknowledged(node, &self.times, boottime());
-        let mut state = self.lock();
+        let mut state = self.inner.lock();
         match state.vote {
             Some(known) if known == vote => {}
             // A late reply to an earlier vote.
@@ -134,7 +131,7 @@ impl QuorumMonitor {
 
     /// Whether each of `nodes` acknowledged a message that was sent under `vote` at `since` or later.
     pub fn all_acknowledged(&self, vote: Vote, nodes: &[u64], since: Instant) -> bool {
-        let state = self.lock();
+        let state = self.inner.lock();
         let answered = |node| state.acknowledged.get(node).is_some_and(|at| *at >= since);
         state.vote == Some(vote) && nodes.iter().all(answered)
     }
@@ -148,7 +145,7 @@ impl QuorumMonitor {
         configurations: &[BTreeSet<u64>],
         now: Instant,
     ) -> Option<Duration> {
-        let state = self.lock();
+        let state = self.inner.lock();
         if state.vote != Some(vote) {
             return None;
         }
@@ -173,7 +170,7 @@ impl QuorumMonitor {
 
     /// Runs one tick as the leader under `vote`. `age` comes from [`QuorumMonitor::quorum_age`].
     pub fn lead(&self, vote: Vote, age: Option<Duration>, now: Instant) -> QuorumAction {
-        let mut state = self.lock();
+        let mut state = self.inner.lock();
         if state.vote != Some(vote) {
             let was_suspended = state.suspension.is_some();
             state.begin(vote, now);
@@ -217,7 +214,7 @@ impl QuorumMonitor {
 
     /// Runs one tick as a follower.
     pub fn follow(&self) -> QuorumAction {
-        let mut state = self.lock();
+        let mut state = self.inner.lock();
         let was_suspended = state.suspension.is_some();
         *state = MonitorState::default();
         if was_suspended {

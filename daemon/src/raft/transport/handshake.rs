@@ -1,9 +1,9 @@
 //! The latest store mark seen from each peer. Authentication is in [`crate::peer::handshake`].
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use cluster_proto::v1;
+use parking_lot::Mutex;
 
 use crate::raft::storage::mark::StoreMark;
 
@@ -16,13 +16,13 @@ pub struct SeenMarks {
 impl SeenMarks {
     /// The latest mark seen from `node`.
     pub fn of(&self, node: u64) -> StoreMark {
-        let seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.by_node.lock();
         seen.get(&node).copied().unwrap_or_default()
     }
 
     /// Records a mark received from `node`.
     pub fn record(&self, node: u64, mark: StoreMark) {
-        let mut seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.by_node.lock();
         let known = seen.entry(node).or_default();
         // A later start with fewer writes is a rollback, whose proof must be kept.
         if mark.is_later_than(*known) && mark.sequence >= known.sequence {

@@ -7,11 +7,12 @@
 //! at all: it has no id, and no Raft instance is attached.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use cluster_core::{Member, MemberName, NodeId};
 use cluster_proto::v1;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
+use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -114,18 +115,12 @@ impl Inbox {
     }
 
     pub(crate) fn set_join_handler(&self, handler: JoinHandler) {
-        *self
-            .join_handler
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Some(handler);
+        *self.join_handler.write() = Some(handler);
     }
 
     /// The join handler, once the store is open.
     pub fn join_handler(&self) -> Option<JoinHandler> {
-        self.join_handler
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.join_handler.read().clone()
     }
 
     /// Starts passing messages to `attached`.
@@ -133,22 +128,13 @@ impl Inbox {
         self.secret
             .replay()
             .set_node(attached.links.identity.node_id);
-        *self
-            .attached
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Some(attached);
+        *self.attached.write() = Some(attached);
     }
 
     /// Refuses all further messages.
     pub fn detach(&self) {
-        *self
-            .attached
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = None;
-        *self
-            .join_handler
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = None;
+        *self.attached.write() = None;
+        *self.join_handler.write() = None;
     }
 
     /// The cluster secret.
@@ -158,7 +144,7 @@ impl Inbox {
 
     /// Whether the caller `name` with this node id is known to have been removed or replaced.
     pub fn has_removed(&self, name: &MemberName, node: NodeId) -> bool {
-        let attached = self.attached.read().unwrap_or_else(PoisonError::into_inner);
+        let attached = self.attached.read();
         attached.as_ref().is_some_and(|attached| {
             let applied = attached.applied.borrow();
             applied.state.has_removed(name, Some(node))
@@ -208,7 +194,7 @@ impl Inbox {
     }
 
     fn attached(&self) -> Result<Attached, Refusal> {
-        let attached = self.attached.read().unwrap_or_else(PoisonError::into_inner);
+        let attached = self.attached.read();
         attached.clone().ok_or_else(|| {
             Refusal::Unavailable("this member does not belong to a cluster yet".to_owned())
         })
@@ -219,7 +205,7 @@ impl Inbox {
         let Refusal::WrongRecipient(cause) = refusal else {
             return;
         };
-        let mut logged = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.refused.lock();
         if logged.get(&from) != Some(cause) && logged.len() < MAX_LOGGED_REFUSALS {
             logged.insert(from, cause.clone());
             tracing::warn!(

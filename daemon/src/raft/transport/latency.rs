@@ -3,10 +3,10 @@
 //! Raft's timers assume prompt replies. Hosts that are short of CPU time reply late, and would depose
 //! every leader and abandon every election. The timers are therefore extended by the measured delay.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A follower measures only while it has no leader, so its estimate has to expire.
@@ -20,7 +20,7 @@ impl Latency {
     /// Records the reply to a message that was sent at `sent`.
     pub fn record(&self, sent: Instant) {
         let average = (self.average() * 3 + sent.elapsed().min(ROUND_TRIP_LIMIT)) / 4;
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((average, Instant::now()));
+        *self.0.lock() = Some((average, Instant::now()));
     }
 
     /// The time to add to a timer that waits for another member.
@@ -29,7 +29,7 @@ impl Latency {
     }
 
     fn average(&self) -> Duration {
-        let known = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.0.lock();
         known
             .filter(|(_, at)| at.elapsed() < LIFETIME)
             .map_or(Duration::ZERO, |(average, _)| average)

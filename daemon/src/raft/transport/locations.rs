@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::UdpSocket;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cluster_core::base::address::Address;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::raft::membership::ListedMember;
@@ -71,10 +71,6 @@ impl Locations {
         self.moved_at.is_some_and(|at| at.elapsed() < SETTLING_TIME)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// This member's address in its config file.
     pub fn own_address(&self) -> &str {
         &self.own_address
@@ -88,17 +84,22 @@ impl Locations {
 
     /// The address at which to dial node `id`.
     pub fn address(&self, id: u64, node: &PeerNode) -> String {
-        self.lock().found.get(&id).unwrap_or(&node.address).clone()
+        self.known
+            .lock()
+            .found
+            .get(&id)
+            .unwrap_or(&node.address)
+            .clone()
     }
 
     /// Records that node `id` has answered at `address`.
     pub fn set_found(&self, id: u64, address: &str) {
-        self.lock().found.insert(id, address.to_owned());
+        self.known.lock().found.insert(id, address.to_owned());
     }
 
     /// Records where node `source` believes node `id` to be.
     pub fn add_hint(&self, id: u64, source: u64, address: &str) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if known.hints.len() >= MAX_HINTS {
             known.hints.clear();
         }
@@ -111,24 +112,24 @@ impl Locations {
 
     /// The addresses that other nodes have given for node `id`.
     pub fn hints(&self, id: u64) -> Vec<String> {
-        let known = self.lock();
+        let known = self.known.lock();
         let hints = known.hints.range((id, 0)..=(id, u64::MAX));
         hints.map(|(_, address)| address.clone()).collect()
     }
 
     /// Whether a hint about node `id` has arrived since the last call.
     pub fn take_hinted(&self, id: u64) -> bool {
-        self.lock().hinted.remove(&id)
+        self.known.lock().hinted.remove(&id)
     }
 
     /// Records that node `id` reaches no other process with this one's node id.
     pub fn set_cleared_by(&self, id: u64) {
-        self.lock().cleared_by.insert(id);
+        self.known.lock().cleared_by.insert(id);
     }
 
     /// Whether [`Locations::set_cleared_by`] has been called for node `id`.
     pub fn is_cleared_by(&self, id: u64) -> bool {
-        self.lock().cleared_by.contains(&id)
+        self.known.lock().cleared_by.contains(&id)
     }
 
     /// Whether this process may act as its member towards node `id`. One message of a copy would
@@ -139,11 +140,11 @@ impl Locations {
 
     /// The outdated addresses that are still in use.
     pub fn problems(&self) -> Vec<String> {
-        self.lock().problems.clone()
+        self.known.lock().problems.clone()
     }
 
     /// Replaces [`Locations::problems`].
     pub fn set_problems(&self, problems: Vec<String>) {
-        self.lock().problems = problems;
+        self.known.lock().problems = problems;
     }
 }

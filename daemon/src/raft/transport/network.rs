@@ -4,7 +4,7 @@
 //! connecting channel. RPCs are never retried at this layer.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::base::lease::LeaseTimes;
@@ -21,6 +21,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -261,19 +262,13 @@ impl PeerClient {
         if answer.is_success()
             && let Some(sent) = SentEntries::of(message)
         {
-            *self
-                .last_acknowledged
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) = Some(sent);
+            *self.last_acknowledged.lock() = Some(sent);
         }
     }
 
     /// Whether the peer has already acknowledged exactly these entries under this vote.
     fn is_acknowledged(&self, message: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let acknowledged = self
-            .last_acknowledged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let acknowledged = self.last_acknowledged.lock();
         acknowledged.is_some() && *acknowledged == SentEntries::of(message)
     }
 

@@ -5,7 +5,7 @@ mod reporter;
 mod reports;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,6 +15,7 @@ use cluster_core::cluster::state::Identity;
 use cluster_core::features::failover::callers::ROUND_TRIP_LIMIT;
 use cluster_core::{Command, MemberName, MemberReport, NodeId};
 use cluster_postgres::Postgres;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -86,9 +87,7 @@ impl Backend {
     }
 
     pub(crate) fn lock_leader_status(&self) -> MutexGuard<'_, LeaderStatus> {
-        self.leader_status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.leader_status.lock()
     }
 
     /// The last known leader.

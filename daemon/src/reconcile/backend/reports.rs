@@ -1,11 +1,12 @@
 //! The latest report from each member, from which the leader builds the merged view.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster_core::base::lease::BootTime;
 use cluster_core::cluster::pacing::is_significant_change;
 use cluster_core::{MemberName, MemberReport, ReceivedReport};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::fencing::host_clock::now;
@@ -21,7 +22,7 @@ pub struct Reports {
 impl Reports {
     /// Stores a report, and wakes the leader loop if it has changed significantly.
     pub fn insert(&self, report: MemberReport) {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         let is_news = latest
             .get(&report.member)
             .is_none_or(|(before, _)| is_significant_change(before, &report));
@@ -39,7 +40,7 @@ impl Reports {
         of_leader: &BTreeMap<MemberName, ReceivedReport>,
         asked_at: BootTime,
     ) {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         latest.retain(|name, (_, at)| {
             let other = of_leader.get(name);
             other.is_none_or(|seen| asked_at.before(seen.age) <= *at)
@@ -49,7 +50,7 @@ impl Reports {
     /// Every report with its age.
     pub fn with_ages(&self) -> BTreeMap<MemberName, ReceivedReport> {
         let now = now();
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.latest.lock();
         latest
             .iter()
             .map(|(name, (report, at))| {

@@ -1,8 +1,8 @@
 //! Collects the results of the background tasks for the member's report.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::base::check::CheckResult;
@@ -26,6 +26,7 @@ use cluster_core::features::slots::state::{SlotListing, SlotStatus};
 use cluster_core::features::status::host::HostFacts;
 use cluster_core::{ArchiveAudit, Epoch, Health, Lsn};
 use cluster_postgres::Slots;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -303,7 +304,7 @@ impl Findings {
         self.lock().checkpointed
     }
 
-    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock()
     }
 }

@@ -7,12 +7,13 @@ mod monitor;
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use cluster_core::base::check::CheckResult;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinError;
@@ -70,24 +71,20 @@ impl Task {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn register(name: &'static str, is_essential: bool) -> Arc<Mutex<Task>> {
     let task = Arc::new(Mutex::new(Task {
         name,
         is_essential,
         ..Task::default()
     }));
-    let mut tasks = lock(&TASKS);
+    let mut tasks = TASKS.lock();
     tasks.retain(|task| task.strong_count() > 0);
     tasks.push(Arc::downgrade(&task));
     task
 }
 
 fn all() -> Vec<Arc<Mutex<Task>>> {
-    lock(&TASKS).iter().filter_map(Weak::upgrade).collect()
+    TASKS.lock().iter().filter_map(Weak::upgrade).collect()
 }
 
 /// Runs `work`, and turns a panic into its message.
@@ -120,7 +117,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 async fn run(task: &Arc<Mutex<Task>>, mut work: BoxFuture<'static, ()>) -> Result<(), String> {
     let set_polled = |is_polled| {
-        let mut task = lock(task);
+        let mut task = task.lock();
         (task.is_polled, task.is_down, task.cpu_before) = (is_polled, false, None);
         task.thread = THREAD.with(|id| *id);
         is_polled && std::mem::take(&mut task.is_doomed)
@@ -182,7 +179,7 @@ async fn restart(
     let mut backoff = FIRST_BACKOFF;
     while let Err(error) = run(&task, start()).await {
         {
-            let mut task = lock(&task);
+            let mut task = task.lock();
             backoff = task
                 .recent_failure()
                 .map_or(FIRST_BACKOFF, |_| LONGEST_BACKOFF.min(backoff * 2));
@@ -195,7 +192,7 @@ async fn restart(
 
 /// Makes the daemon exit unless the current task calls this again within `limit`.
 pub fn expect_progress(limit: Duration) {
-    let _ = CURRENT.try_with(|task| lock(task).progress_due = Some(limit));
+    let _ = CURRENT.try_with(|task| task.lock().progress_due = Some(limit));
 }
 
 /// Resolves with the cause when an essential task has ended.
@@ -212,7 +209,7 @@ pub async fn fatal() -> String {
 pub fn is_down(name: &str) -> bool {
     all()
         .iter()
-        .map(|task| lock(task))
+        .map(|task| task.lock())
         .any(|task| task.name == name && task.is_down)
 }
 
@@ -224,7 +221,7 @@ pub fn check() -> Option<CheckResult> {
     };
     let failures: Vec<String> = all()
         .iter()
-        .map(|task| lock(task))
+        .map(|task| task.lock())
         .filter_map(describe)
         .collect();
     let remedy = "report this bug with the member's log; if the problem stays, run `systemctl restart clusterd`, which interrupts no session";

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{Task, all, lock};
+use super::{Task, all};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The CPU time that a task may use without yielding. A stalled member loop keeps the lease for longer.
@@ -37,7 +37,7 @@ fn monitor(fault_file: Option<PathBuf>) {
             std::fs::remove_file(file).ok().map(|()| name)
         });
         let tasks = all();
-        let tasks = || tasks.iter().map(|task| lock(task));
+        let tasks = || tasks.iter().map(|task| task.lock());
         let essential: Vec<i32> = tasks()
             .filter(|it| it.is_essential)
             .map(|it| it.thread)

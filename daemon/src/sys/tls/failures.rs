@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::AlertDescription::{
     BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA,
     UnsupportedCertificate,
@@ -27,13 +27,13 @@ pub(super) fn note_refused(host: &str, error: &io::Error) {
         error,
     );
     let text = format!("this member refuses security.tls_cert of {host}: {error}");
-    let mut refused = REFUSED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut refused = REFUSED.lock();
     refused.insert(host.to_owned(), (Instant::now(), text));
 }
 
 /// The certificates that this member has just refused. Their owners may be unable to report it.
 pub fn refused_certificates() -> Vec<String> {
-    let mut refused = REFUSED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut refused = REFUSED.lock();
     refused.retain(|_, (at, _)| at.elapsed() < REFUSAL_LIFETIME);
     refused.values().map(|(_, text)| text.clone()).collect()
 }
@@ -44,7 +44,7 @@ pub(super) fn cause(error: &io::Error) -> Option<&rustls::Error> {
 
 pub(super) fn warn(message: &'static str, host: &str, error: &io::Error) {
     static WARNED_AT: Mutex<BTreeMap<&str, Instant>> = Mutex::new(BTreeMap::new());
-    let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut warned_at = WARNED_AT.lock();
     if warned_at
         .get(message)
         .is_none_or(|time| time.elapsed() >= WARNING_INTERVAL)

@@ -4,9 +4,10 @@
 //! site that has missed a whole CA rotation could not learn the new CA otherwise.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster_host::tls::provider;
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
     ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -130,8 +131,7 @@ impl SiteLink {
     }
 
     pub(super) fn weakness(&self) -> Option<Weakness> {
-        let weakness = self.weakness.lock();
-        weakness.unwrap_or_else(PoisonError::into_inner).clone()
+        self.weakness.lock().clone()
     }
 
     pub(super) fn note_plain_text(&self) {
@@ -139,7 +139,7 @@ impl SiteLink {
     }
 
     fn note(&self, weakness: Option<Weakness>) {
-        *self.weakness.lock().unwrap_or_else(PoisonError::into_inner) = weakness;
+        *self.weakness.lock() = weakness;
     }
 
     /// A configuration for one handshake. It has no session to resume, which would skip verification.

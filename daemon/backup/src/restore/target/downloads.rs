@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster_core::TimelineId;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
@@ -66,18 +67,12 @@ impl Downloads {
 
     /// Forgets what a later look at the archive could find otherwise: absent and partial segments.
     pub fn retain_complete(&self) {
-        let mut cached = self
-            .newest_first
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.newest_first.lock();
         cached.retain(|((_, along), file)| along.is_none() && matches!(file.get(), Some(Some(_))));
     }
 
     fn entry(&self, key: &Key) -> Download {
-        let mut cached = self
-            .newest_first
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.newest_first.lock();
         if let Some((_, download)) = cached.iter().find(|(other, _)| other == key) {
             return Arc::clone(download);
         }

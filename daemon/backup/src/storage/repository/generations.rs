@@ -3,9 +3,10 @@
 //! Objects are never overwritten, so [`Repository::delete`] and pgBackRest's expiry are the only
 //! operations that can destroy data.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Repository;
@@ -25,12 +26,12 @@ pub(super) struct Claim {
 
 impl Claim {
     fn is_checked(&self, database: u64) -> bool {
-        let checked = *self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let checked = *self.checked.lock();
         checked.is_some_and(|(known, at)| known == database && at.elapsed() < CHECK_VALIDITY)
     }
 
     fn record_check(&self, database: u64, at: Instant) {
-        *self.checked.lock().unwrap_or_else(PoisonError::into_inner) = Some((database, at));
+        *self.checked.lock() = Some((database, at));
     }
 }
 

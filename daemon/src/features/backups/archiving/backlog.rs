@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster_backup::format::lineage::{Segment, SegmentSize};
 use cluster_backup::format::names::WalName;
@@ -10,6 +10,7 @@ use cluster_backup::wal::archive::IN_FLIGHT;
 use cluster_backup::{Error, Put, Repository, wal};
 use cluster_core::Epoch;
 use cluster_host::error_chain;
+use parking_lot::Mutex;
 
 use tokio::task::JoinHandle;
 
@@ -70,28 +71,22 @@ impl Backlog {
         }
     }
 
-    fn sent(&self) -> std::sync::MutexGuard<'_, BTreeSet<WalName>> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts uploading the history file of this segment's timeline and the segments waiting behind
     /// it.
     pub fn upload_ahead_of(&mut self, name: &WalName, uploader: &Uploader) {
         self.in_progress.retain(|_, task| !task.is_finished());
         let mut next = Vec::from_iter(history_of(name, &uploader.directory));
         next.extend(waiting(name, &uploader.directory).unwrap_or_default());
-        next.retain(|file| !self.in_progress.contains_key(file) && !self.sent().contains(file));
+        next.retain(|file| {
+            !self.in_progress.contains_key(file) && !self.sent.lock().contains(file)
+        });
 
         for name in next {
             let (uploader, sent) = (uploader.clone(), self.sent.clone());
             let file_name = name.clone();
             let task = tokio::spawn(async move {
                 match uploader.send(&file_name).await {
-                    Ok(_) => drop(
-                        sent.lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                            .insert(file_name),
-                    ),
+                    Ok(_) => drop(sent.lock().insert(file_name)),
                     // PostgreSQL requests the file later, and the error is reported then.
                     Err(error) => tracing::debug!(
                         name = file_name.as_str(),
@@ -115,7 +110,7 @@ impl Backlog {
 
     /// Remembers an uploaded file that PostgreSQL will request again.
     pub fn record_sent(&self, name: WalName) {
-        self.sent().insert(name);
+        self.sent.lock().insert(name);
     }
 
     /// Whether the file is already uploaded; waits if it is in progress.
@@ -123,7 +118,7 @@ impl Backlog {
         if let Some(task) = self.in_progress.remove(name) {
             let _ = task.await;
         }
-        self.sent().remove(name)
+        self.sent.lock().remove(name)
     }
 }
 

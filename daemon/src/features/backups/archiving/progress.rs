@@ -1,7 +1,7 @@
 //! Tracks WAL archiving progress for the member's report, `status` and the metrics.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_backup::format::lineage::SegmentSize;
@@ -11,6 +11,7 @@ use cluster_core::features::backups::state::archive_report::{ArchiveFailure, Arc
 use cluster_core::{Lsn, PostgresStatus};
 use cluster_host::clock::now_unix_ms;
 use cluster_postgres::Sessions;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::coverage::Coverage;
@@ -45,17 +46,13 @@ pub struct ProgressState {
 }
 
 impl ArchiveProgress {
-    fn state(&self) -> std::sync::MutexGuard<'_, ProgressState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Continues from the previous process, if that one archived to the same repository.
     pub fn carry_over(self: &Arc<Self>, state_dir: &Path, repository: &str) {
         let (progress, location) = (Arc::clone(self), repository.to_owned());
-        let current = move || (location.clone(), progress.state().coverage.clone());
+        let current = move || (location.clone(), progress.state.lock().coverage.clone());
         let carried = carry_over::exchange(state_dir, "archive", current);
         if let Some((_, coverage)) = carried.filter(|(location, _)| location == repository) {
-            self.state().coverage = coverage;
+            self.state.lock().coverage = coverage;
         }
     }
 
@@ -73,7 +70,7 @@ impl ArchiveProgress {
             .ok()
             .and_then(|metadata| SegmentSize::new(metadata.len()));
         let segment = size.and_then(|size| Some((size, size.segment(name)?)));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some((size, segment)) = segment.filter(|_| name.is_segment()) {
             let end = size.begin(segment.number + 1);
             state.coverage.archived(segment.timeline, end);
@@ -95,20 +92,20 @@ impl ArchiveProgress {
         let begin = size.begin(segment.number);
         let end = Lsn(begin.0 + offset);
         let at_ms = self.wall_ms(at);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.coverage.record_flush(segment.timeline, at_ms, end);
         state.coverage.streamed(segment.timeline, begin, end);
     }
 
     /// The latest file reported to PostgreSQL as archived.
     pub fn newest(&self) -> Option<WalName> {
-        let newest = self.state().newest.clone()?;
+        let newest = self.state.lock().newest.clone()?;
         WalName::parse(&newest).ok()
     }
 
     /// Records that a file could not be archived.
     pub fn failed(&self, why: &str) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.failure.take();
         let since_unix_ms = before.map_or_else(now_unix_ms, |before| before.since_unix_ms);
         state.failure = Some(ArchiveFailure {
@@ -119,7 +116,7 @@ impl ArchiveProgress {
 
     /// Records the error of the last upload of a partial segment.
     pub fn set_stream_failure(&self, why: Option<String>) {
-        self.state().stream_failure = why;
+        self.state.lock().stream_failure = why;
     }
 
     /// Runs until it is dropped.
@@ -131,7 +128,7 @@ impl ArchiveProgress {
             tokio::time::sleep(POLL_INTERVAL).await;
             let before = std::mem::replace(&mut booted_ms, self.wall_ms(BootTime::default()));
             if before > booted_ms + CLOCK_STEP_MS {
-                self.state().coverage.set_back(before - booted_ms);
+                self.state.lock().coverage.set_back(before - booted_ms);
             }
             let status = Arc::clone(&self.status.borrow());
             let PostgresStatus::Primary(primary) = &status.own.postgres else {
@@ -141,7 +138,7 @@ impl ArchiveProgress {
                     status.own.postgres,
                     PostgresStatus::Unknown { .. } | PostgresStatus::Unresponsive { .. }
                 ) {
-                    *self.state() = ProgressState::default();
+                    *self.state.lock() = ProgressState::default();
                 }
                 self.published
                     .send_if_modified(|published| published.take().is_some());
@@ -153,7 +150,7 @@ impl ArchiveProgress {
                 // the position by the answer before that.
                 if let Some(at) = answers[1] {
                     let at_ms = self.wall_ms(at);
-                    let mut state = self.state();
+                    let mut state = self.state.lock();
                     state
                         .coverage
                         .record_flush(primary.timeline, at_ms, primary.flushed);
@@ -181,7 +178,7 @@ impl ArchiveProgress {
             let is_due = done_in != Some(state.epoch())
                 && state.granted().is_some_and(|it| it.is_activated)
                 && !state.is_draining()
-                && self.state().coverage.awaits_first_segment();
+                && self.state.lock().coverage.awaits_first_segment();
             // A failure is retried, and meanwhile the recovery point is reported as unknown.
             if is_due && sessions.switch_wal().await.is_ok() {
                 done_in = Some(state.epoch());
@@ -197,7 +194,7 @@ impl ArchiveProgress {
             .flatten()
             .filter(|entry| entry.file_name().as_encoded_bytes().ends_with(b".ready"))
             .count();
-        let state = self.state();
+        let state = self.state.lock();
         ArchiveReport {
             newest: state.newest.clone(),
             recoverable_unix_ms: state.coverage.recoverable(),

@@ -2,13 +2,14 @@
 //! and removes those found damaged. A member that cannot read the repository relies on it.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_backup::storage::damage::{DamageLog, Kind};
 use cluster_core::features::backups::state::catalog::BACKUPS_KEPT;
 use cluster_core::{CataloguedBackup, Command};
 use cluster_host::error_chain;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::features::backups::error::BackupError;
@@ -69,17 +70,13 @@ impl CatalogUpdates {
 
     fn add(&self, change: Change) {
         if change != Change::default() {
-            self.lock().push_back(change);
+            self.waiting.lock().push_back(change);
             self.added.notify_one();
         }
     }
 
     fn next(&self) -> Option<Change> {
-        self.lock().front().cloned()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, VecDeque<Change>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock().front().cloned()
     }
 }
 
@@ -120,7 +117,7 @@ impl CatalogUpdater {
                 continue;
             };
             if self.propose_change(change).await {
-                drop(self.updates.lock().pop_front())
+                drop(self.updates.waiting.lock().pop_front())
             } else {
                 tokio::time::sleep(RETRY_DELAY).await
             }

@@ -13,12 +13,13 @@ mod transitions;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use cluster_core::base::check::CheckResult;
 use cluster_core::base::lease::BootTime;
 use cluster_core::{ClusterName, Epoch, MemberName, TimelineId};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use cluster_core::features::notifications::callback::{CallbackResult, CallbackStats, Kind};
@@ -88,11 +89,6 @@ struct Shared {
     slots: BTreeMap<Kind, Arc<CallbackQueue>>,
 }
 
-/// Ignores poisoning: a panic cannot leave the protected data inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Callbacks {
     /// Starts a worker thread for each configured callback.
     ///
@@ -145,7 +141,7 @@ impl Callbacks {
     /// Queues the callbacks that an observation triggers. Does not block.
     pub fn observe(&self, observation: &ServerObservation) {
         let Some(shared) = &self.shared else { return };
-        for call in lock(&shared.tracker).observe(observation) {
+        for call in shared.tracker.lock().observe(observation) {
             shared.queue(call);
         }
     }
@@ -155,7 +151,7 @@ impl Callbacks {
         const REMEDY: &str = "fix the command, and run it manually if its effect is still needed; then run `clusterctl reload`";
         let slots = self.shared.as_ref()?.slots.values();
         let failures: Vec<String> = slots
-            .filter_map(|slot| lock(&slot.failure).clone())
+            .filter_map(|slot| slot.failure.lock().clone())
             .collect();
         (!failures.is_empty()).then(|| CheckResult::failed(failures.join("; "), REMEDY))
     }
@@ -164,9 +160,9 @@ impl Callbacks {
     pub fn reloaded(&self) {
         let Some(shared) = &self.shared else { return };
         for slot in shared.slots.values() {
-            *lock(&slot.failure) = None;
+            *slot.failure.lock() = None;
         }
-        let call = lock(&shared.tracker).call_for_current(Kind::OnReload);
+        let call = shared.tracker.lock().call_for_current(Kind::OnReload);
         if let Some(call) = call {
             shared.queue(call);
         }
@@ -179,7 +175,7 @@ impl Callbacks {
         let Some(slot) = shared.slots.get(&Kind::BeforeStop) else {
             return;
         };
-        let call = lock(&shared.tracker).call_for_current(Kind::BeforeStop);
+        let call = shared.tracker.lock().call_for_current(Kind::BeforeStop);
         if let Some(call) = call {
             slot.run(call).await;
         }
@@ -194,7 +190,7 @@ impl Callbacks {
         };
         let call = {
             let shared = self.shared.iter();
-            let mut changes = shared.map(|shared| lock(&shared.tracker));
+            let mut changes = shared.map(|shared| shared.tracker.lock());
             changes.find_map(|changes| changes.call_for_current(Kind::PrePromote))
         };
         match call {

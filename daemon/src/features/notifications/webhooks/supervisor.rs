@@ -1,12 +1,13 @@
 //! Keeps one worker running for each webhook of the settings and of the configuration file.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use cluster_core::ClusterState;
 use cluster_core::features::backups::state::job::JobKind;
 use cluster_core::features::settings::precedence::Source;
 use cluster_core::features::settings::resolve::WEBHOOKS;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -96,7 +97,7 @@ impl Supervisor {
             all.retain(|stats| wanted.contains_key(&stats.name));
             all.len() != count
         });
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.retain(|name, it| wanted.get(name) == Some(&it.hook));
         for (name, hook) in wanted {
             running

@@ -4,7 +4,6 @@
 //! an `Activate`, so the leader writes neither until it has asked the members outside that quorum.
 //! A running member asks in the background, so a failover does not wait.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use cluster_core::features::quorum_recovery::state::RaftGeneration;
@@ -60,14 +59,12 @@ impl ClusterStore {
     }
 
     fn is_checked(&self) -> bool {
-        let at = self.shared.generation_checked_at.lock();
-        let at = *at.unwrap_or_else(PoisonError::into_inner);
+        let at = *self.shared.generation_checked_at.lock();
         at.is_some_and(|at| at.elapsed() < CHECK_VALIDITY)
     }
 
     fn set_checked_at(&self, at: Option<Instant>) {
-        let known = self.shared.generation_checked_at.lock();
-        *known.unwrap_or_else(PoisonError::into_inner) = at;
+        *self.shared.generation_checked_at.lock() = at;
     }
 
     pub(crate) fn is_in_quorum(&self) -> bool {

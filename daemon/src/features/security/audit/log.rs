@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::features::security::state::audit::{AuditOutcome, AuditRecord};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use super::files::Files;
@@ -110,8 +111,7 @@ impl AuditLog {
     }
 
     pub(super) fn spool(&self) -> MutexGuard<'_, Spool> {
-        let spool = self.shared.spool.lock();
-        spool.unwrap_or_else(PoisonError::into_inner)
+        self.shared.spool.lock()
     }
 
     /// Changes the spool, and wakes the tasks that save and submit it.

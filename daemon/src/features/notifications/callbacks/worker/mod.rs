@@ -5,16 +5,17 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::{Call, CallbackContext, CallbackResult, CallbackStats, Kind, lock};
+use super::{Call, CallbackContext, CallbackResult, CallbackStats, Kind};
 use crate::config::integrations::CallbackCommand;
 
 /// Maximum number of output bytes logged per run; the rest is read and discarded.
@@ -117,7 +118,7 @@ impl CallbackQueue {
     }
 
     pub(super) fn stats(&self) -> CallbackStats {
-        lock(&self.stats).clone()
+        self.stats.lock().clone()
     }
 
     pub(super) async fn join(&self) {
@@ -128,9 +129,9 @@ impl CallbackQueue {
     }
 
     fn put(&self, next: Queued) {
-        let old = lock(&self.queued).replace(next);
+        let old = self.queued.lock().replace(next);
         if let Some(old) = old {
-            lock(&self.stats).replaced += 1;
+            self.stats.lock().replaced += 1;
             tracing::info!(
                 callback = old.call.kind.as_str(),
                 role = old.call.role.as_str(),
@@ -151,7 +152,7 @@ impl Worker {
                 () = self.queue.wakeup.notified() => {}
                 () = self.forget_failure_after_repair() => {}
             }
-            let next = lock(&self.queue.queued).take();
+            let next = self.queue.queued.lock().take();
             if let Some(next) = next {
                 self.run_one(next, &mut shutdown).await;
             }
@@ -166,18 +167,18 @@ impl Worker {
             let file = std::fs::metadata(self.program.command.first()?).ok()?;
             Some((file.ctime(), file.ctime_nsec()))
         };
-        if lock(&self.queue.failure).is_none() {
+        if self.queue.failure.lock().is_none() {
             return std::future::pending().await;
         }
         let before = changed_at();
         while changed_at() == before {
             tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
         }
-        *lock(&self.queue.failure) = None;
+        *self.queue.failure.lock() = None;
     }
 
     async fn run_one(&self, mut next: Queued, shutdown: &mut watch::Receiver<bool>) {
-        lock(&self.queue.stats).is_running = true;
+        self.queue.stats.lock().is_running = true;
         let begin = Instant::now();
         let mut output = Vec::new();
         let outcome = {
@@ -231,9 +232,9 @@ impl Worker {
             tracing::warn!(callback, output, "{text}");
         }
         if !matches!(outcome, RunOutcome::Abandoned) {
-            *lock(&self.queue.failure) = (!succeeded).then(|| format!("{callback} {text}"));
+            *self.queue.failure.lock() = (!succeeded).then(|| format!("{callback} {text}"));
         }
-        let mut stats = lock(&self.queue.stats);
+        let mut stats = self.queue.stats.lock();
         match outcome {
             RunOutcome::Succeeded => stats.succeeded += 1,
             RunOutcome::Failed(_) | RunOutcome::Abandoned => stats.failed += 1,
@@ -358,7 +359,7 @@ async fn capture_output(from: Option<impl AsyncRead + Unpin>, buffer: &Mutex<&mu
     let Some(mut from) = from else { return };
     let mut chunk = [0; 512];
     while let Ok(length @ 1..) = from.read(&mut chunk).await {
-        let mut buffer = lock(buffer);
+        let mut buffer = buffer.lock();
         let remaining = OUTPUT_LIMIT - buffer.len();
         buffer.extend_from_slice(&chunk[..length.min(remaining)]);
     }
