@@ -23,7 +23,7 @@ pub enum InvalidQuantity {
 }
 
 /// Splits `"250 ms"` into the number and the unit.
-fn split(text: &str) -> Option<(u64, &str)> {
+pub(crate) fn split(text: &str) -> Option<(u64, &str)> {
     let text = text.trim();
     let end = text
         .find(|c: char| !c.is_ascii_digit())
@@ -58,17 +58,14 @@ const NEGATIVE: &str = "it must not be negative";
 ///
 /// The text is invalid or ambiguous. The message names the cause or shows the expected format.
 pub fn duration(text: &str) -> Result<Duration, InvalidQuantity> {
-    if let Some(time) = postgres_duration(text) {
-        return Ok(time);
-    }
-    match ambiguity(text.trim()) {
-        Some(cause) => Err(InvalidQuantity::DurationBecause(text.to_owned(), cause)),
-        None => general_duration(text),
-    }
-}
-
-fn general_duration(text: &str) -> Result<Duration, InvalidQuantity> {
+    let invalid = || InvalidQuantity::Duration(text.to_owned());
     let refused = |cause| InvalidQuantity::DurationBecause(text.to_owned(), cause);
+    if split(text) == Some((0, "")) {
+        return Ok(Duration::ZERO);
+    }
+    if let Some(cause) = ambiguity(text.trim()) {
+        return Err(refused(cause));
+    }
     let lower = text.to_ascii_lowercase();
     // PostgreSQL's verbose intervals begin with `@`.
     let words = lower.split_whitespace().filter_map(|word| match word {
@@ -78,18 +75,19 @@ fn general_duration(text: &str) -> Result<Duration, InvalidQuantity> {
         other => Some(other),
     });
     let lower = words.collect::<Vec<_>>().join(" ");
-    let time = match lower.parse::<Span>() {
-        Ok(span) if span.is_negative() && lower.ends_with("ago") => {
-            return Err(refused(POINT_IN_TIME));
-        }
-        Ok(span) if span.is_negative() => return Err(refused(NEGATIVE)),
-        Ok(span) if span.get_years() != 0 || span.get_months() != 0 => {
-            return Err(refused(CALENDAR_UNIT));
-        }
-        Ok(span) => exact(span),
-        Err(_) => real_duration(&lower).or_else(|| fractional_days(&lower)),
+    // A `Span` has no fractions of days, and a smaller range than stored settings. So a single unit
+    // is parsed without its number.
+    let (number, unit) = split_unit(&lower);
+    let (span, (numerator, denominator)) = match decimal(number) {
+        Some(factor) => (format!("1{unit}").parse::<Span>(), factor),
+        None => (lower.parse(), (1, 1)),
     };
-    time.ok_or_else(|| InvalidQuantity::Duration(text.to_owned()))
+    match span.map_err(|_| invalid())? {
+        span if span.is_negative() && lower.ends_with("ago") => Err(refused(POINT_IN_TIME)),
+        span if span.is_negative() => Err(refused(NEGATIVE)),
+        span if span.get_years() != 0 || span.get_months() != 0 => Err(refused(CALENDAR_UNIT)),
+        span => scaled(span, numerator, denominator).ok_or_else(invalid),
+    }
 }
 
 /// Parses a [`duration`] where a whole number without a unit means seconds: in the flags of
@@ -125,55 +123,32 @@ fn ambiguity(text: &str) -> Option<&'static str> {
     }
 }
 
-/// Parses the forms of [`duration`] that PostgreSQL and release 0.1.0 also accept: an integer and
-/// `ms`, `s`, `min` or `h`. Decisions on stored settings use this, so it must not accept more.
-pub(crate) fn postgres_duration(text: &str) -> Option<Duration> {
-    let (number, unit) = split(text)?;
-    let factor = match unit {
-        "ms" => 1,
-        "s" => 1000,
-        "min" => 60_000,
-        "h" => 3_600_000,
-        "" if number == 0 => 0,
-        _ => return None,
-    };
-    number.checked_mul(factor).map(Duration::from_millis)
+/// Whether PostgreSQL reads this as a duration: a real number and one of its units.
+pub(crate) fn is_postgres_duration(text: &str) -> bool {
+    let (number, unit) = split_unit(text);
+    number.parse::<f64>().is_ok() && ["us", "ms", "s", "min", "h", "d"].contains(&unit)
 }
 
-/// Parses PostgreSQL's general form, a real number and one unit: `1.5d`, `.5s` or `1e3ms`.
-pub(crate) fn real_duration(text: &str) -> Option<Duration> {
+/// Splits off the letters at the end.
+fn split_unit(text: &str) -> (&str, &str) {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit_us = match &text[number.len()..] {
-        "us" => 1.0,
-        "ms" => 1e3,
-        "s" => 1e6,
-        "min" => 6e7,
-        "h" => 3.6e9,
-        "d" => 8.64e10,
-        _ => return None,
-    };
-    let us = (number.trim().parse::<f64>().ok()? * unit_us).round();
-    // An `f64` holds every integer in this range.
-    let is_exact = (0.0..9e15).contains(&us);
-    is_exact.then(|| Duration::from_millis((us as u64).div_ceil(1000)))
+    (number.trim(), &text[number.len()..])
 }
 
-/// Parses `1.5 days` or `0.5w`. A [`Span`] has fractions only of hours and smaller units.
-fn fractional_days(text: &str) -> Option<Duration> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let days = match &text[number.len()..] {
-        "day" | "days" => 1,
-        "w" | "week" | "weeks" => 7,
-        _ => return None,
-    };
-    real_duration(&format!("{number}d"))?.checked_mul(days)
+/// The numerator and the denominator of a number such as `1.5`.
+fn decimal(text: &str) -> Option<(u128, u128)> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let denominator = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let digits = format!("{whole}{fraction}");
+    let numerator = digits.parse().ok().filter(|_| !digits.starts_with('+'))?;
+    Some((numerator, denominator))
 }
 
-fn exact(span: Span) -> Option<Duration> {
+fn scaled(span: Span, numerator: u128, denominator: u128) -> Option<Duration> {
     let exact = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-    let nanoseconds = u128::try_from(exact.as_nanos()).ok()?;
-    let ms = u64::try_from(nanoseconds.div_ceil(1_000_000)).ok()?;
-    Some(Duration::from_millis(ms))
+    let product = numerator.checked_mul(exact.as_nanos().try_into().ok()?)?;
+    let ms = product.div_ceil(denominator).div_ceil(1_000_000);
+    Some(Duration::from_millis(ms.try_into().ok()?))
 }
 
 /// Parses a size such as `"512kB"`, `"16MB"`, `"4GB"` or `"1TB"` into bytes. `"0"` needs no unit.
@@ -245,6 +220,8 @@ mod tests {
             "10",
             "s",
             "-1s",
+            "1e3ms",
+            ".+5s",
             "1 month",
             "99999999999999999999s",
             "9999999999999999h",
@@ -261,7 +238,10 @@ mod tests {
             ("2H", 7_200_000),
             ("1.5d", 129_600_000),
             (".5s", 500),
-            ("1e3ms", 1000),
+            ("500us", 1),
+            ("1.1d", 95_040_000),
+            ("1 day 6 hours", 108_000_000),
+            ("PT90M", 5_400_000),
             ("1,5h", 5_400_000),
             ("2 weeks", 1_209_600_000),
             ("1 day, 100 minutes", 92_400_000),
@@ -285,6 +265,8 @@ mod tests {
             ("7", NO_UNIT),
             ("1,5", NO_UNIT),
             ("1,500ms", COMMA),
+            ("1,500s", COMMA),
+            ("1.5 months", CALENDAR_UNIT),
             ("1 month", CALENDAR_UNIT),
             ("1y", CALENDAR_UNIT),
             ("P1M", CALENDAR_UNIT),

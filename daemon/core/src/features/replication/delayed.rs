@@ -12,9 +12,17 @@ pub const KEY: &str = "apply_delay";
 /// The delay set for this specific member. A delay that applies to all standbys does not count.
 pub fn apply_delay<'a>(settings: &'a Settings, member: &MemberName) -> Option<&'a str> {
     let delay = settings.members.get(member)?.parameters.get(PARAMETER)?;
-    // PostgreSQL accepts more units than we parse, so an unparsable value counts as a delay.
-    let is_zero = units::postgres_duration(delay).is_some_and(|delay| delay.is_zero());
-    (!is_zero && delay != "0").then_some(delay)
+    // PostgreSQL accepts more spellings, so any other value counts as a delay.
+    (amount(delay) != Some(0)).then_some(delay)
+}
+
+/// The number in a delay that is spelled as every release reads it. Decisions on stored settings use
+/// this, so it must not accept more.
+pub(crate) fn amount(delay: &str) -> Option<u64> {
+    match units::split(delay)? {
+        (number, "ms" | "s" | "min" | "h") | (number @ 0, "") => Some(number),
+        _ => None,
+    }
 }
 
 /// Returns the effective tags of a delayed standby: `nosync`, `nofailover` and the delay.

@@ -216,7 +216,7 @@ impl Reader {
             Err(error) => return self.problem("--member", error),
         };
         // The delay is passed to PostgreSQL, which does not accept every form that we do.
-        if key == delayed::KEY && !value.is_empty() && units::postgres_duration(value).is_none() {
+        if key == delayed::KEY && !value.is_empty() && delayed::amount(value).is_none() {
             if let Some(delay) = self.value_or_report(key, units::duration(value)) {
                 self.member_setting(member, key, Some(&units::show_duration(delay)));
             }
@@ -361,7 +361,7 @@ fn respelled(name: &str, value: &str) -> Option<String> {
     }
     let takes_duration =
         !name.contains('.') && DURATION_ENDINGS.iter().any(|end| name.ends_with(end));
-    if !takes_duration || units::real_duration(value).is_some() {
+    if !takes_duration || units::is_postgres_duration(value) {
         return None;
     }
     units::duration(value).ok().map(units::show_duration)
