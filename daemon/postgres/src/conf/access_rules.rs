@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_core::features::settings::access::words;
+use cluster_core::features::settings::access_tokens::words;
 use cluster_core::features::settings::pending::{ParameterRefusal, RefusedParameter};
 use serde::{Deserialize, Serialize};
 

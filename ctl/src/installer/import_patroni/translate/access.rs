@@ -1,7 +1,7 @@
 //! Converts the lines of `pg_hba.conf` and `pg_ident.conf`.
 
 use cluster_core::features::settings::access::{self, AccessChange, AccessList};
-use cluster_core::features::settings::patroni;
+use cluster_core::features::settings::{access_tokens, patroni};
 
 use super::translated::Translated;
 use crate::installer::import_patroni::source::Source;
@@ -39,7 +39,7 @@ impl Translated {
 
     /// Messages give the number of a line that may contain a secret, not its text.
     fn is_hba_line_kept(&self, source: &Source, number: usize, line: &str) -> bool {
-        let words = access::words(line);
+        let words = access_tokens::words(line);
         let Some(kind) = words.first() else {
             return true;
         };

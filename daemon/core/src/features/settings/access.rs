@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::access_tokens::{fields, unquote};
 use super::role::Role;
+use crate::legacy;
 
 /// Configuration lines, ordered by line number.
 pub type Lines = BTreeMap<u32, String>;
@@ -116,7 +118,7 @@ impl AccessList {
                 "must not end with a backslash, which would join it to the next line".to_owned(),
             );
         }
-        let words = words(line);
+        let words = legacy::access_rules::words(line);
         let first = words.first().map_or("", String::as_str);
         if first.starts_with("include") || words.iter().any(|word| word.starts_with('@')) {
             return Some("must not reference a file (list its entries instead)".to_owned());
@@ -158,22 +160,11 @@ fn ident_problem(words: &[String]) -> Option<String> {
 
 /// Whether PostgreSQL would read another file for this line: an `include` directive or `@file`.
 pub fn refers_to_file(line: &str) -> bool {
-    let tokens = tokens(line);
+    let tokens = fields(line).concat();
     tokens
         .first()
-        .is_some_and(|first| super::parameters::is_directive(&first.replace('"', "")))
+        .is_some_and(|first| super::parameters::is_directive(&unquote(first)))
         || tokens.iter().any(|token| token.starts_with('@'))
-}
-
-/// Splits a line as PostgreSQL does: at unquoted blanks and commas. Quotes are kept.
-fn tokens(line: &str) -> Vec<&str> {
-    let (mut is_quoted, mut is_comment) = (false, false);
-    let parts = line.split(|c: char| {
-        is_quoted ^= c == '"';
-        is_comment |= c == '#' && !is_quoted;
-        is_comment || !is_quoted && (c == ',' || c.is_ascii_whitespace())
-    });
-    parts.filter(|token| !token.is_empty()).collect()
 }
 
 /// Problems that commas or quotes hide from [`AccessList::problem`]. That function cannot become
@@ -185,10 +176,7 @@ pub(crate) fn input_problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String
             .iter()
             .filter(|(_, line)| list.problem(line).is_none())
         {
-            let tokens: Vec<String> = tokens(line)
-                .iter()
-                .map(|token| token.replace('"', ""))
-                .collect();
+            let tokens: Vec<String> = fields(line).into_iter().flatten().map(unquote).collect();
             let problem = if refers_to_file(line) {
                 Some("must not reference a file (list its entries instead)".to_owned())
             } else if list.is_hba() {
@@ -200,31 +188,6 @@ pub(crate) fn input_problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String
         }
     }
     messages
-}
-
-/// Splits a line at unquoted whitespace, removing quotes and any comment.
-pub fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut is_quoted, mut is_word) =
-        (Vec::new(), String::new(), false, false);
-    for c in line.chars() {
-        match c {
-            '"' => (is_quoted, is_word) = (!is_quoted, true),
-            '#' if !is_quoted => break,
-            c if c.is_whitespace() && !is_quoted => {
-                if std::mem::take(&mut is_word) {
-                    words.push(std::mem::take(&mut word));
-                }
-            }
-            c => {
-                word.push(c);
-                is_word = true;
-            }
-        }
-    }
-    if is_word {
-        words.push(word);
-    }
-    words
 }
 
 /// A change to one line, or the removal of a whole list.

@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
+use super::access_tokens::{fields, unquote};
+
 const LOOPBACK: [IpNet; 2] = [
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
@@ -62,7 +64,7 @@ pub struct Rule {
 
 impl Name {
     fn parse(token: &str, is_database: bool) -> Name {
-        let text = token.replace('"', "");
+        let text = unquote(token);
         match token {
             "all" => Name::All,
             "replication" if is_database => Name::Replication,
@@ -90,7 +92,7 @@ impl Rule {
         use Transport::{Gss, Local, Plain, Ssl};
         let tokens = fields(line);
         let fields: Vec<String> = tokens.iter().map(|field| field.join(",")).collect();
-        let transports: &'static [Transport] = match fields.first()?.as_str() {
+        let transports: &'static [Transport] = match unquote(fields.first()?).as_str() {
             "local" => &[Local],
             "host" => &[Plain, Ssl, Gss],
             "hostssl" => &[Ssl],
@@ -140,9 +142,14 @@ impl Rule {
         self.transports == [Transport::Ssl] && !self.rejects()
     }
 
+    /// Whether this is its authentication method. Quotes do not change a method's meaning.
+    pub fn has_method(&self, name: &str) -> bool {
+        unquote(&self.method[0]) == name
+    }
+
     /// Whether its method is `reject`.
     pub fn rejects(&self) -> bool {
-        self.method[0] == "reject"
+        self.has_method("reject")
     }
 
     /// Whether it lets another host log in without proof of identity. The host itself answers `ident`.
@@ -153,7 +160,7 @@ impl Rule {
             .any(|it| it.starts_with("clientcert=verify"));
         self.for_loopback().is_some()
             && !has_certificate
-            && ["trust", "ident"].contains(&self.method[0].as_str())
+            && (self.has_method("trust") || self.has_method("ident"))
     }
 
     /// Whether it lets another host connect without encryption, unless one of `rules` comes first.
@@ -293,31 +300,6 @@ fn parse_address(field: &str) -> Option<Address> {
         _ if is_name => Some(Address::Named(field.to_ascii_lowercase())),
         _ => field.parse().ok().map(Address::Network),
     }
-}
-
-/// Splits a line into fields and each field into its tokens, as PostgreSQL does. Quotes are kept.
-fn fields(line: &str) -> Vec<Vec<String>> {
-    let mut fields: Vec<Vec<String>> = Vec::new();
-    let (mut token, mut is_quoted, mut continues_list) = (String::new(), false, false);
-    for c in line.chars().chain([' ']) {
-        is_quoted ^= c == '"';
-        if is_quoted || !(c == ',' || c == '#' || c.is_ascii_whitespace()) {
-            token.push(c);
-            continue;
-        }
-        if !token.is_empty() {
-            let token = std::mem::take(&mut token);
-            match fields.last_mut() {
-                Some(field) if continues_list => field.push(token),
-                _ => fields.push(vec![token]),
-            }
-            continues_list = c == ',';
-        }
-        if c == '#' {
-            break;
-        }
-    }
-    fields
 }
 
 #[cfg(test)]

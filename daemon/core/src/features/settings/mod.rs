@@ -1,6 +1,7 @@
 //! Cluster settings, which are replicated through Raft and can be changed at run time.
 
 pub mod access;
+pub mod access_tokens;
 pub(crate) mod apply;
 pub mod change;
 pub mod descriptor;

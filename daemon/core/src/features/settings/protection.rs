@@ -1,5 +1,7 @@
 //! The only definition of a change of settings that weakens protection.
 
+use super::access_tokens::fields;
+use super::hba_rule::Rule;
 use super::readable::show;
 use super::role::Role;
 use super::value::Value;
@@ -321,7 +323,7 @@ fn access(old: &Settings, new: &Settings) -> Vec<String> {
         lost.push(format!("{key}: the access rule `{line}` is removed"));
     }
     for (key, line) in lines_only_in(new, old) {
-        if words(line).skip(3).any(|word| word == "trust") {
+        if Rule::parse(line).is_some_and(|rule| rule.has_method("trust")) {
             lost.push(format!(
                 "{key}: clients are admitted without authentication"
             ));
@@ -347,17 +349,12 @@ fn lines_only_in<'a>(settings: &'a Settings, other: &Settings) -> Vec<(String, &
     for (list, lines) in &settings.access {
         for (number, line) in lines {
             let mut others = other.access.get(list).into_iter().flatten();
-            if !others.any(|(_, other)| words(other).eq(words(line))) {
+            if !others.any(|(_, other)| fields(other) == fields(line)) {
                 found.push((format!("{}.{number}", list.as_str()), line.as_str()));
             }
         }
     }
     found
-}
-
-fn words(line: &str) -> impl Iterator<Item = &str> {
-    line.split_whitespace()
-        .take_while(|word| !word.starts_with('#'))
 }
 
 #[cfg(test)]
@@ -414,5 +411,22 @@ mod tests {
         ] {
             assert!(with(old).weakenings(&with(new)).is_empty(), "{new}");
         }
+    }
+
+    #[test]
+    fn access_rules_are_read_with_their_quotes() {
+        let rule = |line: &str| with(&format!("hba.1={line}"));
+        for (line, is_trusted) in [
+            (r#"host all all all "trust""#, true),
+            (r#"host all "a #b" all trust"#, true),
+            ("host all all all trust#why", true),
+            (r#"host all "we trust them" all md5"#, false),
+        ] {
+            let lost = Settings::default().protection_warnings(&rule(line));
+            assert_eq!(lost.len(), usize::from(is_trusted), "{line}: {lost:?}");
+        }
+        let [old, new] = ["reject", "peer"].map(|it| rule(&format!("local all \"a #b\" {it}")));
+        let lost = old.protection_warnings(&new);
+        assert!(lost.len() == 1 && lost[0].contains("removed"), "{lost:?}");
     }
 }

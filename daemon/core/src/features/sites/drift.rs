@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::state::settings::{AccessLine, SiteSettings, Value};
 use crate::base::text::single_quoted;
+use crate::features::settings::access_tokens::fields;
 use crate::features::settings::hba_rule::Rule;
 use crate::features::settings::secrets::MASK;
 use crate::features::settings::{access, literal};
@@ -271,10 +272,8 @@ fn difference(is_breaking: bool, name: &str, detail: String, remedy: String) -> 
 }
 
 fn has_line(lines: &[AccessLine], line: &AccessLine) -> bool {
-    let words = || line.text.split_whitespace();
-    lines
-        .iter()
-        .any(|it| it.text.split_whitespace().eq(words()))
+    let wanted = fields(&line.text);
+    lines.iter().any(|it| fields(&it.text) == wanted)
 }
 
 /// `None` if both sites authenticate the connections of `rule` in the same way.
