@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
+use etherparse::TcpHeader;
 use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage,
@@ -18,9 +19,6 @@ use nix::sys::socket::{
 
 /// A segment can be lost, or arrive before the client has learned the new hardware address.
 const DELAYS_MS: [u64; 4] = [0, 600, 1500, 4000];
-const HEADER_BYTES: u16 = 20;
-/// A header of five words, and the flag ACK.
-const LENGTH_AND_FLAGS: u16 = 0x5010;
 const WINDOW: u16 = 1024;
 
 /// Sends the segments from the address of `server`, which this host may no longer have.
@@ -64,7 +62,7 @@ pub(super) fn provoke(server: SocketAddr, clients: &[SocketAddr]) -> io::Result<
     send_in_rounds(&DELAYS_MS, clients, |client| {
         sendmsg(
             raw.as_raw_fd(),
-            &[IoSlice::new(&segment(server, client))],
+            &[IoSlice::new(&segment(server, client)?)],
             &[source],
             MsgFlags::empty(),
             Some(&SockaddrStorage::from(SocketAddr::new(client.ip(), 0))),
@@ -97,38 +95,20 @@ fn send_in_rounds(
 }
 
 /// An empty TCP segment whose sequence numbers are zero.
-fn segment(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
-    let header = |checksum| {
-        [
-            from.port(),
-            to.port(),
-            0,
-            0,
-            0,
-            0,
-            LENGTH_AND_FLAGS,
-            WINDOW,
-            checksum,
-            0,
-        ]
+fn segment(from: SocketAddr, to: SocketAddr) -> io::Result<Vec<u8>> {
+    let mut header = TcpHeader::new(from.port(), to.port(), 0, WINDOW);
+    header.ack = true;
+    let checksum = match (from.ip(), to.ip()) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            header.calc_checksum_ipv4_raw(from.octets(), to.octets(), &[])
+        }
+        (IpAddr::V6(from), IpAddr::V6(to)) => {
+            header.calc_checksum_ipv6_raw(from.octets(), to.octets(), &[])
+        }
+        _ => return Err(io::Error::other("the address families differ")),
     };
-    let addresses = [from, to]
-        .into_iter()
-        .flat_map(|address| match address.ip() {
-            IpAddr::V4(ip) => ip.to_ipv6_compatible().segments(),
-            IpAddr::V6(ip) => ip.segments(),
-        });
-    let words = addresses
-        .chain([SockProtocol::Tcp as u16, HEADER_BYTES])
-        .chain(header(0));
-    let sum = words.fold(0_u16, |sum, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    });
-    header(!sum)
-        .into_iter()
-        .flat_map(u16::to_be_bytes)
-        .collect()
+    header.checksum = checksum.map_err(io::Error::other)?;
+    Ok(header.to_bytes().to_vec())
 }
 
 #[cfg(test)]
@@ -156,5 +136,24 @@ mod tests {
         assert_eq!(send(&[1, 4]), Ok(()));
         let expected = "could not send to 1 of 2 clients, including 192.0.2.1:40000: no route";
         assert_eq!(send(&[1, 3]), Err(expected.to_owned()));
+    }
+
+    #[test]
+    fn a_segment_is_a_bare_ack_with_the_checksum_of_its_addresses() {
+        for (from, to, expected) in [
+            (
+                "192.0.2.1:5432",
+                "192.0.2.2:40000",
+                "15389c4000000000000000005010040076580000",
+            ),
+            (
+                "[2001:db8::1]:5432",
+                "[2001:db8::2]:40000",
+                "15389c400000000000000000501004009ee70000",
+            ),
+        ] {
+            let bytes = segment(from.parse().unwrap(), to.parse().unwrap()).unwrap();
+            assert_eq!(hex::encode(bytes), expected);
+        }
     }
 }
