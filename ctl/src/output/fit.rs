@@ -38,26 +38,10 @@ fn widest<'a>(texts: impl Iterator<Item = &'a str>, at_least: usize) -> usize {
 
 /// Breaks lines at spaces, and within a word only if it is wider than `width`.
 pub fn wrap(text: &str, width: usize) -> String {
-    let mut lines = Vec::new();
-    for paragraph in text.lines() {
-        let mut line = String::new();
-        for (index, word) in paragraph.split(' ').enumerate() {
-            if index > 0 && measure_text_width(&line) + measure_text_width(word) < width {
-                line.push(' ');
-            } else if !line.is_empty() {
-                lines.push(std::mem::take(&mut line));
-            }
-            let is_split = measure_text_width(word) > width;
-            for letter in word.chars() {
-                if is_split && measure_text_width(&format!("{line}{letter}")) > width {
-                    lines.push(std::mem::take(&mut line));
-                }
-                line.push(letter);
-            }
-        }
-        lines.push(line);
-    }
-    lines.join("\n")
+    let options =
+        textwrap::Options::new(width).word_splitter(textwrap::WordSplitter::NoHyphenation);
+    let lines = text.lines().map(|line| textwrap::fill(line, &options));
+    Vec::from_iter(lines).join("\n")
 }
 
 /// Shows one field per line, as psql's expanded display does.
