@@ -3,11 +3,9 @@
 //! The scale is logarithmic, because values range from milliseconds to hours. Zero and unknown
 //! values have their own rows below and above it.
 
-use std::fmt::Write as _;
-
 use cluster_core::Estimate;
+use maud::{Html, html};
 
-use super::escape::escape;
 use super::model::{Entry, Measurement, RecoveryReport, Verdict};
 use crate::units::{format_duration, format_estimate, format_timestamp};
 
@@ -96,7 +94,7 @@ fn x(report: &RecoveryReport, at_unix_ms: u64) -> f64 {
 
 impl Chart {
     /// Returns a `figure` element, or a paragraph if there is nothing to draw.
-    pub(super) fn render(&self, report: &RecoveryReport) -> String {
+    pub(super) fn render(&self, report: &RecoveryReport) -> Html {
         let mut points: Vec<(&str, &Entry)> = Vec::new();
         for ((_, entries), marker) in report.sections().into_iter().zip(MARKERS) {
             let entries = entries.iter();
@@ -105,7 +103,7 @@ impl Chart {
         }
         let (id, title) = (self.id, self.title);
         if points.is_empty() {
-            return format!("<h3>{title}</h3>\n<p>Nothing was measured in this period.</p>\n");
+            return html! { h3 { (title) } p { "Nothing was measured in this period." } };
         }
         // A miss is drawn last, so that no other point hides it.
         points.sort_by_key(|(_, entry)| (self.measurement)(entry).verdict);
@@ -115,106 +113,87 @@ impl Chart {
         let values: Vec<u64> = values.chain(self.objective_ms).collect();
         let scale = Scale::around(&values);
         let missed = measured.iter().filter(|it| it.verdict == Verdict::Missed);
-        let mut svg = format!(
-            "<figure>\n<h3>{title}</h3>\n<svg viewBox=\"0 0 870 284\" role=\"img\" \
-             aria-labelledby=\"{id}-title {id}-desc\">\n<title id=\"{id}-title\">{title} over \
-             time</title>\n<desc id=\"{id}-desc\">Logarithmic scale. Values: {}. Above the \
-             objective: {}. The tables below list every value.</desc>\n",
-            points.len(),
-            missed.count()
-        );
-        axes(&mut svg, report, &scale);
-        self.objective(&mut svg, &scale);
-        for ((marker, entry), measurement) in points.into_iter().zip(measured) {
-            let (x, y) = (
-                x(report, entry.what.at_unix_ms),
-                scale.y(measurement.value.ms()),
-            );
-            let _ = writeln!(
-                svg,
-                "<path class=\"point{}\" d=\"M{x:.1} {y:.1}{marker}\"><title>{}, {}: {} \
-                 ({})</title></path>",
-                classes(measurement),
-                escape(&entry.what.kind),
-                format_timestamp(entry.what.at_unix_ms),
-                format_estimate(measurement.value),
-                measurement.verdict.as_str()
-            );
+        html! {
+            figure {
+                h3 { (title) }
+                svg viewBox="0 0 870 284" role="img" aria-labelledby={ (id) "-title " (id) "-desc" } {
+                    title id={ (id) "-title" } { (title) " over time" }
+                    desc id={ (id) "-desc" } {
+                        "Logarithmic scale. Values: " (points.len()) ". Above the objective: "
+                        (missed.count()) ". The tables below list every value."
+                    }
+                    (axes(report, &scale))
+                    @if let Some(ms) = self.objective_ms { (objective(ms, &scale)) }
+                    @for (marker, entry) in points { (self.point(report, &scale, marker, entry)) }
+                }
+                (legend(report))
+            }
         }
-        format!("{svg}</svg>\n{}</figure>\n", legend(report))
     }
 
-    fn objective(&self, svg: &mut String, scale: &Scale) {
-        let Some(ms) = self.objective_ms else {
-            return;
-        };
-        let y = scale.y(Some(ms));
-        let _ = writeln!(
-            svg,
-            "<path class=\"objective\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/><text class=\"limit\" \
-             x=\"{:.1}\" y=\"{:.1}\">Objective: {}</text>",
-            LEFT + 4.0,
-            y - 6.0,
-            format_duration(ms)
-        );
+    fn point(&self, report: &RecoveryReport, scale: &Scale, marker: &str, entry: &Entry) -> Html {
+        let Measurement { value, verdict, .. } = (self.measurement)(entry);
+        let (x, y) = (x(report, entry.what.at_unix_ms), scale.y(value.ms()));
+        let is_measured = matches!(value, Estimate::Measured(_));
+        html! {
+            path.point.missed[verdict == Verdict::Missed].hollow[!is_measured]
+                d=(format!("M{x:.1} {y:.1}{marker}")) {
+                title {
+                    (entry.what.kind) ", " (format_timestamp(entry.what.at_unix_ms)) ": "
+                    (format_estimate(value)) " (" (verdict.as_str()) ")"
+                }
+            }
+        }
     }
 }
 
-fn classes(measurement: Measurement) -> String {
-    let missed = match measurement.verdict {
-        Verdict::Missed => " missed",
-        Verdict::Met | Verdict::Unknown | Verdict::NoObjective => "",
-    };
-    let hollow = match measurement.value {
-        Estimate::Measured(_) => "",
-        Estimate::AtLeast(_) | Estimate::AtMost(_) | Estimate::Unknown => " hollow",
-    };
-    format!("{missed}{hollow}")
+fn objective(ms: u64, scale: &Scale) -> Html {
+    let y = scale.y(Some(ms));
+    html! {
+        path.objective d=(format!("M{LEFT} {y:.1}H{RIGHT}")) {}
+        text.limit x=(LEFT + 4.0) y=(y.round() - 6.0) { "Objective: " (format_duration(ms)) }
+    }
 }
 
-fn axes(svg: &mut String, report: &RecoveryReport, scale: &Scale) {
+fn axes(report: &RecoveryReport, scale: &Scale) -> Html {
     let grid = GRID.iter();
     let grid = grid.filter(|(ms, _)| (scale.low..=scale.high).contains(ms));
     let grid = grid.map(|(ms, label)| (scale.y(Some(*ms)), *label));
-    for (y, label) in grid.chain([(UNKNOWN_ROW, "unknown"), (ZERO_ROW, "0")]) {
-        let _ = writeln!(
-            svg,
-            "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/><text x=\"{:.1}\" y=\"{:.1}\" \
-             text-anchor=\"end\">{label}</text>",
-            LEFT - 8.0,
-            y + 4.0
-        );
-    }
     let (since, until) = (report.since_unix_ms, report.until_unix_ms);
     let middle = since + until.saturating_sub(since) / 2;
-    for (at, anchor) in [(since, "start"), (middle, "middle"), (until, "end")] {
-        if since < until || anchor == "middle" {
-            let _ = writeln!(
-                svg,
-                "<path class=\"grid\" d=\"M{x:.1} {UNKNOWN_ROW}V{:.1}\"/><text x=\"{x:.1}\" \
-                 y=\"{TIME_LABELS}\" text-anchor=\"{anchor}\">{}</text>",
-                ZERO_ROW + 12.0,
-                format_timestamp(at),
-                x = x(report, at)
-            );
+    html! {
+        @for (y, label) in grid.chain([(UNKNOWN_ROW, "unknown"), (ZERO_ROW, "0")]) {
+            path.grid d=(format!("M{LEFT} {y:.1}H{RIGHT}")) {}
+            text x=(LEFT - 8.0) y=(y.round() + 4.0) text-anchor="end" { (label) }
+        }
+        @for (at, anchor) in [(since, "start"), (middle, "middle"), (until, "end")] {
+            @if since < until || anchor == "middle" {
+                @let x = format!("{:.1}", x(report, at));
+                path.grid d=(format!("M{x} {UNKNOWN_ROW}V{}", ZERO_ROW + 12.0)) {}
+                text x=(x) y=(TIME_LABELS) text-anchor=(anchor) { (format_timestamp(at)) }
+            }
         }
     }
 }
 
-fn legend(report: &RecoveryReport) -> String {
+fn legend(report: &RecoveryReport) -> Html {
     let sections = report.sections().into_iter().zip(MARKERS);
-    let items = sections.map(|((title, _), marker)| (title, marker, ""));
+    let items = sections.map(|((title, _), marker)| (title, marker, "key"));
     let others = [
-        ("Objective missed", MARKERS[0], " missed"),
-        ("Bound or unknown", MARKERS[0], " hollow"),
+        ("Objective missed", MARKERS[0], "key missed"),
+        ("Bound or unknown", MARKERS[0], "key hollow"),
     ];
-    let mut html = "<figcaption>".to_owned();
-    for (title, marker, class) in items.chain(others) {
-        let _ = write!(
-            html,
-            "<span><svg viewBox=\"0 0 16 16\" aria-hidden=\"true\"><path class=\"key{class}\" \
-             d=\"M8 8{marker}\"/></svg> {title}</span> "
-        );
+    html! {
+        figcaption {
+            @for (title, marker, class) in items.chain(others) {
+                span {
+                    svg viewBox="0 0 16 16" aria-hidden="true" {
+                        path class=(class) d={ "M8 8" (marker) } {}
+                    }
+                    " " (title)
+                }
+                " "
+            }
+        }
     }
-    html + "</figcaption>\n"
 }

@@ -1,13 +1,12 @@
 //! Renders the report as one HTML document without scripts or external resources.
 
-use std::fmt::Write as _;
+use maud::{DOCTYPE, Html, ToHtml, html};
 
 use super::chart::Chart;
-use super::escape::escape;
 use super::model::{Entry, Measurement, RecoveryReport, TOTALS, Verdict};
 use crate::units::{format_duration, format_estimate, format_timestamp};
 
-const STYLE: &str = include_str!("report.css");
+const STYLE: Html = Html::from_already_escaped_const(include_str!("report.css"));
 
 const ENTRY_COLUMNS: [&str; 8] = [
     "Time",
@@ -50,41 +49,56 @@ const DEFINITIONS: [(&str, &str); 5] = [
 ];
 
 pub(super) fn render(report: &RecoveryReport) -> String {
-    let title = format!("Disaster recovery report: {}", escape(&report.cluster));
-    let mut html = format!(
-        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta \
-         http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src \
-         'unsafe-inline'\">\n<meta name=\"viewport\" content=\"width=device-width, \
-         initial-scale=1\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n\
-         <main>\n<h1>{title}</h1>\n"
-    );
-    html += &facts(report);
-    if !report.caveats.is_empty() {
-        html += "<ul class=\"caveats\" aria-label=\"Limits of this report\">\n";
-        for caveat in &report.caveats {
-            let _ = writeln!(html, "<li>{}</li>", escape(caveat));
+    let title = format!("Disaster recovery report: {}", report.cluster);
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta http-equiv="Content-Security-Policy"
+                    content="default-src 'none'; style-src 'unsafe-inline'";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) }
+                style { (STYLE) }
+            }
+            body { main { h1 { (title) } (content(report)) } }
         }
-        html += "</ul>\n";
-    }
-    let totals = report.totals();
-    html += "<h2>Summary</h2>\n";
-    html += &table(&TOTALS, totals.iter().map(|row| text_cells(row)));
-    html += "<h2>Over time</h2>\n";
-    for chart in charts(report) {
-        html += &chart.render(report);
-    }
-    for (title, entries) in report.sections() {
-        let _ = writeln!(html, "<h2>{title}</h2>");
-        match entries {
-            [] => html += "<p>None recorded in this period.</p>\n",
-            entries => html += &table(&ENTRY_COLUMNS, entries.iter().map(entry_cells)),
+    };
+    let page = page.into_string();
+    let plain = page.chars().map(|character| match character {
+        // Bidirectional overrides could make a text read differently than it was written.
+        '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}' => char::REPLACEMENT_CHARACTER,
+        _ if character.is_control() => ' ',
+        _ => character,
+    });
+    plain.chain(['\n']).collect()
+}
+
+fn content(report: &RecoveryReport) -> Html {
+    html! {
+        (facts(report))
+        @if !report.caveats.is_empty() {
+            ul.caveats aria-label="Limits of this report" {
+                @for caveat in &report.caveats { li { (caveat) } }
+            }
         }
+        h2 { "Summary" }
+        (table(&TOTALS, report.totals()))
+        h2 { "Over time" }
+        @for chart in charts(report) { (chart.render(report)) }
+        @for (title, entries) in report.sections() {
+            h2 { (title) }
+            @if entries.is_empty() {
+                p { "None recorded in this period." }
+            } @else {
+                (table(&ENTRY_COLUMNS, entries.iter().map(entry_cells)))
+            }
+        }
+        h2 { "Objectives at the time of this report" }
+        (current(report))
+        h2 { "Definitions" }
+        (list(&DEFINITIONS))
     }
-    html += "<h2>Objectives at the time of this report</h2>\n";
-    html += &current(report);
-    html += "<h2>Definitions</h2>\n";
-    html += &list(&DEFINITIONS);
-    html + "</main>\n</body>\n</html>\n"
 }
 
 fn charts(report: &RecoveryReport) -> [Chart; 2] {
@@ -104,7 +118,7 @@ fn charts(report: &RecoveryReport) -> [Chart; 2] {
     ]
 }
 
-fn facts(report: &RecoveryReport) -> String {
+fn facts(report: &RecoveryReport) -> Html {
     let objective = |ms: Option<u64>| ms.map_or_else(|| "not set".to_owned(), format_duration);
     let view = if report.is_stale { "stale" } else { "current" };
     let source = format!("member {} ({view} view)", report.answered_by);
@@ -124,16 +138,16 @@ fn facts(report: &RecoveryReport) -> String {
     ])
 }
 
-fn current(report: &RecoveryReport) -> String {
+fn current(report: &RecoveryReport) -> Html {
     let time = |ms: Option<u64>| ms.map(format_duration).unwrap_or_default();
     let rows = report.current.iter().map(|objective| {
-        text_cells(&[
+        [
             objective.name.clone(),
             time(objective.limit_ms),
             time(objective.measured_ms),
             objective.verdict.clone(),
             objective.of.clone(),
-        ])
+        ]
     });
     table(
         &["Objective", "At most", "Measured", "Verdict", "What"],
@@ -141,68 +155,58 @@ fn current(report: &RecoveryReport) -> String {
     )
 }
 
-fn list(items: &[(&str, impl AsRef<str>)]) -> String {
-    let mut html = "<dl>\n".to_owned();
-    for (term, text) in items {
-        let _ = writeln!(html, "<dt>{term}</dt><dd>{}</dd>", escape(text.as_ref()));
-    }
-    html + "</dl>\n"
+fn list(items: &[(&str, impl ToHtml)]) -> Html {
+    html! { dl { @for (term, text) in items { dt { (term) } dd { (text) } } } }
 }
 
-/// The cells are HTML. The first one heads its row.
-fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let mut html = "<table>\n<thead><tr>".to_owned();
-    for column in columns {
-        let _ = write!(html, "<th scope=\"col\">{column}</th>");
-    }
-    html += "</tr></thead>\n<tbody>\n";
-    for row in rows {
-        html += "<tr>";
-        for (column, cell) in row.iter().enumerate() {
-            let _ = match column {
-                0 => write!(html, "<th scope=\"row\">{cell}</th>"),
-                _ => write!(html, "<td>{cell}</td>"),
-            };
+/// The first cell heads its row.
+fn table<Row>(columns: &[&str], rows: impl IntoIterator<Item = Row>) -> Html
+where
+    Row: IntoIterator<Item: ToHtml>,
+{
+    html! {
+        table {
+            thead { tr { @for column in columns { th scope="col" { (column) } } } }
+            tbody {
+                @for row in rows {
+                    tr {
+                        @for (column, cell) in row.into_iter().enumerate() {
+                            @if column == 0 { th scope="row" { (cell) } } @else { td { (cell) } }
+                        }
+                    }
+                }
+            }
         }
-        html += "</tr>\n";
     }
-    html + "</tbody>\n</table>\n"
 }
 
-fn text_cells(texts: &[String]) -> Vec<String> {
-    texts.iter().map(|text| escape(text)).collect()
-}
-
-fn entry_cells(entry: &Entry) -> Vec<String> {
+fn entry_cells(entry: &Entry) -> [Html; 8] {
     let what = &entry.what;
-    vec![
-        format_timestamp(what.at_unix_ms),
-        escape(&what.kind),
-        escape(&what.outcome),
+    [
+        format_timestamp(what.at_unix_ms).to_html(),
+        what.kind.to_html(),
+        what.outcome.to_html(),
         measurement(entry.rto),
         measurement(entry.rpo),
         verdict(entry.verdict),
-        escape(&what.by),
-        escape(&what.detail),
+        what.by.to_html(),
+        what.detail.to_html(),
     ]
 }
 
-fn measurement(measurement: Measurement) -> String {
-    let value = format_estimate(measurement.value);
-    match measurement.objective_ms.map(format_duration) {
-        Some(limit) => format!(
-            "{value}<small>{limit}: {}</small>",
-            verdict(measurement.verdict)
-        ),
-        None => value,
+fn measurement(measurement: Measurement) -> Html {
+    html! {
+        (format_estimate(measurement.value))
+        @if let Some(limit) = measurement.objective_ms {
+            small { (format_duration(limit)) ": " (verdict(measurement.verdict)) }
+        }
     }
 }
 
-fn verdict(verdict: Verdict) -> String {
+fn verdict(verdict: Verdict) -> Html {
+    let name = verdict.as_str();
     match verdict {
-        Verdict::NoObjective => verdict.as_str().to_owned(),
-        Verdict::Met | Verdict::Unknown | Verdict::Missed => {
-            format!("<span class=\"{0}\">{0}</span>", verdict.as_str())
-        }
+        Verdict::NoObjective => name.to_html(),
+        Verdict::Met | Verdict::Unknown | Verdict::Missed => html! { span class=(name) { (name) } },
     }
 }

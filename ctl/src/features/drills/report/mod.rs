@@ -4,7 +4,6 @@
 mod build;
 mod changes;
 mod chart;
-mod escape;
 mod html;
 mod model;
 #[cfg(test)]
