@@ -102,7 +102,7 @@ impl DaemonConfig {
         }
         let mut merged = Table::new();
         for file in &files {
-            let text = std::fs::read_to_string(file);
+            let text = cluster_host::text::read(file);
             let table = text.and_then(|text| config_files::parse(&text).map_err(io::Error::other));
             config_files::merge(&mut merged, table.map_err(|error| naming(file, error))?);
         }

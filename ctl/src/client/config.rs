@@ -220,16 +220,19 @@ impl ClientConfig {
 }
 
 fn read_config_file(path: &Path) -> Result<ConfigFile, CliError> {
-    let text = std::fs::read_to_string(path)
+    let text = cluster_host::text::read(path)
         .map_err(|error| usage(format!("could not read {}: {error}", path.display())))?;
     toml::from_str(&text).map_err(|error| usage(format!("{}: {error}", path.display())))
 }
 
 pub(crate) fn read_token(path: &Path) -> Result<String, CliError> {
-    let bytes = read("--token-file", path)?;
-    // Strip a byte order mark, as the members do.
-    let text = String::from_utf8_lossy(&bytes);
-    let text = text.trim_start_matches('\u{feff}').trim_end().to_owned();
+    let text = cluster_host::text::read(path).map_err(|error| {
+        usage(format!(
+            "--token-file: could not read {}: {error}",
+            path.display()
+        ))
+    })?;
+    let text = text.trim_end().to_owned();
     if text.is_empty() {
         return Err(usage(format!("--token-file: {} is empty", path.display())));
     }

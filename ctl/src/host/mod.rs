@@ -194,7 +194,8 @@ impl Host {
     /// Records that the cluster exists, so that this member never forms another.
     pub fn forbid_forming(&self) -> Result<(), CliError> {
         let path = config_path(config::FILE);
-        match files::read(&path)? {
+        let text = cluster_host::files::if_exists(cluster_host::text::read(&path));
+        match text.map_err(|cause| files::error("read", &path, cause))? {
             Some(text) => files::write(&path, &config::with_join_only(&text), config::mode(&text)),
             None => Err(refused("clusterd.toml has been removed")),
         }

@@ -114,18 +114,18 @@ impl JoinString {
     /// # Errors
     /// The text is not a complete join string for this purpose.
     pub fn read(argument: &str, purpose: Purpose) -> Result<JoinString, CliError> {
-        if argument != "-" {
-            return JoinString::parse(argument, purpose);
-        }
-        let mut text = String::new();
-        let mut input = io::stdin().lock().take(MAX_INPUT_BYTES);
-        let read = if io::stdin().is_terminal() {
+        let input = || io::stdin().lock().take(MAX_INPUT_BYTES);
+        let text = if argument != "-" {
+            // `$(cat FILE)` keeps a byte order mark.
+            cluster_host::text::read_from(argument.as_bytes())
+        } else if io::stdin().is_terminal() {
             eprint!("Paste the join string: ");
-            input.read_line(&mut text)
+            let mut line = String::new();
+            input().read_line(&mut line).map(|_| line)
         } else {
-            input.read_to_string(&mut text)
+            cluster_host::text::read_from(input())
         };
-        read.map_err(|error| {
+        let text = text.map_err(|error| {
             let text = format!("could not read the join string from stdin: {error}");
             CliError::new(ExitKind::Usage, text)
         })?;
@@ -134,7 +134,7 @@ impl JoinString {
 
     fn parse(text: &str, purpose: Purpose) -> Result<JoinString, CliError> {
         let usage = |message: &str| CliError::new(ExitKind::Usage, message);
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = text.trim();
         let (prefix, remedy) = (purpose.prefix(), purpose.remedy());
         let Some(encoded) = text.strip_prefix(prefix) else {
             let mut purposes = [Purpose::Member, Purpose::Site, Purpose::Application].into_iter();
@@ -207,7 +207,7 @@ mod tests {
             format!("\u{feff}{word}\r\n"),
             format!("    {word}\n"),
         ] {
-            let parsed = JoinString::parse(&text, Purpose::Member);
+            let parsed = JoinString::read(&text, Purpose::Member);
             assert!(parsed.ok() == Some(sample()), "{text}");
         }
     }

@@ -22,6 +22,7 @@ mod secret;
 pub mod shared_secrets;
 pub mod shell;
 pub mod system;
+pub mod text;
 pub mod time;
 pub mod tls;
 pub mod user;

@@ -28,7 +28,8 @@ impl KeyCopies {
             return Ok(None);
         }
         // With a link, another user could choose which of root's files is copied.
-        let text = io::read_to_string(links::open(path, OpenOptions::new().read(true), None)?)?;
+        let text =
+            cluster_host::text::read_from(links::open(path, OpenOptions::new().read(true), None)?)?;
         let copy = state_dir
             .join(DIRECTORY)
             .join(&digest(&path.to_string_lossy())[..16]);

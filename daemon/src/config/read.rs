@@ -32,7 +32,7 @@ pub(super) fn file(path: &Path) -> Result<(ConfigFile, Permissions), Error> {
     }
     let (mut merged, mut permissions) = (Table::new(), Permissions::default());
     for file_path in &files {
-        let text = std::fs::read_to_string(file_path).map_err(read_error(file_path))?;
+        let text = cluster_host::text::read(file_path).map_err(read_error(file_path))?;
         let file: ConfigFile = toml::from_str(&text).map_err(|error| {
             syntax_error(file_path, config_files::syntax_problem(&text, &error))
         })?;
@@ -88,7 +88,7 @@ type Origins = BTreeMap<String, (PathBuf, usize)>;
 fn origins(path: &Path) -> Origins {
     let mut origins = Origins::new();
     for file in config_files::list(path).unwrap_or_default() {
-        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let text = cluster_host::text::read(&file).unwrap_or_default();
         for (key, line) in config_files::key_lines(&text) {
             // A later array replaces an earlier one. Its own elements sort after its key.
             let key = canonical(&key);

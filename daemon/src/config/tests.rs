@@ -309,6 +309,14 @@ fn secret_is_stripped_of_bom_and_trailing_newline() {
 }
 
 #[test]
+fn a_malformed_secret_file_is_refused() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("secret"), b"a-long-enough-s\xe9cret").expect("written");
+    let problems = fixture.problems(&fixture.good());
+    assert_has(&problems, "security.cluster_secret_file", "invalid UTF-8");
+}
+
+#[test]
 fn a_secret_file_open_to_all_is_refused() {
     let fixture = Fixture::new();
     fs::set_permissions(fixture.path("secret"), fs::Permissions::from_mode(0o644)).expect("chmod");

@@ -31,7 +31,7 @@ pub fn write_environment(config: &Path, target: &Path) -> anyhow::Result<()> {
     for path in config_files::list(config)? {
         require_root_only(&path)?;
         // The parser's error quotes the line, which may contain a secret.
-        let table = toml::from_str::<Table>(&files::read_lossy(&path)?).ok();
+        let table = toml::from_str::<Table>(&cluster_host::text::read(&path)?).ok();
         let table = table.with_context(|| format!("{} is not valid TOML", path.display()))?;
         config_files::merge(&mut merged, table);
     }

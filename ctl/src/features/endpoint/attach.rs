@@ -78,7 +78,7 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
         .map(|text| JoinString::read(text, Purpose::Application))
         .transpose()?;
     let read = |path: &Path| {
-        std::fs::read_to_string(path).map_err(|cause| usage(format!("--passfile: {cause}")))
+        cluster_host::text::read(path).map_err(|cause| usage(format!("--passfile: {cause}")))
     };
     let logins = args
         .passfile

@@ -124,7 +124,7 @@ pub(super) struct Login {
 /// Parses libpq's password file. Its hosts and ports are ignored, so a role can have only one password.
 pub(super) fn parse_passfile(text: &str) -> Result<Vec<Login>, CliError> {
     let mut logins = Vec::<Login>::new();
-    for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+    for (index, line) in text.lines().enumerate() {
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
@@ -179,8 +179,9 @@ mod tests {
 
     #[test]
     fn a_password_file_is_read_as_libpq_reads_it() {
-        let logins =
-            parse_passfile("\u{feff}# note\r\n\r\n*:*:*:a: x\\:y\\\\ \r\nh:1:shop:b:z").unwrap();
+        let file = "\u{feff}# note\r\n\r\n*:*:*:a: x\\:y\\\\ \r\nh:1:shop:b:z";
+        let text = cluster_host::text::read_from(file.as_bytes()).unwrap();
+        let logins = parse_passfile(&text).unwrap();
         let found: Vec<_> = logins
             .iter()
             .map(|it| (it.database.as_deref(), &*it.role, &*it.password))

@@ -95,16 +95,16 @@ pub(crate) async fn require_all(
 /// path, in case the secret itself was given in its place.
 pub(crate) fn read_secret(what: &str, path: &Path) -> Result<String, CliError> {
     let text = if path != Path::new("-") {
-        std::fs::read_to_string(path)
+        cluster_host::text::read(path)
     } else if io::stdin().is_terminal() {
         eprint!("Enter the {what}: ");
         console::Term::stderr().read_secure_line()
     } else {
-        io::read_to_string(io::stdin())
+        cluster_host::text::read_from(io::stdin())
     };
     let text =
         text.map_err(|error| usage(format!("could not read the file with the {what}: {error}")))?;
-    match text.trim_start_matches('\u{feff}').trim_end() {
+    match text.trim_end() {
         "" => Err(usage(format!("the {what} is empty"))),
         text if text.contains(char::is_control) => {
             Err(usage(format!("the {what} must be one line")))

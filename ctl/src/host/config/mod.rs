@@ -220,7 +220,7 @@ pub fn with_join_only(text: &str) -> String {
     }
     match text.strip_prefix(HEADER) {
         Some(keys) => format!("{HEADER}join_only = true\n{keys}"),
-        None => format!("join_only = true\n{}", text.trim_start_matches('\u{feff}')),
+        None => format!("join_only = true\n{text}"),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Loads a Patroni configuration from a file or a directory, and from `PATRONI_…` variables.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster_host::files;
@@ -69,7 +68,8 @@ pub fn read(path: &Path) -> Result<Entries, ReadError> {
 }
 
 fn read_file(path: &Path) -> Result<Entries, ReadError> {
-    let text = fs::read_to_string(path).map_err(|error| ReadError::File(path.to_owned(), error))?;
+    let text =
+        cluster_host::text::read(path).map_err(|error| ReadError::File(path.to_owned(), error))?;
     match yaml::parse(&text) {
         Ok(Node::Map(entries)) => Ok(entries),
         Ok(_) => Err(ReadError::NotMapping(path.to_owned())),

@@ -42,8 +42,7 @@ impl Node {
 }
 
 /// Parses one document.
-pub fn parse(text: &str) -> Result<Node, serde_yaml_ng::Error> {
-    let document = text.trim_start_matches('\u{feff}');
+pub fn parse(document: &str) -> Result<Node, serde_yaml_ng::Error> {
     Reader { document }.deserialize(serde_yaml_ng::Deserializer::from_str(document))
 }
 
@@ -217,6 +216,7 @@ mod tests {
             ("n", text("n")),
         ] {
             let document = format!("\u{feff}a: é\r\nkey: {written} # comment\r\n");
+            let document = cluster_host::text::read_from(document.as_bytes()).unwrap();
             assert_eq!(entries(&document)["key"], expected, "{written}");
         }
     }

@@ -40,7 +40,7 @@ impl Secrets {
             ("identity", &args.identity),
         ] {
             if let Some(path) = path {
-                let text = std::fs::read_to_string(path);
+                let text = cluster_host::text::read(path);
                 let text = text.map_err(|error| {
                     usage(format!(
                         "--{name}: could not read {}: {error}",

@@ -22,7 +22,7 @@ pub(crate) fn read(path: &Path) -> Result<String, ReadError> {
     if mode & 0o077 != 0 {
         return Err(ReadError::Exposed { mode });
     }
-    Ok(std::fs::read_to_string(path)?)
+    Ok(cluster_host::text::read(path)?)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Resolves secrets and validates `[security]`.
 
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -27,9 +28,6 @@ pub(super) struct SecretSource<'a> {
     pub(super) file: &'a Option<PathBuf>,
 }
 
-/// Some editors prepend this to a file; it is not part of the secret.
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
 impl Validator<'_> {
     pub(super) fn secret(&mut self, source: SecretSource<'_>) -> Option<Secret> {
         let SecretSource {
@@ -47,11 +45,17 @@ impl Validator<'_> {
             if overriding.is_none() {
                 self.private_file(&file_key, path);
             }
-            std::fs::read_to_string(path).ok().map(|text| {
-                text.trim_start_matches(BYTE_ORDER_MARK)
-                    .trim_end()
-                    .to_owned()
-            })
+            let text = cluster_host::text::read(path);
+            // `private_file` has reported a file that cannot be opened.
+            if let (Err(error), None) = (&text, &overriding)
+                && error.kind() == ErrorKind::InvalidData
+            {
+                self.problem(
+                    &file_key,
+                    format!("could not read {}: {error}", path.display()),
+                );
+            }
+            text.ok().map(|text| text.trim_end().to_owned())
         } else {
             inline.as_ref().map(|secret| secret.expose().to_owned())
         };

@@ -1,7 +1,6 @@
 //! `settings edit` and `settings apply`: changes the settings from an editor or a file.
 
 use std::fmt::Write as _;
-use std::io::Read as _;
 use std::process::Command;
 
 use cluster_core::features::settings::key;
@@ -37,7 +36,7 @@ pub async fn edit(context: &Context, change: &ChangeArgs) -> Result<(), CliError
     std::io::Write::write_all(&mut file, before.as_bytes()).map_err(CliError::unexpected)?;
     loop {
         run_editor(file.path())?;
-        let after = std::fs::read_to_string(file.path()).map_err(CliError::unexpected)?;
+        let after = cluster_host::text::read(file.path()).map_err(CliError::unexpected)?;
         if after == before {
             return Err(CliError::new(ExitKind::Usage, "nothing was changed"));
         }
@@ -89,15 +88,11 @@ fn add_removals(shown: &[v1::SettingsRow], assignments: &mut Vec<v1::Assignment>
 /// # Errors
 /// The file cannot be read, or the request is refused, reaches no member or times out.
 pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), CliError> {
-    let read = if args.file.as_os_str() == "-" {
-        let mut bytes = Vec::new();
-        let result = std::io::stdin().read_to_end(&mut bytes);
-        result.map(|_| bytes)
+    let text = if args.file.as_os_str() == "-" {
+        cluster_host::text::read_from(std::io::stdin())
     } else {
-        std::fs::read(&args.file)
+        cluster_host::text::read(&args.file)
     };
-    let read = read.map_err(|error| error.to_string());
-    let text = read.and_then(|bytes| input::decode(&bytes));
     let text = text.map_err(|error| {
         let path = args.file.display();
         CliError::new(ExitKind::Usage, format!("could not read {path}: {error}"))

@@ -135,15 +135,13 @@ fn read_token(path: &Path) -> Result<String, CliError> {
         let text = format!("could not read the report {}: {cause}", path.display());
         CliError::new(ExitKind::Usage, text)
     };
-    let mut text = String::new();
-    let read = if path == Path::new("-") {
-        std::io::stdin()
-            .take(REPORT_LIMIT)
-            .read_to_string(&mut text)
+    let text = if path == Path::new("-") {
+        cluster_host::text::read_from(std::io::stdin().take(REPORT_LIMIT))
     } else {
-        std::fs::File::open(path).and_then(|file| file.take(REPORT_LIMIT).read_to_string(&mut text))
+        std::fs::File::open(path)
+            .and_then(|file| cluster_host::text::read_from(file.take(REPORT_LIMIT)))
     };
-    read.map_err(|error| invalid(error.to_string()))?;
+    let text = text.map_err(|error| invalid(error.to_string()))?;
     let report: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     let token = report["token"].as_str().map(str::to_owned);
     token.ok_or_else(|| invalid("expected the output of `report-timestamp -o json`".to_owned()))

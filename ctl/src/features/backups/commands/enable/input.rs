@@ -81,9 +81,8 @@ pub(super) fn identity(args: &EnableBackups, setup: &mut BackupSetup) -> Result<
         return Ok(String::new());
     };
     // The path is omitted, in case the key itself was given.
-    let text = std::fs::read_to_string(file)
+    let text = cluster_host::text::read(file)
         .map_err(|error| usage(format!("--identity: could not read the file: {error}")))?;
-    let text = text.trim_start_matches('\u{feff}');
     if !text.contains("AGE-SECRET-KEY-") {
         return Err(usage(
             "--identity: the file has no private key (see `clusterd-backup key generate`)",
@@ -109,7 +108,7 @@ pub(super) fn identity(args: &EnableBackups, setup: &mut BackupSetup) -> Result<
 /// Adds the file's public options to `store`, and returns the others.
 fn split_credentials(file: &Path, store: &mut Store) -> Result<v1::StoreSecrets, CliError> {
     let name = file.display();
-    let text = std::fs::read_to_string(file)
+    let text = cluster_host::text::read(file)
         .map_err(|error| usage(format!("could not read {name}: {error}")))?;
     // The parser's message would quote a secret.
     let invalid = || {

@@ -24,7 +24,7 @@ pub(super) struct Document {
 impl Document {
     pub fn read(path: &Path) -> Result<Document, CliError> {
         let invalid = |cause: &str| usage(format!("could not read {}: {cause}", path.display()));
-        let text = fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))?;
+        let text = cluster_host::text::read(path).map_err(|error| invalid(&error.to_string()))?;
         let original: Table = toml::from_str(&text)
             .map_err(|error| invalid(&cluster_host::config_files::syntax_problem(&text, &error)))?;
         Ok(Document {

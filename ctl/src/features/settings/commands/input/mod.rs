@@ -53,34 +53,11 @@ pub(super) fn removal(key: &str) -> v1::Assignment {
     Entry::new(key).assignment()
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell's `>` writes.
-///
-/// # Errors
-/// The bytes are neither.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-        text.ok_or_else(|| "invalid UTF-16".to_owned())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let valid = &bytes[..error.utf8_error().valid_up_to()];
-            let line = valid.split(|byte| *byte == b'\n').count();
-            format!("line {line}: invalid character (save the file as UTF-8)")
-        }),
-    }
-}
-
 /// Reads a file in any of the supported formats.
 ///
 /// # Errors
 /// One message for each malformed or ambiguous line.
 pub fn read(text: &str) -> Result<Input, Vec<String>> {
-    let text = text.trim_start_matches('\u{feff}');
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut entries = if is_structured(&text) {
         structured::read(&text)?
@@ -195,7 +172,8 @@ mod tests {
              SELECT pg_reload_conf();\n",
             "---\nwork_mem: 8MB\nrandom_page_cost: 1.1\n",
         ] {
-            let input = read(text).expect(text);
+            let file = cluster_host::text::read_from(text.as_bytes()).expect(text);
+            let input = read(&file).expect(text);
             let expected = "p.work_mem=8MB|p.random_page_cost=1.1";
             assert_eq!(sent(&input.assignments), expected, "{text}");
         }
@@ -297,12 +275,5 @@ mod tests {
             let expected = "f: line 2: rpo: no\nf: line 3: db1: bad \"work_mem\"\nbusy";
             assert_eq!(located.message, expected, "{text}");
         }
-    }
-
-    #[test]
-    fn decodes_utf16_and_refuses_other_encodings() {
-        assert_eq!(decode(b"\xff\xfek\0=\0"), Ok("k=".to_owned()));
-        assert_eq!(decode(b"\xfe\xff\0k\0="), Ok("k=".to_owned()));
-        assert!(decode(b"caf\xe9").is_err_and(|error| error.contains("UTF-8")));
     }
 }
