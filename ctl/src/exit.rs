@@ -130,6 +130,16 @@ pub fn report(error: &CliError) -> ExitCode {
     ExitCode::from(error.kind.code())
 }
 
+/// An error for a command that cannot work in the current state.
+pub fn refused(text: impl Into<String>) -> CliError {
+    CliError::new(ExitKind::Refused, text)
+}
+
+/// An error for an invalid option or configuration.
+pub fn usage(text: impl Into<String>) -> CliError {
+    CliError::new(ExitKind::Usage, text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,7 @@ use cluster_core::base::address::Address;
 use cluster_host::shared_secrets::{self, Kind};
 use serde::{Deserialize, Serialize};
 
-use crate::exit::{CliError, ExitKind};
+use crate::exit::{CliError, usage};
 use crate::options::Global;
 
 /// Default address of the member on this host.
@@ -84,10 +84,6 @@ pub struct ClientConfig {
     pub tls: Option<Tls>,
     /// The state directory of a member on this host, which supplies a missing CA or credential.
     pub state_dir: Option<PathBuf>,
-}
-
-fn usage(text: impl Into<String>) -> CliError {
-    CliError::new(ExitKind::Usage, text)
 }
 
 pub(crate) fn read(option: &str, path: &Path) -> Result<Vec<u8>, CliError> {
@@ -325,7 +321,7 @@ mod tests {
             let error = ClientConfig::from_sources(&global(&args), &files, None)
                 .err()
                 .expect("refused");
-            assert_eq!(error.kind, ExitKind::Usage, "{error}");
+            assert_eq!(error.kind, crate::exit::ExitKind::Usage, "{error}");
         }
     }
 }

@@ -42,6 +42,7 @@ use crate::client::config::{ClientConfig, Published, Tls, read_token};
 use crate::client::follow::Deadline;
 use crate::client::quorum::best_member;
 use crate::exit::{CliError, ExitKind};
+pub use crate::exit::{refused, usage};
 use config::{Candidate, Effective, PostgresTable};
 
 pub use checks::check_port;
@@ -66,16 +67,6 @@ const CLIENT_HEADER: &str = "\
 # Users who can read state_dir get the current members and CA from there. Others use endpoints and
 # ca.crt, which clusterd keeps current. Remove state_dir to maintain and use those yourself.
 ";
-
-/// An error for a host on which the command cannot work.
-pub fn refused(text: impl Into<String>) -> CliError {
-    CliError::new(ExitKind::Refused, text)
-}
-
-/// An error for an invalid option or configuration.
-pub fn usage(text: impl Into<String>) -> CliError {
-    CliError::new(ExitKind::Usage, text)
-}
 
 /// The path of a file in [`CONFIG_DIR`].
 pub fn config_path(name: &str) -> PathBuf {

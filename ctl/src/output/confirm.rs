@@ -21,6 +21,19 @@ pub fn require_terminal(yes: bool, command: &str) -> Result<(), CliError> {
     ))
 }
 
+/// Asks whether to continue despite any warnings, unless `--yes` was given.
+///
+/// # Errors
+/// There is no terminal, or the answer is not yes.
+pub fn warnings(yes: bool, warnings: &[String]) -> Result<(), CliError> {
+    if warnings.is_empty() || yes {
+        return Ok(());
+    }
+    let text = warnings.join("\n");
+    require_terminal(false, &format!("{text}\nThis"))?;
+    prompt(&text)
+}
+
 /// Prompts on stderr.
 ///
 /// # Errors

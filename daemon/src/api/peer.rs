@@ -7,6 +7,7 @@ use cluster_core::{Lsn, MemberName, TimelineId};
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
+use super::grpc_errors::invalid;
 use super::handle::ClusterHandle;
 use crate::features::endpoint::grpc::poolers::PoolerService;
 use crate::features::endpoint::pgbouncer::Poller;
@@ -84,10 +85,6 @@ impl PeerService {
         }
         Ok(from)
     }
-}
-
-fn invalid(error: wire::Error) -> Status {
-    Status::invalid_argument(error.to_string())
 }
 
 #[tonic::async_trait]

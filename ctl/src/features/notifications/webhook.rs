@@ -13,13 +13,12 @@ use super::args::{AddWebhook, RemoveWebhook, TestWebhook, WebhookCommand};
 use crate::client::Channel;
 use crate::client::follow::Deadline;
 use crate::context::Context;
-use crate::exit::{CliError, ExitKind};
-use crate::features::security::secrets::{
-    Member, UNENCRYPTED, ask, read_secret, refused, require_all, usage,
-};
+use crate::exit::{CliError, ExitKind, refused, usage};
+use crate::features::security::secrets::{Member, UNENCRYPTED, read_secret, require_all};
 use crate::features::settings;
 use crate::options::ChangeArgs;
 use crate::output::Report;
+use crate::output::confirm;
 use crate::request::requester;
 use crate::units::format_timestamp;
 
@@ -153,7 +152,7 @@ async fn add(context: &Context, args: &AddWebhook) -> Result<(), CliError> {
     if args.change.dry_run {
         return context.write(&settings::commands::changed(&plan, true));
     }
-    ask(context, &plan.lowers)?;
+    confirm::warnings(context.global.yes, &plan.lowers)?;
     message.dry_run = false;
     for member in &members {
         store(member, &message).await?;
@@ -249,8 +248,8 @@ async fn remove(context: &Context, args: &RemoveWebhook) -> Result<(), CliError>
         ));
     }
     if !change.dry_run {
-        ask(
-            context,
+        confirm::warnings(
+            context.global.yes,
             &[format!(
                 "{name} gets no more events, and its URL and key are deleted."
             )],

@@ -8,11 +8,11 @@ use cluster_proto::v1::{self, access_client::AccessClient, secrets_client::Secre
 use serde_json::json;
 
 use super::args::secrets::{Rotate, SecretCommand};
-use super::secrets::{Member, UNENCRYPTED, ask, read_secret, refused, require_all, usage};
+use super::secrets::{Member, UNENCRYPTED, read_secret, require_all};
 use crate::client::Channel;
 use crate::client::config::ClientConfig;
 use crate::context::Context;
-use crate::exit::{CliError, ExitKind};
+use crate::exit::{CliError, ExitKind, refused, usage};
 use crate::features::sites::args::SitePair;
 use crate::features::sites::pair;
 use crate::output::{Report, confirm};
@@ -52,7 +52,7 @@ pub(crate) async fn run(context: &Context, command: &SecretCommand) -> Result<()
             ..report(&rotations, true)
         });
     }
-    ask(context, &warnings)?;
+    confirm::warnings(context.global.yes, &warnings)?;
     let rotated = Box::pin(rotate(context, &mut rotations, args.from_file.is_none())).await;
     rotated.map_err(|error| {
         let text = format!(

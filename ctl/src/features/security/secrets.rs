@@ -8,9 +8,7 @@ use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
 use crate::client::{Channel, Client, is_broken_connection};
-use crate::context::Context;
-use crate::exit::{CliError, ExitKind};
-use crate::output::confirm;
+use crate::exit::{CliError, ExitKind, refused, usage};
 
 /// Longer than a member waits for a login or for a webhook's receiver.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -111,23 +109,6 @@ pub(crate) fn read_secret(what: &str, path: &Path) -> Result<String, CliError> {
         }
         text => Ok(text.to_owned()),
     }
-}
-
-pub(crate) fn ask(context: &Context, warnings: &[String]) -> Result<(), CliError> {
-    if warnings.is_empty() || context.global.yes {
-        return Ok(());
-    }
-    let text = warnings.join("\n");
-    confirm::require_terminal(false, &format!("{text}\nThis"))?;
-    confirm::prompt(&text)
-}
-
-pub(crate) fn refused(text: impl Into<String>) -> CliError {
-    CliError::new(ExitKind::Refused, text)
-}
-
-pub(crate) fn usage(text: impl Into<String>) -> CliError {
-    CliError::new(ExitKind::Usage, text)
 }
 
 #[cfg(test)]

@@ -3,12 +3,8 @@
 use cluster_core::features::restore::configuration::Reach;
 use cluster_proto::v1;
 
-use crate::exit::{CliError, ExitKind};
+use crate::exit::{CliError, refused};
 use crate::host::{Database, Member, Peer, Postgres, Secrets};
-
-fn refused(text: String) -> CliError {
-    CliError::new(ExitKind::Refused, text)
-}
 
 fn kind(is_witness: bool) -> &'static str {
     if is_witness {

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-/// Quotes a value of a configuration file (PostgreSQL doubles quotes and reads backslashes).
-pub fn quote_setting(value: &str) -> String {
-    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
-}
+use cluster_core::features::settings::literal;
 
 /// The text of a file that sets these parameters.
 pub fn render(parameters: &BTreeMap<String, String>) -> String {
-    let line = |(name, value): (&String, &String)| format!("{name} = {}\n", quote_setting(value));
+    let line = |(name, value): (&String, &String)| format!("{name} = {}\n", literal::quote(value));
     parameters.iter().map(line).collect()
 }
 

@@ -13,13 +13,13 @@ pub(crate) use cluster_backup::local::layout::MANUAL_START_CONF;
 use cluster_core::MemberName;
 use cluster_core::features::replication::state::sync_standbys::members_named;
 use cluster_core::features::settings::precedence::Source;
-use cluster_core::features::settings::{parameters, resolve};
+use cluster_core::features::settings::{literal, parameters, resolve};
 use cluster_core::features::slots::state::{SPARE_SLOTS, limit_for};
 use cluster_host::files::if_exists;
 use cluster_host::system;
 use clusterd_guard::mutants::{self, Mutant};
 
-use super::conf_file::{name_of, quote_setting};
+use super::conf_file::name_of;
 use super::conninfo::{self, PASSFILE};
 use crate::datadir::control_data::RecoveryParameters;
 use crate::datadir::start_barrier::{HBA_BARRIER, is_hba_barrier};
@@ -322,7 +322,7 @@ impl ConfigFiles {
              # Parameters of users are set with clusterctl or in the member's config file.\n",
         );
         let mut line = |name: &str, value: &str| {
-            let _ = writeln!(text, "{name} = {}", quote_setting(value));
+            let _ = writeln!(text, "{name} = {}", literal::quote(value));
         };
         for (name, value) in self.parameters_for_role(inputs) {
             line(&name, &value);

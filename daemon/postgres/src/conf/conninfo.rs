@@ -257,9 +257,9 @@ pub fn passfile(options: &PostgresOptions) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conf::conf_file::quote_setting;
     use crate::{Role, Secret};
     use cluster_core::Incarnation;
+    use cluster_core::features::settings::literal;
 
     fn options() -> PostgresOptions {
         let role = |name: &str| Role {
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn quotes_are_escaped() {
         assert_eq!(quote_value("a'b\\"), "'a\\'b\\\\'");
-        assert_eq!(quote_setting("a'b\\"), "'a''b\\\\'");
+        assert_eq!(literal::quote("a'b\\"), "'a''b\\\\'");
         assert_eq!(quote_identifier("a\"b"), "\"a\"\"b\"");
         assert_eq!(quote_literal("a'b"), "'a''b'");
     }

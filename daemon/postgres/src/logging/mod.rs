@@ -8,7 +8,7 @@ mod entry;
 mod monitor;
 mod rotation;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -156,18 +156,10 @@ pub(crate) fn includes_file(log_destination: &str) -> bool {
 
 /// Messages are in the encoding of their database, so a log need not be UTF-8.
 fn tail(path: &Path) -> io::Result<String> {
-    let mut file = open_regular(path)?;
+    let mut file = cluster_host::files::open_regular(path)?;
     let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
     file.seek(SeekFrom::Start(start))?;
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// A log may be a pipe to a log shipper. Reading it would block or steal messages.
-fn open_regular(path: &Path) -> io::Result<File> {
-    if !path.metadata()?.is_file() {
-        return Err(io::Error::other("the log is not a regular file"));
-    }
-    File::open(path)
 }

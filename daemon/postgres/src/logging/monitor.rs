@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use cluster_host::files;
 
 use super::entry::Format;
-use super::{collector_file, open_regular, rotation};
+use super::{collector_file, rotation};
 use crate::ServerLog;
 
 /// The warning for a commit that was reported to its client without a standby's acknowledgement.
@@ -127,7 +127,7 @@ impl LogMonitor {
 
     /// Reads the complete lines after `from`, and returns where they end.
     fn scan(&mut self, path: &Path, format: Format, from: u64) -> io::Result<u64> {
-        let mut file = open_regular(path)?;
+        let mut file = cluster_host::files::open_regular(path)?;
         let end = file.metadata()?.len();
         // A file that shrank was truncated.
         let mut offset = if from > end { 0 } else { from };

@@ -333,7 +333,11 @@ fn watch_writes(failure: Failure) -> Result<std::sync::mpsc::Sender<()>, StoreEr
     Ok(sender)
 }
 
-fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &io::Error) -> StorageError {
+pub(super) fn storage_error(
+    subject: ErrorSubject<u64>,
+    verb: ErrorVerb,
+    error: &io::Error,
+) -> StorageError {
     StorageIOError::new(subject, verb, openraft::AnyError::new(error)).into()
 }
 

@@ -15,14 +15,13 @@ use cluster_core::cluster::{self, invariants};
 use cluster_core::{ClusterState, Command};
 use cluster_host::atomic_file;
 use openraft::storage::RaftStateMachine;
-use openraft::{
-    EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError,
-};
+use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::codec;
+use super::log_store::storage_error;
 use super::open::StoreError;
 use crate::raft::boottime;
 use crate::raft::failure::Failure;
@@ -210,10 +209,6 @@ impl StateMachine {
         ));
         storage_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error)
     }
-}
-
-fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &io::Error) -> StorageError {
-    StorageIOError::new(subject, verb, openraft::AnyError::new(error)).into()
 }
 
 /// Writes the first snapshot of a store that is being built. The caller syncs it.

@@ -33,7 +33,7 @@ impl LogFile {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         Ok(Self {
             path: path.to_owned(),
-            file: open_regular(path)?,
+            file: cluster_host::files::open_regular(path)?,
             offset: 0,
             landmark: Vec::new(),
             pending: Vec::new(),
@@ -133,7 +133,7 @@ impl LogFile {
     fn archive(&self, number: u32) -> io::Result<Option<File>> {
         let mut name = self.path.as_os_str().to_owned();
         name.push(format!(".{number}"));
-        if_exists(open_regular(Path::new(&name)))
+        if_exists(cluster_host::files::open_regular(Path::new(&name)))
     }
 }
 
@@ -155,14 +155,6 @@ impl Tail {
         }
         Ok(())
     }
-}
-
-/// A log may be a pipe to a log shipper. Reading it would block or steal messages.
-fn open_regular(path: &Path) -> io::Result<File> {
-    if !path.metadata()?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    File::open(path)
 }
 
 /// Reads up to `length` bytes with one system call, so that no rotation comes in between.

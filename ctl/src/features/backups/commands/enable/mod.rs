@@ -53,7 +53,7 @@ pub(super) async fn enable(context: &Context, args: &EnableBackups) -> Result<()
     if has_secrets && !context.client.uses_tls() {
         let text =
             "the credentials are sent to the members unencrypted (see `clusterctl tls enable`)";
-        ask(context, &[text.to_owned()])?;
+        confirm::warnings(context.global.yes, &[text.to_owned()])?;
     }
     let preparation = v1::PrepareRepositoryRequest {
         by: requester(rollout.change.reason.as_deref()),
@@ -418,15 +418,6 @@ fn value<'a>(rows: &'a [v1::SettingsRow], key: &str) -> Option<&'a str> {
     rows.iter()
         .find(|row| row.key == key)
         .map(|row| row.value.as_str())
-}
-
-fn ask(context: &Context, warnings: &[String]) -> Result<(), CliError> {
-    if warnings.is_empty() || context.global.yes {
-        return Ok(());
-    }
-    let text = warnings.join("\n");
-    confirm::require_terminal(false, &format!("{text}\nThis"))?;
-    confirm::prompt(&text)
 }
 
 /// After the settings have changed, the exit code must not say that nothing did.
