@@ -22,7 +22,6 @@ use crate::features::backups::jobs::base_backup;
 use crate::features::backups::stranded_wal::WalRepository;
 use crate::features::endpoint::pgbouncer::{Coordinator, ListedPoolers};
 use crate::features::failover::flush_marks::FlushMarkStore;
-use crate::features::failover::forecast::DecisionForecast;
 use crate::features::notifications::callbacks::Callbacks;
 use crate::features::notifications::problems::ProblemRecorder;
 use crate::features::notifications::webhooks;

@@ -7,7 +7,6 @@ use cluster_core::features::status::server_state::ServerState;
 
 use crate::api::scrape::{STATES, Scrape, number, seconds};
 use crate::features::status::health::Health;
-use crate::features::status::topology;
 use crate::fencing::lease::LeaseView;
 use crate::reconcile::local_status::LocalStatus;
 

@@ -8,7 +8,6 @@ use cluster_core::{ClusterState, MemberName};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::fencing::lease::LeaseView;
 use crate::raft::AppliedState;
 
 /// The longest wait for a grant. The leader may be waiting for this very server.

@@ -24,7 +24,7 @@ pub struct Sandbox {
 }
 
 /// A process that works on a temporary copy. Dropping it ends the process, and then removes the copy.
-pub(super) struct CopyProcess {
+pub(crate) struct CopyProcess {
     /// `None` only during the drop.
     child: Option<Child>,
     dir: PathBuf,

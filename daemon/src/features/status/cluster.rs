@@ -3,22 +3,18 @@
 use cluster_core::base::lease::BootTime;
 use cluster_core::base::operation::{Operation, OperationKind};
 use cluster_core::base::text::shortened;
-use cluster_core::features::backups::findings::missing_schedules;
 use cluster_core::features::failover::fault_tolerance;
 use cluster_core::features::failover::forecast::obstacle;
 use cluster_core::features::failover::limitations::Limitations;
 use cluster_core::features::planned_work::leader::rolling_restart;
 use cluster_core::features::planned_work::target::switchover_target;
 use cluster_core::features::replication::sync_status;
-use cluster_core::features::status::checks::{Check, Outcome, checks};
-use cluster_core::features::status::findings::Diagnosis;
-use cluster_core::features::status::findings::routine::Routine;
-use cluster_core::features::upgrade;
+use cluster_core::features::status::checks::{Check, Outcome};
 use cluster_core::{
     ChangeKind, MemberKind, MemberName, PostgresStatus, Reason, RequestKind, RunKind,
     StandbySyncStatus, SyncStatus,
 };
-use cluster_host::clock::{millis, wall_clock};
+use cluster_host::clock::millis;
 use cluster_proto::v1;
 
 use super::topology::{self, MemberFacts, Role};

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const RUN_LIMIT: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
-pub(super) struct Evidence {
+pub(crate) struct Evidence {
     results: BTreeMap<String, CheckResult>,
     required: BTreeMap<&'static str, Schedule>,
     /// What the previous process found in order, until the check runs again or the time is up.
