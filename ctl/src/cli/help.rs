@@ -1,4 +1,4 @@
-//! The layout of `--help`: commands grouped by task, their examples, and the keys of `settings`.
+//! The layout of `--help`: commands grouped by task, and their examples.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! Command-line arguments and help text.
+//! The top-level commands. Each feature defines their arguments.
 
 pub mod completions;
 pub mod help;

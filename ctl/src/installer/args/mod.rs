@@ -1,4 +1,4 @@
-//! Arguments of `init`, and those that it shares with `join`.
+//! Arguments of `init`, `unmanage` and `import-patroni`.
 
 pub mod join;
 

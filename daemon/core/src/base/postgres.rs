@@ -8,7 +8,7 @@ use super::wal::lsn::Lsn;
 use super::wal::timeline::TimelineId;
 
 /// The current state of a member's PostgreSQL server. The daemon observes it and sends it in
-/// reports, and `decide` reads it. Never stored.
+/// reports, and decisions read it. Never stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PostgresStatus {
     /// The server has not been checked yet, or the check failed. Nothing may be inferred from this.

@@ -1,4 +1,4 @@
-//! Synchronous quorums: which standbys must acknowledge a commit, and when a failover is safe.
+//! Synchronous quorums: which standbys must acknowledge a commit, and which seals prevent that.
 //!
 //! A member is *sealed* once it has durably stopped accepting WAL from the old primary. A quorum is
 //! *blocked* if the sealed members make further acknowledgements under it impossible. A failover

@@ -1,4 +1,4 @@
-//! The commands that change the replicated cluster state, and the reasons for rejecting them.
+//! The commands that change the replicated cluster state.
 
 use std::collections::BTreeMap;
 

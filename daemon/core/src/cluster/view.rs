@@ -1,4 +1,4 @@
-//! The only inputs of `decide`: immutable views, gathered once per decision.
+//! The only inputs of a decision: immutable views, gathered once for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

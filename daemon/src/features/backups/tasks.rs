@@ -1,4 +1,4 @@
-//! WAL archiving, backups, restores and snapshots of this member's PostgreSQL.
+//! Starts WAL archiving and the backup jobs of this member's PostgreSQL.
 //!
 //! The `cluster-backup` crate implements the repository; this module has the parts that need the
 //! running server and the cluster state. They run on a separate thread, so that a stalled

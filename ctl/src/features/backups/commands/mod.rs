@@ -1,4 +1,4 @@
-//! Backup and recovery commands. This module implements `backup create` and `backup list`.
+//! The `backup` commands. This module implements `backup create` and `backup list`.
 
 pub(crate) mod enable;
 mod repository;

@@ -1,4 +1,4 @@
-//! The subcommands of `secret` and `webhook`.
+//! The subcommands of `secret`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! The open operations of drills.
+//! A running drill, as an open operation.
 
 use crate::base::operation::{Operation, OperationKind as Kind};
 use crate::cluster::state::ClusterState;

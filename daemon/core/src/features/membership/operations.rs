@@ -1,4 +1,4 @@
-//! The open operations of membership.
+//! Members that were added or replaced, and do not vote yet.
 
 use crate::base::operation::{Operation, OperationKind as Kind};
 use crate::cluster::state::ClusterState;

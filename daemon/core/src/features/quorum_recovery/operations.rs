@@ -1,4 +1,4 @@
-//! The open operations of quorum recovery.
+//! An unfinished quorum recovery, as an open operation.
 
 use crate::base::operation::{Operation, OperationKind as Kind};
 use crate::cluster::state::ClusterState;

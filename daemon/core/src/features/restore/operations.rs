@@ -1,4 +1,4 @@
-//! The open operations of restores.
+//! An in-place restore, as an open operation.
 
 use super::state::RestoreStage;
 use crate::base::operation::{Operation, OperationKind as Kind, RestorePhase};

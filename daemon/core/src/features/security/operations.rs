@@ -1,4 +1,4 @@
-//! The open operations of security.
+//! An open rotation of the built-in CA.
 
 use crate::base::operation::{Operation, OperationKind as Kind};
 use crate::cluster::state::ClusterState;

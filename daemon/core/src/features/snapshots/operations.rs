@@ -1,4 +1,4 @@
-//! The open operations of snapshots.
+//! Running snapshots, as open operations.
 
 use crate::base::operation::{Operation, OperationKind as Kind};
 use crate::cluster::state::ClusterState;

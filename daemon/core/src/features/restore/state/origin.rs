@@ -1,4 +1,4 @@
-//! What a new cluster takes from the repository that it is restored from.
+//! The backup that a new cluster was restored from.
 
 use serde::{Deserialize, Serialize};
 
