@@ -1,7 +1,7 @@
 //! Base backups, WAL archiving and the repository.
 
 mod archive_faults;
-mod backup;
+pub mod backup;
 mod backup_enable;
 mod backup_interrupted;
 mod backup_schedule;
@@ -10,5 +10,5 @@ mod copies;
 mod incremental;
 pub mod job_priority;
 mod recovery;
-mod streaming;
+pub mod streaming;
 mod tablespaces;

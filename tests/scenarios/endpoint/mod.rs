@@ -2,4 +2,4 @@
 
 mod drivers;
 pub mod pooler;
-mod proxy;
+pub mod proxy;

@@ -1,15 +1,15 @@
 //! Failover: the detection of a lost primary, sealing, the choice of a successor and its promotion.
 
 mod blocked_calls;
-mod by_hand;
+pub mod by_hand;
 mod closed_server;
 mod collations;
 mod databases;
-mod fencing;
+pub mod fencing;
 pub mod impaired;
 mod liveness;
 mod majors;
-mod partition;
+pub mod partition;
 mod patience;
 mod priority;
 mod production;

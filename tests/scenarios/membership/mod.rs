@@ -1,6 +1,6 @@
 //! Membership: forming a cluster, and adding, replacing and removing members.
 
-mod bootstrap;
+pub mod bootstrap;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for, wait_until};

@@ -1,7 +1,7 @@
 //! Planned work: switchovers, restarts, reloads, pauses, schedules and maintenance.
 
 mod member_down;
-mod operations;
-mod planned;
-mod requests;
-mod unlogged;
+pub mod operations;
+pub mod planned;
+pub mod requests;
+pub mod unlogged;

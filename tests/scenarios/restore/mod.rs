@@ -7,7 +7,7 @@ mod differential;
 mod disaster;
 mod first_backup;
 mod forced_failover;
-mod in_place;
+pub mod in_place;
 mod isolation;
 mod real_hosts;
 mod repository;

@@ -1,7 +1,7 @@
 //! Cluster settings, which are replicated through Raft and can be changed at run time.
 
-mod access;
-mod lowering;
-mod parameters;
+pub mod access;
+pub mod lowering;
+pub mod parameters;
 mod released_input;
-mod reload;
+pub mod reload;

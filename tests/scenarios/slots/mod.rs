@@ -1,6 +1,6 @@
 //! Replication slots, and their copies that follow the primary.
 
-mod logical_slots;
+pub mod logical_slots;
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! The verdict on the cluster, and the checks and findings behind it.
 
-mod explanations;
-mod monitoring;
-mod page;
-mod patroni_clients;
+pub mod explanations;
+pub mod monitoring;
+pub mod page;
+pub mod patroni_clients;
 pub mod readiness;
