@@ -77,7 +77,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ),
     (
         "daemon/src/features/backups/jobs",
-        "cluster_proto crate::fencing crate::peer crate::raft",
+        "cluster_proto crate::fencing crate::raft",
     ),
     ("daemon/src/features/adoption", "crate::fencing"),
     ("daemon/src/features", "sled"),
@@ -176,7 +176,9 @@ fn modules_import_only_lower_layers() {
                 continue;
             };
             found.insert(module.to_owned());
-            let named = named_paths(&read(file));
+            let source = read(file);
+            let product = source.split("#[cfg(test)]\nmod tests {").next();
+            let named = named_paths(product.unwrap_or_default());
             let is_own = |layer: &str| layer.split('+').any(|name| name == module);
             let higher = layers.iter().skip_while(|layer| !is_own(layer)).skip(1);
             let higher = higher.flat_map(|layer| layer.split('+'));

@@ -367,13 +367,19 @@ fn docs_match_metrics_alerts_and_runbooks_exactly() -> Result<()> {
     for file in std::fs::read_dir(folder)? {
         source += &std::fs::read_to_string(file?.path())?;
     }
+    for feature in std::fs::read_dir(repository("daemon/src/features"))? {
+        let file = feature?.path().join("metrics.rs");
+        if file.exists() {
+            source += &std::fs::read_to_string(file)?;
+        }
+    }
     let quoted = source.split('"').skip(1);
     let is_ours = |text: &&str| PREFIXES.iter().any(|prefix| text.starts_with(prefix));
     let made: BTreeSet<String> = quoted.filter(is_ours).map(str::to_owned).collect();
     let documented: BTreeSet<String> = documented()?.into_keys().collect();
     ensure!(
         made == documented,
-        "docs/reference/metrics.md and daemon/src/api/metrics differ: {:?}",
+        "docs/reference/metrics.md and the daemon's metrics differ: {:?}",
         made.symmetric_difference(&documented).collect::<Vec<_>>()
     );
     let used = used()?;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::{assert_generated, code_list, read_directory, table};
-use crate::read;
+use super::{assert_generated, code_list, table};
+use crate::{read, rust_files};
 
 #[test]
 fn alert_table_is_current() {
@@ -44,7 +44,13 @@ fn labels<'a>(source: &'a str, arguments: &'a str) -> Vec<&'a str> {
 
 /// Returns the name, type and labels of each `scrape.METHOD("NAME", "HELP", …)` call.
 fn defined() -> BTreeSet<String> {
-    let source = read_directory("daemon/src/api/metrics").replace(char::is_whitespace, "");
+    let mut files = rust_files();
+    files.retain(|file| {
+        let is_of_feature = file.starts_with("daemon/src/features") && file.ends_with("metrics.rs");
+        is_of_feature || file.starts_with("daemon/src/api/metrics")
+    });
+    let source: String = files.iter().map(|file| read(file)).collect();
+    let source = source.replace(char::is_whitespace, "");
     let mut all = BTreeSet::new();
     for call in source.split("scrape.").skip(1) {
         let parts: Vec<&str> = call.splitn(5, '"').collect();

@@ -2,7 +2,7 @@
 //!
 //! Any member can serve a request; changes are forwarded to the Raft leader as ordinary proposals.
 
-pub(crate) mod replies;
+mod replies;
 mod settings_reply;
 
 use std::pin::Pin;

@@ -2,12 +2,13 @@
 
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::planned_work::state::request::Step;
-use cluster_core::{CataloguedBackup, RequestId, RequestKind};
+use cluster_core::{RequestId, RequestKind};
 use cluster_proto::v1;
 use tonic::{Response, Status};
 
 use crate::api::handle::{ClusterHandle, RequestProgress};
 use crate::features::backups::control::ListedBackups;
+use crate::features::backups::wire::backup;
 use crate::features::endpoint::dsn::DsnRole;
 use crate::peer::wire;
 use crate::reconcile::local_status::LocalStatus;
@@ -70,23 +71,6 @@ pub(super) fn backups(listing: ListedBackups) -> v1::ListBackupsReply {
         stored_bytes: sizes.map(|it| it.total),
         repository: listing.repository,
         not_read: listing.read_error,
-    }
-}
-
-pub(crate) fn backup(backup: &CataloguedBackup) -> v1::Backup {
-    v1::Backup {
-        id: backup.id.clone(),
-        member: backup.member.to_string(),
-        epoch: backup.epoch.0,
-        timeline: backup.timeline.0,
-        end: backup.end.to_string(),
-        ended_unix_ms: backup.ended_unix_ms,
-        began_unix_ms: backup.began_unix_ms,
-        bytes: backup.bytes,
-        major: backup.major,
-        kind: backup.kind.clone(),
-        builds_on: backup.builds_on.clone(),
-        ..v1::Backup::default()
     }
 }
 

@@ -2,9 +2,28 @@
 
 use cluster_core::features::backups::state::archive_report::ArchiveReport;
 use cluster_core::{
-    ArchiveAudit, BackupOutcome, BackupRun, ClusterState, MemberName, RunKind, Verification,
+    ArchiveAudit, BackupOutcome, BackupRun, CataloguedBackup, ClusterState, MemberName, RunKind,
+    Verification,
 };
 use cluster_proto::v1;
+
+/// Encodes an entry of the catalog.
+pub fn backup(backup: &CataloguedBackup) -> v1::Backup {
+    v1::Backup {
+        id: backup.id.clone(),
+        member: backup.member.to_string(),
+        epoch: backup.epoch.0,
+        timeline: backup.timeline.0,
+        end: backup.end.to_string(),
+        ended_unix_ms: backup.ended_unix_ms,
+        began_unix_ms: backup.began_unix_ms,
+        bytes: backup.bytes,
+        major: backup.major,
+        kind: backup.kind.clone(),
+        builds_on: backup.builds_on.clone(),
+        ..v1::Backup::default()
+    }
+}
 
 /// Encodes the scheduled runs of one kind; `None` if there is no schedule and no past run.
 pub fn scheduled_runs(state: &ClusterState, kind: RunKind) -> Option<v1::ScheduledBackups> {

@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::api::admin::replies::backup;
 use crate::api::handle::ClusterHandle;
 use crate::features::backups::control::{BackupControl, RequestedBackupType, RunningJob};
 use crate::features::backups::error::BackupError;
+use crate::features::backups::wire::backup;
 
 /// Error metadata key naming the member that should take the backup. `clusterctl` reads the same
 /// key.
