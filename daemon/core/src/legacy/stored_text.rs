@@ -173,8 +173,9 @@ fn actor_in_text<'a>(kind: &EventKind, text: &'a str) -> Option<&'a str> {
         | EventKind::MaintenanceEnded
         | EventKind::MemberRemoved
         | EventKind::ScrubRequested => Some(text),
-        EventKind::Settings
-        | EventKind::Scheduled
+        // The values before it may contain the separator, and secrets.
+        EventKind::Settings => text.rsplit_once(", by ").map(|(_, by)| by),
+        EventKind::Scheduled
         | EventKind::Unscheduled
         | EventKind::Maintenance
         | EventKind::Snapshot

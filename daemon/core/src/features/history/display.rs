@@ -190,6 +190,20 @@ mod tests {
     }
 
     #[test]
+    fn the_actor_of_a_settings_change_contains_no_value() {
+        let text = "hba.10 (none) -> host all all all md5 # added, by bob, \
+            hba.20 (none) -> host all all all ldap ldapbindpasswd=hunter2, by ann";
+        let mut state = ClusterState {
+            history: vec![entry("settings", text)],
+            ..ClusterState::default()
+        };
+        let shown = state.history[0].without_secrets(&state);
+        assert_eq!(shown.by.as_deref(), Some("ann"));
+        stored_text::migrate(&mut state);
+        assert_eq!(state.history[0].by.as_deref(), Some("ann"));
+    }
+
+    #[test]
     fn manual_operations_are_attributed_to_the_operator() {
         let state = ClusterState::default();
         for (what, reason, actor) in [
