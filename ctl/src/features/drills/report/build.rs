@@ -3,6 +3,7 @@
 use cluster_core::features::drills::state::{DRILLS_KEPT, DrillKind};
 use cluster_core::features::history::entry::HISTORY_KEPT;
 use cluster_core::features::sites::state::TestRestore;
+use cluster_core::legacy::stored_text;
 use cluster_core::{Detail, Estimate, EventKind};
 use cluster_proto::v1;
 
@@ -142,7 +143,7 @@ fn drill(drill: &v1::Drill) -> Entry {
     );
     let mut entry = what.judge(rto, rpo, objectives);
     // Like a skipped drill, a cancelled one says nothing about recovery.
-    if drill.is_cancelled {
+    if drill.is_cancelled || stored_text::is_cancellation(&drill.detail) {
         entry.verdict = entry.rto.verdict.max(entry.rpo.verdict);
     }
     entry

@@ -430,10 +430,16 @@ fn a_file_is_replaced_whole_and_anything_else_is_left_alone() {
 
 #[test]
 fn a_cancelled_drill_is_not_missed() {
-    for (is_cancelled, expected) in [(true, Verdict::Unknown), (false, Verdict::Missed)] {
+    for (is_cancelled, detail, expected) in [
+        (true, "", Verdict::Unknown),
+        // A member of 0.4.0 sends only the text.
+        (false, "cancelled by ann", Verdict::Unknown),
+        (false, "timed out", Verdict::Missed),
+    ] {
         let mut records = records(&[]);
         records.drills = vec![v1::Drill {
             is_cancelled,
+            detail: detail.to_owned(),
             ..drill(3, "failed", None)
         }];
         assert_eq!(report(&records).drills[0].verdict, expected);
