@@ -254,7 +254,15 @@ fn masked(path: &str, value: Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .into_iter()
-            .map(|(key, value)| (key.clone(), masked(&format!("{path}.{key}"), value)))
+            .map(|(key, value)| {
+                // The fields of a source describe the setting in the path.
+                let value = match (path.starts_with(".sources."), key.as_str()) {
+                    (true, "value") => masked(path, value),
+                    (true, _) => value,
+                    (false, _) => masked(&format!("{path}.{key}"), value),
+                };
+                (key, value)
+            })
             .collect(),
         Value::Array(items) => items.into_iter().map(|item| masked(path, item)).collect(),
         Value::String(text) if is_secret_at(path, &text) => MASK.into(),
@@ -355,6 +363,18 @@ fn write(path: &Path, collection: &Collection, secret: Option<&str>) -> std::io:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_secret_values_among_the_sources_are_masked() {
+        let document = |secret: &str| {
+            let from_file = |value: &str| serde_json::json!([{ "source": "config_file", "members": ["n1"], "value": value }]);
+            serde_json::json!({ "sources": {
+                "parameters.work_mem": from_file("1GB"),
+                "parameters.app.password": from_file(secret),
+            } })
+        };
+        assert_eq!(masked("", document("hunter2")), document(MASK));
+    }
 
     #[test]
     fn member_supplied_names_cannot_escape_their_directory() {
