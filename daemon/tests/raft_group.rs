@@ -1083,6 +1083,16 @@ async fn members_find_each_other_after_moving_or_swapping_addresses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_at_another_address_stops_and_leaves_the_original_running() {
+    start_a_copy(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_is_behind_its_original_is_not_taken_for_a_rollback() {
+    start_a_copy(3).await;
+}
+
+/// Starts a copy of the third member, after the original has taken part in so many `commits`.
+async fn start_a_copy(commits: usize) {
     let (mut group, mut other) = (Group::formed(3).await, Group::of(3).await);
     group.expect_current_addresses().await;
     group.stop(2).await;
@@ -1095,6 +1105,9 @@ async fn copy_at_another_address_stops_and_leaves_the_original_running() {
     }
     group.launch(2).await;
     group.started(2).await;
+    for _ in 0..commits {
+        group.commit_among(&[0, 1, 2]).await;
+    }
     let mut list = group.list();
     list[2].address = other.hosts[2].address.to_string();
     other.launch_with(2, list).await;

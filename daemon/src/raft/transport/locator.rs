@@ -186,9 +186,6 @@ impl Locator {
             Answer::Node(reply) if id == own && reply.nonce != self.nonce() => {
                 self.stop_as_copy(address)
             }
-            Answer::Node(reply) if !reply.original_at.is_empty() => {
-                self.stop_as_copy(&reply.original_at)
-            }
             Answer::Node(_) => {
                 locations.set_cleared_by(id);
                 answer
@@ -249,7 +246,14 @@ impl Locator {
             let occupant = self.nodes().remove(&reply.node).map(|node| node.name);
             return Answer::Other(occupant.unwrap_or_else(|| format!("node {}", reply.node)));
         }
-        match links.check_own_mark(id, reply.seen.unwrap_or_default().into()) {
+        let seen = reply.seen.unwrap_or_default().into();
+        // A copy looks rolled back once its original has written. The remedy for a rollback would
+        // replace that healthy member.
+        if !reply.original_at.is_empty() {
+            let _ = links.record_rollback(id, seen);
+            return self.stop_as_copy(&reply.original_at);
+        }
+        match links.check_own_mark(id, seen) {
             Ok(()) => Answer::Node(reply),
             Err(_has_stopped) => Answer::Nobody,
         }

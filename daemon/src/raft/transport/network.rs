@@ -99,6 +99,12 @@ impl TransportContext {
     /// Checks the mark that a peer has seen from the local store, and fails this member permanently
     /// if it proves a rollback.
     pub fn check_own_mark(&self, peer: u64, seen: StoreMark) -> Result<(), StoreRolledBack> {
+        let checked = self.record_rollback(peer, seen);
+        checked.inspect_err(|error| self.failure.fail(&error.to_string()))
+    }
+
+    /// If the mark proves a rollback, keeps the store from being opened again.
+    pub fn record_rollback(&self, peer: u64, seen: StoreMark) -> Result<(), StoreRolledBack> {
         if !seen.contradicts(self.store.opened_at(), self.store.mark())
             || mutants::is_on(Mutant::StorePutBackGoesOn)
         {
@@ -117,7 +123,6 @@ impl TransportContext {
         if let Err(error) = self.store.record_rollback(&proof) {
             tracing::warn!(%error, "could not record that the Raft store was rolled back");
         }
-        self.failure.fail(&error.to_string());
         Err(error)
     }
 
